@@ -24,6 +24,12 @@ pub trait Disk: Sync {
     /// Renames a file or directory. `to` must not exist, or must be an empty directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Whether the permissions of its parent directory let this process rename `path`. The default
+    /// suits a file system without permissions.
+    fn may_rename(&self, _path: &Path) -> bool {
+        true
+    }
+
     /// Exchanges two files or directories atomically.
     ///
     /// # Errors
@@ -108,4 +114,8 @@ pub struct Stat {
     pub is_directory: bool,
     /// The permission bits.
     pub mode: u32,
+    /// The ID of the user who owns the path.
+    pub user: u32,
+    /// The ID of the path's group.
+    pub group: u32,
 }

@@ -55,6 +55,12 @@ pub enum Error {
         /// The data directory, or a previous one that was renamed.
         path: PathBuf,
     },
+    /// A file system is mounted inside a directory that would be renamed.
+    #[error("mount point {} is inside the data that must be moved aside: after the next reboot, etcd would find the files of that file system again", mount_point.display())]
+    MountInside {
+        /// The mount point.
+        mount_point: PathBuf,
+    },
     /// There is nothing to resume or to roll back.
     #[error("nothing to {verb} in {}: {reason}", target.display())]
     NothingTo {

@@ -14,6 +14,7 @@
 
 use crate::disk::{Disk, Lock};
 use crate::error::{At, Error};
+use crate::owner::{Owner, Owners};
 use crate::paths::{Place, WalPlace, make_parents, parent};
 use rekindle_os::command::ShellCommand;
 use std::io;
@@ -68,7 +69,8 @@ impl<'a> Fence<'a> {
         }
     }
 
-    /// Like [`Self::new`], but fences only `member` if the data directory holds other files.
+    /// Like [`Self::new`], but fences only `member` if the data directory holds other files, or if
+    /// this user may not rename it.
     pub fn locate(disk: &dyn Disk, place: &Place, id: &'a str) -> Result<Self, Error> {
         Self::new(&place.for_fence(disk, id)?, id)
     }
@@ -127,12 +129,23 @@ impl<'a> Fence<'a> {
         }
     }
 
+    /// Checks that a new fence could be created at `place`, without changing anything.
+    ///
+    /// # Errors
+    /// [`Error::MountInside`]; [`Error::Io`].
+    pub fn check_possible(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
+        match fence_at(disk, place)? {
+            Some(_) => Ok(()),
+            None => place.for_restore(disk)?.check_replaceable(),
+        }
+    }
+
     /// Creates the fence. The caller must have stopped etcd and disabled whatever restarts it; the
     /// fence is the safeguard in case that fails.
     ///
     /// # Errors
     /// [`Error::InUse`] if etcd is running; [`Error::FencedBy`]; [`Error::NotFenced`] if the fence
-    /// was already opened; [`Error::Io`].
+    /// was already opened; [`Error::MountInside`]; [`Error::Io`].
     pub fn put(&self, disk: &dyn Disk, why: &str) -> Result<(), Error> {
         let aside = self.set_aside();
         let aside = aside.display();
@@ -147,6 +160,9 @@ impl<'a> Fence<'a> {
         let exists = disk.stat(&path).at("inspecting", &path)?.is_some();
         if exists && self.state(disk)? == Fenced::Opened {
             return Err(Error::NotFenced { path, id: self.id.to_owned() });
+        }
+        if !is_directory(disk, &self.set_aside())? {
+            self.place.check_replaceable()?;
         }
         let _locks = self.locks(disk, &self.place.swapped)?;
         self.block(disk, &self.place.swapped, &self.set_aside(), &text)?;
@@ -165,7 +181,7 @@ impl<'a> Fence<'a> {
     /// [`Error::NotFenced`] if the fence does not exist; [`Error::NothingTo`] if nothing is staged;
     /// [`Error::Io`].
     pub fn open(&self, disk: &dyn Disk) -> Result<(), Error> {
-        self.install(disk, adopt_tree)
+        self.install(disk, Owner::give_tree)
     }
 
     /// Like [`Self::open`], but the staged files do not get the owner of the previous data.
@@ -179,7 +195,7 @@ impl<'a> Fence<'a> {
     fn install(
         &self,
         disk: &dyn Disk,
-        adopt_tree: fn(&dyn Disk, &Path, &Path) -> Result<(), Error>,
+        give_tree: fn(&Owner, &dyn Disk, &Path) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let staged = match self.place.below {
             "" => self.staged_data_dir(),
@@ -201,10 +217,15 @@ impl<'a> Fence<'a> {
             });
         }
         // The restore may run as root, while etcd runs as a different user.
-        adopt_tree(disk, &staged, &self.set_aside())?;
+        let owners = self.previous_owners(disk)?;
+        if is_directory(disk, &self.set_aside())? {
+            give_tree(&owners.data, disk, &staged)?;
+        }
         if let Some(wal) = &self.place.wal {
             let from = self.wal_path(wal, "staged");
-            adopt_tree(disk, &from, &self.wal_path(wal, "fenced"))?;
+            if is_directory(disk, &self.wal_path(wal, "fenced"))? {
+                give_tree(&owners.wal, disk, &from)?;
+            }
             match wal.is_mount_point {
                 false => exchange_in(disk, &wal.wal_dir, &from)?,
                 true => {
@@ -221,6 +242,10 @@ impl<'a> Fence<'a> {
         Ok(())
     }
 
+    fn previous_owners(&self, disk: &dyn Disk) -> Result<Owners, Error> {
+        Owners::find(disk, &self.place, &self.set_aside(), self.set_aside_wal().as_deref())
+    }
+
     /// Removes the fence for a member that starts with no data. The previous data is kept under its
     /// `fenced` name.
     pub fn open_empty(&self, disk: &dyn Disk) -> Result<(), Error> {
@@ -229,20 +254,27 @@ impl<'a> Fence<'a> {
             // existed.
             return Ok(());
         }
+        let owners = self.previous_owners(disk)?;
         if let Some(wal) = self.place.wal.as_ref().filter(|wal| !wal.is_mount_point) {
-            self.empty(disk, &wal.wal_dir, &self.wal_path(wal, "fenced"))?;
+            self.empty(disk, &wal.wal_dir, &self.wal_path(wal, "fenced"), &owners.wal)?;
         }
         match self.place.below {
-            "" => self.empty(disk, &self.place.swapped, &self.set_aside()),
+            "" => self.empty(disk, &self.place.swapped, &self.set_aside(), &owners.data),
             // The data directory itself still exists and belongs to etcd, which creates `member` in
             // it.
             _ => unblock(disk, &self.place.swapped),
         }
     }
 
-    /// Replaces a blocker file with an empty directory that has the owner of `aside`. etcd's user
+    /// Replaces a blocker file with an empty directory that is like `aside`. etcd's user
     /// may lack the permission to create the directory itself.
-    fn empty(&self, disk: &dyn Disk, path: &Path, aside: &Path) -> Result<(), Error> {
+    fn empty(
+        &self,
+        disk: &dyn Disk,
+        path: &Path,
+        aside: &Path,
+        owner: &Owner,
+    ) -> Result<(), Error> {
         let empty = self.beside(path, "staged");
         // Remove a blocker file that an interrupted attempt may have left.
         unblock(disk, &empty)?;
@@ -253,7 +285,7 @@ impl<'a> Fence<'a> {
         };
         remove_tree_if_exists(disk, &empty)?;
         disk.create_directory(&empty, found.mode).at("creating", &empty)?;
-        disk.adopt(&empty, aside).at("setting the owner of", &empty)?;
+        owner.give_directory(disk, &empty, aside)?;
         exchange_in(disk, path, &empty)
     }
 
@@ -264,6 +296,7 @@ impl<'a> Fence<'a> {
     /// Those of [`Self::undo`].
     pub fn close(&self, disk: &dyn Disk) -> Result<(), Error> {
         if self.state(disk)? == Fenced::Opened {
+            self.place.check_movable()?;
             let data = &self.place.swapped;
             let _locks = self.locks(disk, data)?;
             self.block(disk, data, &self.beside(data, "undone"), &self.rollback_text())?;
@@ -499,20 +532,6 @@ fn move_wal_files(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> 
     }
     disk.sync_directory(to).at("syncing", to)?;
     disk.sync_directory(from).at("syncing", from)
-}
-
-/// Gives the tree at `path` the owner of the directory `like`, if that directory exists.
-fn adopt_tree(disk: &dyn Disk, path: &Path, like: &Path) -> Result<(), Error> {
-    if !is_directory(disk, like)? {
-        return Ok(());
-    }
-    let Some(found) = disk.stat(path).at("inspecting", path)? else { return Ok(()) };
-    if found.is_directory {
-        for name in disk.list(path).at("listing", path)? {
-            adopt_tree(disk, &path.join(name), like)?;
-        }
-    }
-    disk.adopt(path, like).at("setting the owner of", path)
 }
 
 fn remove_tree_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), Error> {

@@ -15,6 +15,7 @@ mod error;
 mod fence;
 mod files;
 mod journal;
+mod owner;
 mod paths;
 mod read_ahead;
 mod real;

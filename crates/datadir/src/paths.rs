@@ -8,14 +8,18 @@
 //! <data-dir>.restore.json    the journal, which exists only while a restore is unfinished
 //! ```
 //!
-//! A data directory that is a mount point cannot be renamed, and one that holds other files must
-//! keep them. In these cases, `<data-dir>/member` replaces `<data-dir>` in all of these paths. A
-//! separate WAL directory is swapped like the data directory. If it is a mount point, its files are
-//! moved one by one.
+//! A data directory cannot be renamed if it is a mount point, or if the user may not write to its
+//! parent. One that holds other files must keep them. In these cases, `<data-dir>/member` replaces
+//! `<data-dir>` in all of these paths. A separate WAL directory is swapped like the data directory.
+//! If it is a mount point, its files are moved one by one.
+//!
+//! A directory with a mount point inside is never renamed. The mount would follow it, and return to
+//! its old path at the next boot.
 
 use crate::disk::Disk;
 use crate::error::{At, Error};
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The subdirectory of a data directory that holds etcd's database and WAL.
@@ -35,6 +39,10 @@ pub struct Place {
     pub(crate) below: &'static str,
     /// Whether the data directory is a mount point.
     is_mount_point: bool,
+    /// The active mount points inside the data directory and the WAL directory.
+    inner_mounts: Vec<PathBuf>,
+    /// The paths inside these directories at which the next boot mounts a file system.
+    inner_boot_mounts: Vec<PathBuf>,
     /// The separate WAL directory, if the member has one.
     pub wal: Option<WalPlace>,
 }
@@ -73,14 +81,63 @@ impl Place {
             is_mount_point: is_mount_point(wal_dir),
         });
         let is_mount_point = is_mount_point(data_dir);
-        Self { data_dir: data_dir.to_owned(), swapped, below, is_mount_point, wal }
+        let mut place = Self {
+            data_dir: data_dir.to_owned(),
+            swapped,
+            below,
+            is_mount_point,
+            inner_mounts: Vec::new(),
+            inner_boot_mounts: Vec::new(),
+            wal,
+        };
+        place.inner_mounts = place.select_inner(mount_points);
+        place
+    }
+
+    /// Adds the mount points of the next boot, which need not be mounted at present.
+    #[must_use]
+    pub fn with_boot_mounts(self, mount_points: &[PathBuf]) -> Self {
+        Self { inner_boot_mounts: self.select_inner(mount_points), ..self }
+    }
+
+    fn select_inner(&self, mount_points: &[PathBuf]) -> Vec<PathBuf> {
+        let is_inner = |mount: &&PathBuf| {
+            is_inside(mount, &self.data_dir)
+                || self.wal.as_ref().is_some_and(|wal| is_inside(mount, &wal.wal_dir))
+        };
+        mount_points.iter().filter(is_inner).cloned().collect()
+    }
+
+    /// Fails if moving the current data aside would take a mount along.
+    pub(crate) fn check_movable(&self) -> Result<(), Error> {
+        self.check_none_is_moved(&self.inner_mounts)
+    }
+
+    /// Like [`Self::check_movable`], and also fails if the next boot would hide new data below a
+    /// mount.
+    pub(crate) fn check_replaceable(&self) -> Result<(), Error> {
+        self.check_movable()?;
+        self.check_none_is_moved(&self.inner_boot_mounts)
+    }
+
+    fn check_none_is_moved(&self, mount_points: &[PathBuf]) -> Result<(), Error> {
+        let renamed_wal = self.wal.as_ref().filter(|wal| !wal.is_mount_point);
+        let is_moved = |mount: &&PathBuf| {
+            mount.starts_with(&self.swapped)
+                || renamed_wal.is_some_and(|wal| mount.starts_with(&wal.wal_dir))
+        };
+        let moved = mount_points.iter().find(is_moved);
+        moved.map_or(Ok(()), |mount| Err(Error::MountInside { mount_point: mount.clone() }))
     }
 
     /// The place for a new restore: only `member` is exchanged if the data directory holds anything
-    /// else.
+    /// else, or if this user may not rename it.
     pub fn for_restore(&self, disk: &dyn Disk) -> Result<Self, Error> {
         let has_other_files = names_in(disk, &self.data_dir)?.iter().any(|name| name != MEMBER);
-        Ok(if has_other_files { self.member_only() } else { self.clone() })
+        let found = disk.stat(&self.data_dir).at("inspecting", &self.data_dir)?;
+        let is_fixed =
+            found.is_some_and(|found| found.is_directory) && !disk.may_rename(&self.data_dir);
+        Ok(if has_other_files || is_fixed { self.member_only() } else { self.clone() })
     }
 
     /// The place for resuming or rolling back the last restore, judged by its journal or by the data
@@ -114,16 +171,18 @@ impl Place {
             let mut rests = stems.iter().filter_map(|stem| sibling.strip_prefix(stem));
             rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
         };
-        let has_begun = names_in(disk, &parent(&self.data_dir))?.iter().any(is_of_fence);
+        let has_begun = names_beside(disk, &self.data_dir)?.iter().any(is_of_fence);
         Ok(if has_begun { self.clone() } else { current })
     }
 
-    /// Whether the data directory holds a file that suggests that etcd has used it.
-    pub fn has_etcd_files(&self, disk: &dyn Disk) -> Result<bool, Error> {
+    /// Whether the data directory is missing, is empty, or holds a file that suggests that etcd has
+    /// used it.
+    pub fn may_be_data_dir(&self, disk: &dyn Disk) -> Result<bool, Error> {
         let is_known = |name: &String| {
             name.split(['.', '-', '_']).next() == Some(MEMBER) || KNOWN_FILES.contains(&&**name)
         };
-        Ok(names_in(disk, &self.data_dir)?.iter().any(is_known))
+        let names = names_in(disk, &self.data_dir)?;
+        Ok(names.is_empty() || names.iter().any(is_known))
     }
 
     fn member_only(&self) -> Self {
@@ -198,17 +257,50 @@ impl Place {
 
     /// The directories that restores of this place moved aside, with their timestamps.
     fn moved_aside(&self, disk: &dyn Disk) -> Result<Vec<(PathBuf, String)>, Error> {
-        let parent = parent(&self.swapped);
-        let prefix = file_name(&self.before("")).into_string().unwrap_or_default();
-        let names = disk.list(&parent).at("listing", &parent)?;
-        let times = names.iter().filter_map(|name| name.strip_prefix(&prefix));
-        let times = times.filter(|time| is_time(time));
-        Ok(times.map(|time| (self.before(time), time.to_owned())).collect())
+        let times = times_after(disk, &self.before(""))?;
+        Ok(times.into_iter().map(|time| (self.before(&time), time)).collect())
+    }
+
+    /// The timestamps in the names of all that restores and rollbacks have moved aside. The next
+    /// one needs a later timestamp, because the names must differ and give the order for rollbacks.
+    pub fn used_times(&self, disk: &dyn Disk) -> Result<Vec<String>, Error> {
+        let mut stems = Vec::new();
+        for place in self.whole().iter().chain([self]) {
+            stems.extend([place.before(""), place.undone("")]);
+        }
+        stems.extend(self.wal.iter().flat_map(|wal| [wal.before(""), wal.undone("")]));
+        let mut times = Vec::new();
+        for stem in stems {
+            times.extend(times_after(disk, &stem)?);
+        }
+        Ok(times)
     }
 }
 
+/// The timestamps that give an existing path when they are appended to `stem`.
+fn times_after(disk: &dyn Disk, stem: &Path) -> Result<Vec<String>, Error> {
+    let prefix = file_name(stem).to_string_lossy().into_owned();
+    let names = names_beside(disk, stem)?;
+    let times = names.iter().filter_map(|name| name.strip_prefix(&prefix));
+    Ok(times.filter(|time| is_time(time)).map(str::to_owned).collect())
+}
+
+/// The names in the parent directory of `path`; none if this user may not list it.
+fn names_beside(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, Error> {
+    match names_in(disk, &parent(path)) {
+        Err(Error::Io { error, .. }) if error.kind() == ErrorKind::PermissionDenied => {
+            Ok(Vec::new())
+        }
+        names => names,
+    }
+}
+
+fn is_inside(path: &Path, directory: &Path) -> bool {
+    path != directory && path.starts_with(directory)
+}
+
 /// The names in a directory; none if `path` is not a directory.
-fn names_in(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, Error> {
+pub(crate) fn names_in(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, Error> {
     match disk.stat(path).at("inspecting", path)? {
         Some(found) if found.is_directory => disk.list(path).at("listing", path),
         _ => Ok(Vec::new()),
@@ -361,6 +453,30 @@ mod tests {
         );
         let place = Place::new(Path::new("/d"), Some(Path::new("/d/member/wal")), &[]);
         assert_eq!(place.wal, None);
+    }
+
+    #[test]
+    fn a_mount_point_must_not_be_moved() {
+        for (wal, mounts, is_movable) in [
+            (None, &["/", "/d", "/d2/member"][..], true),
+            (None, &["/d", "/d/backups", "/d/member.before-T/wal"], true),
+            (Some("/w"), &["/w", "/w/other"], true),
+            (None, &["/d/member"], false),
+            (None, &["/d", "/d/member/snap"], false),
+            (Some("/d/member/wal"), &["/d/member/wal"], false),
+            (Some("/w"), &["/w/0.wal"], false),
+        ] {
+            let mounts: Vec<_> = mounts.iter().map(PathBuf::from).collect();
+            let place = Place::new(Path::new("/d"), wal.map(Path::new), &mounts);
+            assert_eq!(place.check_movable().is_ok(), is_movable, "{mounts:?}");
+        }
+    }
+
+    #[test]
+    fn a_mount_of_the_next_boot_prevents_a_restore_but_no_rollback() {
+        let place = Place::new(Path::new("/d"), None, &[]).with_boot_mounts(&["/d/member".into()]);
+        assert!(matches!(place.check_replaceable(), Err(Error::MountInside { .. })));
+        place.check_movable().unwrap();
     }
 
     #[test]

@@ -2,8 +2,9 @@
 
 use crate::disk::{Disk, Identity, Lock, NewFile, Stat};
 use crate::files::Files;
+use crate::paths::parent;
 use rekindle_os::fs::{ignore_unsupported, set_mode};
-use rustix::fs::{CWD, FlockOperation, RenameFlags, XattrFlags};
+use rustix::fs::{Access, CWD, FlockOperation, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
@@ -12,6 +13,9 @@ use std::path::Path;
 
 /// The extended attribute that holds a file's SELinux label.
 const SECURITY_LABEL: &str = "security.selinux";
+
+/// The mode bit of a directory, such as `/tmp`, in which users may rename only what they own.
+const STICKY: u32 = 0o1000;
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,6 +33,15 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::rename(from, to)
+    }
+
+    fn may_rename(&self, path: &Path) -> bool {
+        let parent = parent(path);
+        let user = rustix::process::geteuid();
+        let is_own = |path: &Path| path.metadata().is_ok_and(|found| found.uid() == user.as_raw());
+        let is_sticky = parent.metadata().is_ok_and(|found| found.mode() & STICKY != 0);
+        rustix::fs::access(&parent, Access::WRITE_OK).is_ok()
+            && (!is_sticky || user.is_root() || is_own(path) || is_own(&parent))
     }
 
     fn exchange(&self, one: &Path, other: &Path) -> io::Result<()> {
@@ -53,6 +66,8 @@ impl Disk for RealDisk {
             identity: Identity { device: found.dev(), inode: found.ino() },
             is_directory: found.is_dir(),
             mode: found.permissions().mode() & 0o7777,
+            user: found.uid(),
+            group: found.gid(),
         }))
     }
 

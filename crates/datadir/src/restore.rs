@@ -7,6 +7,7 @@
 use crate::disk::{Disk, Lock, NewFile};
 use crate::error::{At, Error};
 use crate::journal::{Journal, Made, State};
+use crate::owner::{Owner, Owners};
 use crate::paths::{Place, WalPlace, is_empty_directory, make_parents, parent};
 use crate::swap::{self, Blocker, Leg, Move, check_unlocked};
 use rekindle_bolt::{Damage, Layout, ReadAt};
@@ -89,6 +90,7 @@ pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
         }
     }
     check_is_data_dir(disk, place)?;
+    place.check_replaceable()?;
     check_log_is_known(disk, place, &place.swapped)?;
     check_unlocked(disk, &place.database_in(&place.swapped))
 }
@@ -140,7 +142,8 @@ pub struct Job<'a> {
     pub layout: Layout,
     /// The data directories to create. One pass over the source writes all of them.
     pub targets: &'a [Target],
-    /// The current time, as used in directory names: `20261120T100000Z`.
+    /// The time for directory names, such as `20261120T100000Z`. It must be later than the
+    /// [`Place::used_times`] of all targets.
     pub time: &'a str,
 }
 
@@ -267,6 +270,7 @@ pub fn plan_roll_back(disk: &dyn Disk, place: &Place) -> Result<Undo, Error> {
         };
         Error::NothingTo { verb: "roll back", target: place.data_dir.clone(), reason }
     })?;
+    place.check_movable()?;
     check_unlocked(disk, &place.database_in(&place.swapped))?;
     check_log_is_known(disk, place, &before)?;
     Ok(Undo::Finished { before, time })
@@ -351,6 +355,7 @@ fn build<'a, S: ReadAt>(
     progress: &Progress,
     stagings: &mut Vec<Staging<'a>>,
 ) -> Result<Restored, Error> {
+    let mut owners = Vec::new();
     for target in job.targets {
         check_target(disk, &target.place)?;
         let log = target.place.wal.as_ref().map(|wal| wal.before(job.time));
@@ -359,35 +364,40 @@ fn build<'a, S: ReadAt>(
                 return Err(Error::InTheWay { path: aside });
             }
         }
-        stagings.push(Staging { place: &target.place, made: Vec::new(), lock: None });
+        let place = &target.place;
+        let wal_dir = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
+        let found = Owners::find(disk, place, &place.swapped, wal_dir)?;
+        stagings.push(Staging { place, made: Vec::new(), lock: None });
         if let Some(staging) = stagings.last_mut() {
-            staging.begin(disk)?;
+            staging.begin(disk, &found)?;
         }
+        owners.push(found);
     }
-    let restored = write_databases(disk, source, job, progress)?;
-    for (target, staging) in job.targets.iter().zip(stagings.iter()) {
+    let restored = write_databases(disk, source, job, &owners, progress)?;
+    for ((target, staging), owners) in job.targets.iter().zip(stagings.iter()).zip(&owners) {
         for file in directory(job.plan, &target.member).files {
-            staging.write_file(disk, &file)?;
+            staging.write_file(disk, &file, owners)?;
         }
         staging.make_durable(disk)?;
     }
     Ok(restored)
 }
 
-/// Writes the database to all targets in one pass.
+/// Writes the database to all targets in one pass. `owners` has one entry for each target.
 fn write_databases<S: ReadAt>(
     disk: &dyn Disk,
     source: Source<'_, S>,
     job: &Job<'_>,
+    owners: &[Owners],
     progress: &Progress,
 ) -> Result<Restored, Error> {
-    let places = || job.targets.iter().map(|target| &target.place);
-    let paths: Vec<_> = places().map(|place| place.database_in(&place.part())).collect();
+    let places = job.targets.iter().map(|target| &target.place);
+    let paths: Vec<_> = places.map(|place| place.database_in(&place.part())).collect();
     let paths: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
     let Some(first) = paths.first() else { return Err(Error::Interrupted) };
     let files = disk.create_files(&paths, 0o600).at("creating", first)?;
-    for (place, path) in places().zip(&paths) {
-        adopt(disk, path, &place.swapped)?;
+    for (owners, path) in owners.iter().zip(&paths) {
+        owners.data.give(disk, path)?;
     }
     let rebuilt = rebuild(source, job.plan, job.layout, ProgressWriter { files, progress });
     if progress.stop.load(Ordering::Relaxed) {
@@ -432,7 +442,7 @@ impl Write for ProgressWriter<'_, '_> {
 
 impl Staging<'_> {
     /// Removes what an interrupted build has left, and creates the empty directories.
-    fn begin(&mut self, disk: &dyn Disk) -> Result<(), Error> {
+    fn begin(&mut self, disk: &dyn Disk, owners: &Owners) -> Result<(), Error> {
         let (part, path) = (self.place.part(), self.place.journal());
         make_parents(disk, &part)?;
         for place in self.place.whole().iter().chain([self.place]) {
@@ -444,12 +454,12 @@ impl Staging<'_> {
                 }
             }
         }
-        self.make(disk, &part, &self.place.swapped)?;
+        self.make(disk, &part, &self.place.swapped, &owners.data)?;
         self.lock = Some(disk.lock(&part).at("locking", &part)?);
         let log = self.place.wal.as_ref();
         if let Some(log) = log {
             make_parents(disk, &log.part())?;
-            self.make(disk, &log.part(), &log.wal_dir)?;
+            self.make(disk, &log.part(), &log.wal_dir, &owners.wal)?;
         }
         // The journal identifies our directories by inode, so they must exist first. A crash before
         // this point leaves only empty directories, which the next restore replaces.
@@ -462,14 +472,20 @@ impl Staging<'_> {
             let directory = part.join(self.place.strip(directory));
             if directory != part {
                 disk.create_directory(&directory, 0o700).at("creating", &directory)?;
-                adopt(disk, &directory, &self.place.swapped)?;
+                owners.data.give(disk, &directory)?;
             }
         }
         Ok(())
     }
 
-    /// Creates an empty directory with the owner and permissions of `old`, which it will replace.
-    fn make(&mut self, disk: &dyn Disk, path: &Path, old: &Path) -> Result<(), Error> {
+    /// Creates an empty directory with the permissions of `old`, which it will replace.
+    fn make(
+        &mut self,
+        disk: &dyn Disk,
+        path: &Path,
+        old: &Path,
+        owner: &Owner,
+    ) -> Result<(), Error> {
         if let Some(found) = disk.stat(path).at("inspecting", path)? {
             if !found.is_directory || !disk.list(path).at("listing", path)?.is_empty() {
                 return Err(Error::InTheWay { path: path.to_owned() });
@@ -478,7 +494,7 @@ impl Staging<'_> {
         }
         let mode = disk.stat(old).at("inspecting", old)?.map_or(0o700, |old| old.mode);
         disk.create_directory(path, mode).at("creating", path)?;
-        adopt(disk, path, old)?;
+        owner.give_directory(disk, path, old)?;
         let identity =
             found(disk, path)?.ok_or_else(|| Error::InTheWay { path: path.to_owned() })?;
         self.made.push(Made { path: path.to_owned(), identity });
@@ -496,13 +512,18 @@ impl Staging<'_> {
         }
     }
 
-    fn write_file(&self, disk: &dyn Disk, planned: &PlannedFile) -> Result<(), Error> {
+    fn write_file(
+        &self,
+        disk: &dyn Disk,
+        planned: &PlannedFile,
+        owners: &Owners,
+    ) -> Result<(), Error> {
         let Content::Bytes(bytes) = &planned.content else { return Ok(()) };
         let path = self.path_of(planned);
         let mut file = disk.create_files(&[&path], planned.mode).at("creating", &path)?;
-        match (planned.root, &self.place.wal) {
-            (Root::Wal, Some(wal)) => adopt(disk, &path, &wal.wal_dir)?,
-            _ => adopt(disk, &path, &self.place.swapped)?,
+        match planned.root {
+            Root::Wal => owners.wal.give(disk, &path)?,
+            Root::Data => owners.data.give(disk, &path)?,
         }
         file.write_all(bytes).at("writing", &path)?;
         if planned.reserve > 0 {
@@ -679,21 +700,6 @@ fn leg(disk: &dyn Disk, path: &Path, other: PathBuf) -> Result<Option<Leg>, Erro
 
 fn found(disk: &dyn Disk, path: &Path) -> Result<Option<crate::Identity>, Error> {
     Ok(disk.stat(path).at("inspecting", path)?.map(|found| found.identity))
-}
-
-/// Gives a new file or directory the owner of `old`, which it will replace. If `old` does not
-/// exist, the owner of its nearest existing ancestor is used. Otherwise an etcd with its own user
-/// could not open what root has restored.
-fn adopt(disk: &dyn Disk, path: &Path, old: &Path) -> Result<(), Error> {
-    if disk.stat(old).at("inspecting", old)?.is_some() {
-        return disk.adopt(path, old).at("setting the owner of", path);
-    }
-    let above = old.ancestors().skip(1).find(|above| matches!(disk.stat(above), Ok(Some(_))));
-    match above.map_or(Ok(()), |above| disk.adopt(path, above)) {
-        // A user other than root cannot change the owner, and stays the owner.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        adopted => adopted.at("setting the owner of", path),
-    }
 }
 
 /// Syncs the directories of a tree, the deepest first.

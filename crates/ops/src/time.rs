@@ -10,7 +10,17 @@ use rekindle_config::parse_duration;
 
 /// The current time as it is written in directory names: `20261120T100000Z`.
 pub fn filename_timestamp() -> String {
-    Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()
+    filename_timestamp_after(&[])
+}
+
+/// Like [`filename_timestamp`], but at least one second later than each of the `used` timestamps.
+pub(crate) fn filename_timestamp_after(used: &[String]) -> String {
+    const FORMAT: &str = "%Y%m%dT%H%M%SZ";
+    let next = |text: &String| {
+        let time = DateTime::strptime(FORMAT, text).ok()?.to_zoned(TimeZone::UTC).ok()?;
+        time.timestamp().checked_add(Span::new().seconds(1)).ok()
+    };
+    used.iter().filter_map(next).fold(Timestamp::now(), Ord::max).strftime(FORMAT).to_string()
 }
 
 /// Parses an absolute or relative time. A time without a zone is in this host's zone.

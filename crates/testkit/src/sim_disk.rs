@@ -412,7 +412,7 @@ impl Disk for SimDisk {
                 Node::Directory { mode, .. } => (true, *mode),
                 Node::File { mode, .. } => (false, *mode),
             };
-            Stat { identity: Identity { device: 0, inode }, is_directory, mode }
+            Stat { identity: Identity { device: 0, inode }, is_directory, mode, user: 0, group: 0 }
         };
         Ok(state.find(path).map(stat))
     }

@@ -3,12 +3,22 @@
 use crate::error::Failure;
 use std::path::{Path, PathBuf};
 
+/// The list of the file systems that are mounted at boot.
+pub(crate) const FSTAB: &str = "/etc/fstab";
+
 /// All mount points, from the fifth field of `/proc/self/mountinfo` (see proc(5)).
 pub(crate) fn mount_points() -> Result<Vec<PathBuf>, Failure> {
     let path = Path::new("/proc/self/mountinfo");
     let text =
         std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
     Ok(text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape).collect())
+}
+
+/// The mount points in fstab(5): the second field of each line.
+pub(crate) fn fstab_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
+    let lines = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let points = lines.filter_map(|line| line.split_whitespace().nth(1)).map(unescape);
+    points.filter(|point| point.is_absolute() && point.parent().is_some())
 }
 
 /// Decodes the octal escapes in a field of mountinfo or fstab(5).

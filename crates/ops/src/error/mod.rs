@@ -328,6 +328,10 @@ impl From<rekindle_datadir::Error> for Failure {
                  replaced together. If the WAL is lost, first move the member's remaining data \
                  elsewhere",
             ),
+            rekindle_datadir::Error::MountInside { .. } => Self::refused(message).remedy(
+                "stop etcd, and mount that file system at the data directory itself, with etcd's \
+                 files below member, or outside it as etcd's --wal-dir. Change /etc/fstab too",
+            ),
             rekindle_datadir::Error::NotAFile { .. } => Self::usage(message).remedy(
                 "specify a file name inside the directory, for example DIR/etcd-%Y%m%dT%H%M%SZ.db",
             ),

@@ -5,6 +5,7 @@ mod history;
 mod kubernetes;
 mod local;
 mod options;
+pub mod peer_urls;
 mod peers;
 mod prepared;
 mod preview;
@@ -131,9 +132,9 @@ fn restore_from(
     settings: &RestoreSettings,
     local: Option<&LocalEtcd>,
 ) -> Result<(), Failure> {
-    let now = time::filename_timestamp();
     separate_hosts::check(options, source, settings, local)?;
     let prepared = PreparedRestore::new(context, options, source, settings)?;
+    let now = unused_time(prepared.targets.iter().map(|target| &target.place))?;
     let changed = match &source.kind {
         SourceKind::Base(base) => base.changed_since().map_err(|error| error.to_string()),
         _ => Ok(Some(Changed::default())),
@@ -271,7 +272,7 @@ fn resume_or_roll_back(
         ));
     };
     let place = resolve_directories(data_dir, wal_dir.as_deref())?.for_last_restore(&RealDisk)?;
-    let now = unused_suffix(&place, &time::filename_timestamp());
+    let now = unused_time([&place])?;
     if options.resume {
         if options.dry_run {
             check_resume(&RealDisk, &place)?;
@@ -293,14 +294,12 @@ fn resume_or_roll_back(
     context.print(&report::completion_text(&place, &ended))
 }
 
-/// A timestamp suffix that no rolled-back directory uses yet. Two rollbacks can happen within one
-/// second.
-fn unused_suffix(place: &Place, now: &str) -> String {
-    let mut name = now.to_owned();
-    let mut number = 2;
-    while place.undone(&name).exists() {
-        name = format!("{now}-{number}");
-        number += 1;
+/// The timestamp for the names of what is moved aside. It is later than all that `places` already
+/// have, even within one second or after the clock was set back.
+fn unused_time<'a>(places: impl IntoIterator<Item = &'a Place>) -> Result<String, Failure> {
+    let mut used = Vec::new();
+    for place in places {
+        used.extend(place.used_times(&RealDisk)?);
     }
-    name
+    Ok(time::filename_timestamp_after(&used))
 }

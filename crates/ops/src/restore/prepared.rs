@@ -74,7 +74,7 @@ impl<'a> PreparedRestore<'a> {
         let mut targets = resolve_targets(&plan, &settings.directories)?;
         for Target { place, .. } in &mut targets {
             // `check_target` refuses any other directory that is not empty as a mistyped path.
-            if settings.has_local_etcd || place.has_etcd_files(&RealDisk)? {
+            if settings.has_local_etcd || place.may_be_data_dir(&RealDisk)? {
                 *place = place.for_restore(&RealDisk)?;
             }
         }

@@ -2,8 +2,9 @@
 
 use super::history::KeepHistory;
 use super::options::RestoreOptions;
+use super::peer_urls::are_same_peers;
 use super::separate_hosts::is_placeholder;
-use crate::access::mounts::mount_points;
+use crate::access::mounts::{FSTAB, fstab_mount_points, mount_points};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::local_etcd::LocalEtcd;
@@ -240,14 +241,16 @@ fn resolve_single_member(
         ))
         .remedy("set --name to the member's name in --initial-cluster, or etcd will not start"));
     };
-    if let Some(advertised) = advertised.filter(|advertised| advertised != listed) {
+    if let Some(advertised) = advertised.filter(|advertised| !is_same_member(advertised, listed)) {
         let text = |urls: &[Url]| urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",");
         return Err(Failure::refused(format!(
             "--initial-advertise-peer-urls is \"{}\", but --initial-cluster has \"{}\" for {name}",
             text(&advertised),
             text(listed)
         ))
-        .remedy("use the same peer URLs in both flags, because etcd compares them at startup"));
+        .remedy(
+            "use the same peer URLs in both flags, or host names that resolve to those addresses",
+        ));
     }
     let data_dir = merger.merge_path("data-dir", options.target.data_dir.as_ref())?;
     if data_dir.is_none() {
@@ -278,7 +281,7 @@ fn member_identity(
     let listed =
         merger.local_setting(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
     if let (Some(given), Some(listed)) = (given, listed)
-        && parse_urls(given)? != parse_urls(listed)?
+        && !is_same_member(&parse_urls(given)?, &parse_urls(listed)?)
     {
         return Err(merger.conflict_error(URLS, given, listed));
     }
@@ -308,9 +311,20 @@ fn member_identity(
     Ok((name, advertised, cluster))
 }
 
-/// The name of the member that has exactly these peer URLs.
+/// The name of the member that has these peer URLs. The same spelling takes precedence. Otherwise
+/// they must resolve to the URLs of exactly one member.
 fn member_name_at<'a>(cluster: &'a InitialCluster, urls: &[Url]) -> Option<&'a str> {
-    cluster.iter().find(|(_, listed)| *listed == urls).map(|(name, _)| name)
+    if let Some((name, _)) = cluster.iter().find(|(_, listed)| *listed == urls) {
+        return Some(name);
+    }
+    let mut matches = cluster.iter().filter(|(_, listed)| is_same_member(listed, urls));
+    let (name, _) = matches.next()?;
+    matches.next().is_none().then_some(name)
+}
+
+fn is_same_member(one: &[Url], other: &[Url]) -> bool {
+    let [one, other] = [one, other].map(|urls| urls.iter().map(Url::as_str).collect::<Vec<_>>());
+    are_same_peers(&one, &other)
 }
 
 fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
@@ -355,7 +369,9 @@ pub fn resolve_directories(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Pl
         );
         return Err(Failure::usage(message));
     }
-    Ok(Place::new(&data_dir, wal_dir.as_deref(), &mount_points()?))
+    let fstab = std::fs::read_to_string(FSTAB).unwrap_or_default();
+    let at_boot: Vec<_> = fstab_mount_points(&fstab).collect();
+    Ok(Place::new(&data_dir, wal_dir.as_deref(), &mount_points()?).with_boot_mounts(&at_boot))
 }
 
 /// Whether two paths name the same file, whatever their spelling and symbolic links. The file need
@@ -454,6 +470,24 @@ mod tests {
         assert_eq!(validate(&format!("{flags} http://h:3"), None).unwrap_err().code, Code::Refused);
     }
 
+    /// The member gets the URL of `--initial-cluster`, as with etcdutl, so all hosts agree on its ID.
+    #[test]
+    fn a_peer_may_be_a_name_in_one_flag_and_an_address_in_the_other() {
+        for (listed, advertised) in [("localhost", "127.0.0.1"), ("127.0.0.1", "localhost")] {
+            let cluster = format!("n1=http://127.0.0.2:1,n2=http://{listed}:1");
+            for name in ["--name n2", ""] {
+                let flags = format!(
+                    "{name} --initial-cluster {cluster} --initial-advertise-peer-urls http://{advertised}:1"
+                );
+                let settings = validate(&flags, None).unwrap();
+                assert_eq!(settings.initial_cluster.to_string(), cluster);
+                let (name, data_dir) = ("n2".into(), "n2.etcd".into());
+                let want = TargetDirectories::One { name, data_dir, wal_dir: None };
+                assert_eq!(settings.directories, want);
+            }
+        }
+    }
+
     #[test]
     fn contradictions_are_refused_with_both_values() {
         check_refused(
@@ -534,7 +568,7 @@ spec:
         let more = "--initial-cluster cp=https://h:2380,cp2=https://i:2380";
         let cluster = validate(more, Some(&manifest)).unwrap().initial_cluster;
         assert_eq!(cluster.to_string(), "cp=https://h:2380,cp2=https://i:2380");
-        for other in ["cp=https://h:1,cp2=https://i:2380", "cp2=https://i:2380"] {
+        for other in ["cp=https://h:1,cp2=https://i:2", "cp2=https://i:2"] {
             let refused =
                 validate(&format!("--initial-cluster {other}"), Some(&manifest)).unwrap_err();
             let want = format!(

@@ -104,14 +104,22 @@ fn a_corrupt_snapshot_does_not_replace_the_data() {
     assert_eq!(host.hash("data"), old_hash);
 }
 
-/// Two rollbacks within one second must not move data to the same directory name.
+/// A directory from the future stands for one from the same second: the clock has not passed it.
 #[test]
-fn rollbacks_in_one_second_use_distinct_directories() {
-    let directory = tempfile::tempdir().unwrap();
-    let place = resolve_directories(&directory.path().join("etcd"), None).unwrap();
-    assert_eq!(unused_suffix(&place, "T"), "T");
-    for name in ["T", "T-2"] {
-        fs::create_dir(place.undone(name)).unwrap();
+fn restores_and_rollbacks_keep_their_order_whatever_the_clock_says() {
+    let host = Host::new();
+    let (_, context) = RecordingUi::with_context(Answer::Yes);
+    fs::rename(host.path("data"), host.path("data.before-29991231T235959Z")).unwrap();
+    let mut hashes = vec![host.hash("data.before-29991231T235959Z")];
+    for keys in [6, 7, 8] {
+        fs::write(host.path("backup.db"), snapshot(keys)).unwrap();
+        restore(&context, &host.options()).unwrap();
+        hashes.push(host.hash("data"));
     }
-    assert_eq!(unused_suffix(&place, "T"), "T-3");
+    assert!(host.path("data.before-30000101T000001Z").is_dir());
+    let rollback = RestoreOptions { source: None, rollback: true, ..host.options() };
+    for hash in hashes.iter().rev().skip(1) {
+        restore(&context, &rollback).unwrap();
+        assert_eq!(host.hash("data"), *hash);
+    }
 }

@@ -2,7 +2,7 @@
 //! host's own disk and be lost with the host. Mount points are known from fstab and from earlier
 //! saves.
 
-use crate::access::mounts::{mount_points, unescape};
+use crate::access::mounts::{FSTAB, fstab_mount_points, mount_points};
 use crate::context::Context;
 use crate::error::Failure;
 use rekindle_os::advice;
@@ -17,7 +17,6 @@ use std::{fs, io};
 const MOUNTS_FILE: &str = "mounts";
 
 /// The host's configured mounts; see fstab(5).
-const FSTAB: &str = "/etc/fstab";
 
 /// Returns the device number of the file system that holds a path.
 type DeviceLookup<'a> = &'a dyn Fn(&Path) -> Option<u64>;
@@ -77,13 +76,6 @@ fn check_fstab(fstab: &str, file: &Path, mounted: &[PathBuf]) -> Result<(), Fail
         ShellCommand::new("mount").location(mount).purpose("mount the destination"),
         ", or choose another destination"
     )))
-}
-
-/// The mount points in fstab(5): the second field of each line.
-fn fstab_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
-    let lines = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let points = lines.filter_map(|line| line.split_whitespace().nth(1)).map(unescape);
-    points.filter(|point| point.is_absolute() && point.parent().is_some())
 }
 
 fn remember_with(spool: &Path, file: &Path, device: DeviceLookup<'_>) -> io::Result<()> {

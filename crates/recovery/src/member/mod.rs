@@ -202,6 +202,7 @@ impl LocalMember {
     /// Stops etcd, waits for it to exit, and fences its data directory.
     pub fn fence(&self, id: &str, why: &str) -> Result<(), Failure> {
         self.ensure_settings_match()?;
+        Fence::check_possible(&RealDisk, &self.paths)?;
         let fence = Fence::locate(&RealDisk, &self.paths, id)?;
         self.stop_then(|| fence.put(&RealDisk, why))?;
         self.wait_for_peer_urls_closed();

@@ -3,6 +3,7 @@
 use super::LocalMember;
 use crate::host::{KubeletState, ServiceManager, StartSettings, is_missing, kubelet_state};
 use crate::remedy::Action;
+use rekindle_datadir::{Error, Fence, RealDisk};
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::manifest::{Manifest, stray_etcd_manifests, stray_manifests};
@@ -74,6 +75,12 @@ impl LocalMember {
         let mut add = |message: String, remedy: Advice, is_blocking| {
             found.push(Obstacle::new(format!("{}: {message}", self.name), &remedy, is_blocking));
         };
+        if let Err(error @ Error::MountInside { .. }) =
+            Fence::check_possible(&RealDisk, &self.paths)
+        {
+            let failure = Failure::from(error);
+            add(failure.message, failure.remedy.unwrap_or_default(), true);
+        }
         for directory in self.host.written_directories(settings) {
             let existing = directory.ancestors().find(|path| path.exists());
             if let Some(Err(error)) = existing.map(|path| access(path, Access::WRITE_OK)) {

@@ -6,6 +6,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::directory::{Directory, split};
 use rekindle_os::fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -91,9 +92,12 @@ impl DurableState {
     }
 }
 
-/// Replaces a file atomically and durably.
+/// Replaces a file atomically and durably. Creates its directory, because a command may run before
+/// the agent has.
 pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    write_atomic(path, bytes, 0o666, Durability::Synced)
+    split(path)
+        .and_then(|(directory, _)| Directory::create(directory))
+        .and_then(|_| write_atomic(path, bytes, 0o666, Durability::Synced))
         .map_err(|error| Failure::io("writing", path, &error))
 }
 

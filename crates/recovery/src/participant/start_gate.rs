@@ -77,7 +77,14 @@ pub(crate) fn ensure_may_start(context: &Context, local: &LocalMember) -> Result
             .remedy(advise(context, &remedy)));
         }
     }
-    local_state::write_durably(&boot_check_path, boot.as_bytes())
+    // Without this record the check is only repeated, so a full or read-only disk blocks nothing.
+    if let Err(failure) = local_state::write_durably(&boot_check_path, boot.as_bytes()) {
+        context.warn(format!(
+            "{}; the next start of etcd will need the archive's storage again",
+            failure.message
+        ));
+    }
+    Ok(())
 }
 
 /// Suspends automatic recovery on this host until the returned lock is dropped. `None` if automatic

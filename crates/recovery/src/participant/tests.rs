@@ -162,3 +162,23 @@ fn etcd_may_not_start_while_a_promise_is_open() {
     DurableState { fenced, ..DurableState::default() }.save(&fixture.context).unwrap();
     assert_eq!(ensure_may_start(&fixture.context, &local).unwrap_err().code, Code::Refused);
 }
+
+#[test]
+fn etcd_may_start_without_a_state_directory() {
+    let fixture = Fixture::new(Answer::Yes);
+    let local = local_member(&fixture.context, &ConnectOptions::default()).unwrap();
+    std::fs::remove_dir_all(fixture.directory.path().join("state")).unwrap();
+    ensure_may_start(&fixture.context, &local).unwrap();
+    // The check was recorded, so a restart in the same boot does not need the storage.
+    std::fs::remove_dir_all(fixture.directory.path().join("archive")).unwrap();
+    ensure_may_start(&fixture.context, &local).unwrap();
+}
+
+#[test]
+fn etcd_may_start_if_the_check_cannot_be_recorded() {
+    let fixture = Fixture::new(Answer::Yes);
+    let local = local_member(&fixture.context, &ConnectOptions::default()).unwrap();
+    std::fs::create_dir(fixture.context.state_dir().unwrap().join("unattended.boot")).unwrap();
+    ensure_may_start(&fixture.context, &local).unwrap();
+    assert!(matches!(fixture.ui.events().last(), Some(UiEvent::Warning(_))));
+}

@@ -26,6 +26,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use rekindle_ops::restore::peer_urls::is_same_peer;
 use rekindle_ops::restore::{
     RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, restore,
 };
@@ -141,8 +142,12 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
         false => (ArchiveState::NoArchive, None),
         true => archives.find_prior_cluster(&local.name)?,
     };
-    let start =
-        decide_start(&local_data, &answer, &archive_state, &local.peer_urls, options.allow_fresh);
+    let own_urls = match local_data {
+        LocalData::Empty => listed_peer_urls(&local.peer_urls, &answer),
+        // A member with data is identified by its ID.
+        _ => local.peer_urls.clone(),
+    };
+    let start = decide_start(&local_data, &answer, &archive_state, &own_urls, options.allow_fresh);
     let advise = |remedy: &Remedy| {
         let peers = cluster.iter().map(|(name, urls)| {
             (name.to_owned(), urls.iter().map(|url| url.as_str().to_owned()).collect())
@@ -173,7 +178,7 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
                 archives.report_join(&local.name, cluster);
             }
             participant::record_join(context, &local)?;
-            ("join", join_settings(&local, &answer))
+            ("join", join_settings(&local, &own_urls, &answer))
         }
         StartDecision::Restore => {
             participant::ensure_no_auto_recovery(context, &local)?;
@@ -373,10 +378,24 @@ fn restore_member(
     Ok(rendezvous.publish_note(&point.archive, &local.name, note_state)?)
 }
 
-fn join_settings(local: &LocalMember, answer: &ClusterAnswer) -> Vec<(&'static str, String)> {
+/// This member's peer URLs as the cluster lists them, which may be by name instead of by address.
+fn listed_peer_urls(own_urls: &[String], answer: &ClusterAnswer) -> Vec<String> {
+    let ClusterAnswer::Serving { members, .. } = answer else { return own_urls.to_vec() };
+    let listed = || members.iter().flat_map(|member| &member.peer_urls);
+    if listed().any(|url| own_urls.contains(url)) {
+        return own_urls.to_vec();
+    }
+    listed().filter(|url| own_urls.iter().any(|own| is_same_peer(own, url))).cloned().collect()
+}
+
+fn join_settings(
+    local: &LocalMember,
+    own_urls: &[String],
+    answer: &ClusterAnswer,
+) -> Vec<(&'static str, String)> {
     let ClusterAnswer::Serving { members, .. } = answer else { return Vec::new() };
     let pairs = members.iter().flat_map(|it| {
-        let own = it.peer_urls.iter().any(|url| local.peer_urls.contains(url));
+        let own = it.peer_urls.iter().any(|url| own_urls.contains(url));
         let name = match (own, &*it.name) {
             (true, _) => local.name.clone(),
             (false, "") => format!("m{:x}", it.id),

@@ -1,4 +1,4 @@
-use super::{ReconfigureOptions, reconfigure};
+use super::{ClusterAnswer, ListedMember, ReconfigureOptions, listed_peer_urls, reconfigure};
 use crate::test_host::TestHost;
 use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_protocol::exit::Code;
@@ -48,4 +48,19 @@ fn member_must_be_in_the_initial_cluster() {
     let options = ReconfigureOptions { initial_cluster, ..options(&host) };
     assert_eq!(reconfigure(&context, &options).unwrap_err().code, Code::Usage);
     assert!(host.is_untouched());
+}
+
+#[test]
+fn a_member_that_was_added_by_name_is_found_by_its_address() {
+    let member = |url: &str| ListedMember {
+        id: 1,
+        has_started: false,
+        name: String::new(),
+        peer_urls: vec![url.to_owned()],
+        is_voter: true,
+    };
+    let members = vec![member("http://127.0.0.2:1"), member("http://localhost:1")];
+    let answer = ClusterAnswer::Serving { cluster: 1, revision: Default::default(), members };
+    let own_urls = ["http://127.0.0.1:1".to_owned()];
+    assert_eq!(listed_peer_urls(&own_urls, &answer), ["http://localhost:1"]);
 }

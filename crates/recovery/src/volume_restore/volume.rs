@@ -11,7 +11,6 @@ use rekindle_ops::restore::{resolve_directories, restore};
 use rekindle_ops::source::{Source, SourceKind};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{Request, Restored};
-use rustix::fs::Access;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -32,7 +31,7 @@ impl<'a> Volume<'a> {
         // The default WAL directory cannot be resolved while the fence is in its path.
         let wal_dir = request.wal_dir.as_deref().map(Path::new);
         let wal_dir = wal_dir.filter(|wal_dir| *wal_dir != data_dir.join("member/wal"));
-        let place = pin_if_immovable(resolve_directories(data_dir, wal_dir)?);
+        let place = resolve_directories(data_dir, wal_dir)?;
         Ok(Self { request, name: &member.name, place })
     }
 
@@ -192,18 +191,6 @@ impl<'a> Volume<'a> {
         };
         given.map_err(|error| Failure::io("setting the owner of", path, &error))
     }
-}
-
-/// Treats a data directory like a mount point if etcd's user may not write to its parent, so that
-/// only `member` is exchanged.
-fn pin_if_immovable(place: Place) -> Place {
-    let is_read_only = |parent: &Path| rustix::fs::access(parent, Access::WRITE_OK).is_err();
-    if !(place.data_dir.is_dir() && place.data_dir.parent().is_some_and(is_read_only)) {
-        return place;
-    }
-    let mut pinned = Place::new(&place.data_dir, None, std::slice::from_ref(&place.data_dir));
-    pinned.wal = place.wal;
-    pinned
 }
 
 fn staged_dirs(fence: &Fence<'_>) -> impl Iterator<Item = PathBuf> {

@@ -14,6 +14,7 @@ mod listing;
 mod members;
 mod mounts;
 mod others;
+mod owners;
 mod pages;
 mod peers;
 mod points;

@@ -3,7 +3,7 @@
 use crate::harness::rekindle;
 use crate::restore::command::restore_alone;
 use crate::restore::directories::{check_is_restored, check_is_the_old_one, snapshot, stopped};
-use crate::restore::listing::{aside, names};
+use crate::restore::listing::{aside, listing, names};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -47,5 +47,20 @@ fn mount_point_contents_are_replaced_and_rolled_back() {
     check_done(&with_mounts(&mounts, back.map(str::to_owned)));
     let members = names(&data_dir);
     assert!(members.len() == 2 && members[1].starts_with("member.undone-"), "{members:?}");
+    check_is_the_old_one(&cluster);
+}
+
+/// A mount would follow the renamed directory, and the next boot would put the old data back.
+#[test]
+fn a_mount_point_below_the_data_directory_is_refused() {
+    let cluster = stopped(&[]);
+    let (_kept, snapshot) = snapshot();
+    let before = listing(cluster.sites().dir());
+    for below in ["member", "member/wal"] {
+        let mount = cluster.member(0).data_dir().join(below);
+        let output = with_mounts(&[&mount], restore_alone(&snapshot, cluster.sites(), &["--yes"]));
+        assert_eq!(output.status.code(), Some(4), "{output:?}");
+        assert_eq!(listing(cluster.sites().dir()), before);
+    }
     check_is_the_old_one(&cluster);
 }
