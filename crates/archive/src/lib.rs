@@ -54,9 +54,9 @@ pub use keys::{
     RekeyRequest, Signer, SigningKey, SnapshotEncryptor, decrypt_stream, verify_statement,
 };
 pub use log::{
-    Change, Claim, ClaimHandle, IDLE_HEARTBEAT_INTERVAL, Journal, JournalEntry, JournalView,
-    LivenessWriter, LogEnd, LogWriter, MergeJob, MergeScheduler, Merger, PendingSegment,
-    SegmentBuilder, SourceMember, WatchedPeriod, WriterActivity, WrittenSegment,
+    Backlog, Change, Claim, ClaimHandle, IDLE_HEARTBEAT_INTERVAL, Journal, JournalEntry,
+    JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob, MergeScheduler, Merger,
+    PendingSegment, SegmentBuilder, SourceMember, WatchedPeriod, WriterActivity, WrittenSegment,
 };
 pub use names::{Epoch, is_archive_folder};
 pub use plan::entry::BaseEntry;

@@ -11,7 +11,7 @@ pub mod snapshot;
 mod status;
 
 pub use driver::api::{ArchiveOpener, Capture, CaptureOutcome, CaptureSignals, Error};
-pub use driver::archive_journals;
+pub use driver::{archive_journals, recent_journals};
 pub use machine::Machine;
 pub use machine::continuity::Tail;
 pub use machine::events::{

@@ -19,6 +19,7 @@ pub mod hashkv;
 pub mod host_files;
 pub mod import;
 pub mod init;
+pub mod journal;
 pub mod kubernetes;
 pub mod local_etcd;
 pub mod old_versions;

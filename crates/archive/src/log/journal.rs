@@ -98,41 +98,59 @@ impl Journal {
     /// The newest entry in a journal directory, read without the lock. `None` if there is none, or
     /// if opening would clear the journal.
     pub fn newest_in(directory: &Path, now: Moment) -> Result<Option<JournalEntry>, Error> {
-        let newest = list_files(directory, ENTRY_EXTENSION)?.into_iter().next_back();
-        let newest = newest.and_then(|path| JournalEntry::open(&path));
+        // The newest file is incomplete while it is being written, and after a crash.
+        let paths = list_files(directory, ENTRY_EXTENSION)?;
+        let newest = paths.iter().rev().find_map(|path| JournalEntry::open(path));
         Ok(newest.filter(|kept| !kept.is_old(now)))
     }
 
     /// The entries in a directory, without locking or changing the journal. `None` if the directory
     /// cannot be listed.
     pub(crate) fn peek(directory: &Path, timeline: TimelineId) -> Option<JournalView> {
-        let paths = list_files(directory, ENTRY_EXTENSION).ok()?;
-        let kept = paths.iter().filter_map(|path| JournalEntry::open(path)).collect();
-        Some(JournalView { timeline, entries: kept, next: None, watched: None })
+        Some(JournalView::new(timeline, Self::entries_in(directory).ok()?))
+    }
+
+    /// The complete entries in a directory, in order, read without the lock.
+    pub(super) fn entries_in(directory: &Path) -> Result<Vec<JournalEntry>, Error> {
+        let paths = list_files(directory, ENTRY_EXTENSION)?;
+        Ok(paths.iter().filter_map(|path| JournalEntry::open(path)).collect())
+    }
+
+    /// The timeline of `archive` that the journal in `directory` continues, and the last revision
+    /// that does if there is a limit.
+    pub(super) fn link_in(
+        directory: &Path,
+        archive: ArchiveId,
+    ) -> Option<(TimelineId, Option<Revision>)> {
+        parse_link(&std::fs::read_to_string(link_path(directory, archive)).ok()?)
+    }
+
+    /// The timeline of `archive` to which another host writes the changes of the journal in
+    /// `directory`.
+    pub(super) fn standby_timeline_in(directory: &Path, archive: ArchiveId) -> Option<TimelineId> {
+        TimelineId::parse(std::fs::read_to_string(standby_path(directory, archive)).ok()?.trim())
     }
 
     /// Whether the changes in a journal directory were written to `archive`, by this host or
     /// another. Does not take the lock.
     #[must_use]
     pub fn belongs_to(directory: &Path, archive: ArchiveId) -> bool {
-        let fed = directory.join(format!("{archive}.{LINK_EXTENSION}"));
-        fed.exists() || standby_path(directory, archive).exists()
+        link_path(directory, archive).exists() || standby_path(directory, archive).exists()
     }
 
     /// The timeline of `archive` that this journal continues. Set once this host has written a base
     /// backup to it, and until the cluster's history is found to have changed.
     #[must_use]
     pub fn linked_timeline(&self, archive: ArchiveId) -> Option<TimelineId> {
-        let text = std::fs::read_to_string(self.link_path(archive)).ok()?;
-        parse_link(&text).filter(|(_, until)| until.is_none()).map(|(timeline, _)| timeline)
+        let (timeline, until) = Self::link_in(&self.directory, archive)?;
+        until.is_none().then_some(timeline)
     }
 
     /// The timeline of `archive` that this journal continued only up to a revision, and that
     /// revision. Later revisions may belong to another history.
     #[must_use]
     pub fn link_limit(&self, archive: ArchiveId) -> Option<(TimelineId, Revision)> {
-        let text = std::fs::read_to_string(self.link_path(archive)).ok()?;
-        let (timeline, until) = parse_link(&text)?;
+        let (timeline, until) = Self::link_in(&self.directory, archive)?;
         Some((timeline, until?))
     }
 
@@ -268,7 +286,7 @@ impl Journal {
     }
 
     fn link_path(&self, archive: ArchiveId) -> PathBuf {
-        self.directory.join(format!("{archive}.{LINK_EXTENSION}"))
+        link_path(&self.directory, archive)
     }
 
     /// The ID that identifies this journal's owner in writer claims on a change log. Created on
@@ -489,6 +507,10 @@ fn parse_link(text: &str) -> Option<(TimelineId, Option<Revision>)> {
     Some((TimelineId::parse(timeline)?, Some(Revision::new(until.parse().ok()?)?)))
 }
 
+fn link_path(directory: &Path, archive: ArchiveId) -> PathBuf {
+    directory.join(format!("{archive}.{LINK_EXTENSION}"))
+}
+
 fn standby_path(directory: &Path, archive: ArchiveId) -> PathBuf {
     directory.join(format!("{archive}.{STANDBY_EXTENSION}"))
 }
@@ -538,6 +560,11 @@ pub struct WatchedPeriod {
 }
 
 impl JournalView {
+    /// A view of all `entries`.
+    pub(super) fn new(timeline: TimelineId, entries: Vec<JournalEntry>) -> Self {
+        Self { timeline, entries, next: None, watched: None }
+    }
+
     /// Adds the period in which the journal's host has watched the cluster. The journal cannot show
     /// that period if the cluster was idle.
     #[must_use]

@@ -5,6 +5,7 @@
 //! another writer may have claimed the log before it appeared.
 
 mod activity;
+mod backlog;
 pub(crate) mod digest_row;
 mod journal;
 mod journal_entry;
@@ -15,6 +16,7 @@ mod segment_builder;
 mod writer;
 
 pub use activity::WriterActivity;
+pub use backlog::Backlog;
 pub use journal::{Journal, JournalView, WatchedPeriod};
 pub use journal_entry::JournalEntry;
 pub use merge::{MergeJob, MergeScheduler, Merger};

@@ -18,7 +18,7 @@ mod watcher;
 mod witness;
 mod writer;
 
-pub use old_journals::archive_journals;
+pub use old_journals::{archive_journals, recent_journals};
 
 use crate::machine::Machine;
 use crate::machine::events::{Action, Event, EventTime};

@@ -47,13 +47,18 @@ pub fn archive_journals(spool: &Path, archive: ArchiveId, now: Moment) -> Vec<Jo
     of_it.filter_map(|it| Journal::newest_in(&it, now).ok().flatten()).collect()
 }
 
-/// Lists the clusters that have a journal in `spool`, each with its newest entry from the last day.
-/// The most recently captured cluster comes first.
-pub(super) fn journals(spool: &Path, now: Moment) -> Vec<(ClusterId, JournalEntry)> {
-    let newest = |directory: PathBuf| Journal::newest_in(&directory, now).ok().flatten();
-    let mut found: Vec<_> = journal_directories(spool).into_iter().filter_map(newest).collect();
-    found.sort_by_key(|newest| std::cmp::Reverse(newest.state_at));
-    found.into_iter().map(|newest| (newest.source.cluster, newest)).collect()
+/// Lists the journal directories in `spool` that have an entry from the last day, each with its
+/// newest entry. The most recently written journal comes first.
+#[must_use]
+pub fn recent_journals(spool: &Path, now: Moment) -> Vec<(PathBuf, JournalEntry)> {
+    let with_newest = |directory: PathBuf| {
+        let newest = Journal::newest_in(&directory, now).ok()??;
+        Some((directory, newest))
+    };
+    let mut found: Vec<_> =
+        journal_directories(spool).into_iter().filter_map(with_newest).collect();
+    found.sort_by_key(|(_, newest)| std::cmp::Reverse(newest.state_at));
+    found
 }
 
 /// Lists all journal directories in `spool`.

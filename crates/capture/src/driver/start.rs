@@ -69,18 +69,18 @@ impl Capture {
             now,
         };
         let most = context.cluster.only(|endpoint| !strangers.contains(endpoint))?;
-        let followed = old_journals::journals(&context.spool, now()).into_iter().next();
+        let followed = old_journals::recent_journals(&context.spool, now()).into_iter().next();
         let cluster =
             match (block_on_unless_stopped(signals.stop, &runtime, most.header())?, followed) {
                 (Ok(header), _) => ClusterId(header.cluster_id),
-                (Err(error), Some((cluster, newest)))
+                (Err(error), Some((_, newest)))
                     if error.is_transient() && !error.is_refused_by_learners() =>
                 {
                     emit(CaptureEvent::ClusterUnreachable {
                         cause: error.to_string(),
                         until: newest.last,
                     });
-                    cluster
+                    newest.source.cluster
                 }
                 (Err(error), _) => return Err(error.into()),
             };

@@ -121,7 +121,8 @@ mod tests {
         ] {
             assert_released_round_trip(line);
         }
-        // These flags are sent only to hosts that report support for them.
+        // These are sent only to hosts that report support for them.
+        assert_round_trip("deliver");
         assert_round_trip(&format!("{stage} - --compact --compact-revision=5"));
         // These flags are sent only if the user gave them.
         assert_round_trip("read -- s3://b/p --old-versions --versions-before 2026-11-20T10:00:00Z");

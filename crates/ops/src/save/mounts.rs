@@ -16,8 +16,6 @@ use std::{fs, io};
 /// File in the staging directory that lists known mount points, one per line.
 const MOUNTS_FILE: &str = "mounts";
 
-/// The host's configured mounts; see fstab(5).
-
 /// Returns the device number of the file system that holds a path.
 type DeviceLookup<'a> = &'a dyn Fn(&Path) -> Option<u64>;
 

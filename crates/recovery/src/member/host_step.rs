@@ -10,6 +10,7 @@ use rekindle_etcd::Revision;
 use rekindle_ops::arguments::{Arguments, ToArgs};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::journal::Journals;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions, check_source};
 use rekindle_protocol::exit::Code;
@@ -294,6 +295,7 @@ pub fn run_step(
             let mut report = inspect_host(&local, InspectOptions { id, since, allow_running })?;
             let connect = &local.connect_options(context, connect);
             report.asked = report.runs.then(|| query_availability(context, connect)).transpose()?;
+            report.has_journal = Journals::find(context).has_undelivered();
             print_reply(context, &report)
         }
         HostStep::Compare { initial_cluster } => {
@@ -301,7 +303,7 @@ pub fn run_step(
             let changes = local.ensure_can_start(&existing_cluster_settings(initial_cluster))?;
             print_reply(context, &changes)
         }
-        HostStep::Deliver => Ok(()),
+        HostStep::Deliver => Journals::find(context).deliver().ensure_complete(),
         HostStep::Fence { id } => {
             let why = format!(
                 "A recovery of the cluster is in progress. If it was interrupted, run `rekindle \

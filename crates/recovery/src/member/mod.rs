@@ -33,6 +33,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::manifest::USE_COMMANDS_REMEDY;
 use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, read_unit};
+use rekindle_ops::restore::peer_urls::are_same_peers;
 use rekindle_ops::restore::real_path;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
@@ -186,6 +187,13 @@ impl LocalMember {
             let log = configured.flags.entry("wal-dir".to_owned());
             log.or_insert_with(|| format!("{data_dir}/member/wal"));
         }
+        // One side may name the host, and the other give its address.
+        let is_own = |urls: &str| {
+            are_same_peers(&Vec::from_iter(urls.split(',').map(str::to_owned)), &self.peer_urls)
+        };
+        configured
+            .flags
+            .retain(|flag, urls| flag != "initial-advertise-peer-urls" || !is_own(urls));
         let own = [
             ("name", self.name.clone()),
             ("data-dir", self.paths.data_dir.display().to_string()),

@@ -40,6 +40,10 @@ pub struct Obstacle {
     pub remedy: String,
     /// Whether etcd certainly could not be restarted.
     pub is_blocking: bool,
+    /// Whether the condition matters only if the member's data is moved aside, and not if etcd is
+    /// merely started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_only_for_moves: bool,
     /// The commands of `remedy`. Older releases report none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suggestions: Vec<Suggestion>,
@@ -48,7 +52,13 @@ pub struct Obstacle {
 impl Obstacle {
     pub(super) fn new(message: String, remedy: &Advice, is_blocking: bool) -> Self {
         let suggestions = remedy.suggestions().cloned().collect();
-        Self { message, remedy: remedy.to_string(), is_blocking, suggestions }
+        Self {
+            message,
+            remedy: remedy.to_string(),
+            is_blocking,
+            is_only_for_moves: false,
+            suggestions,
+        }
     }
 
     /// The obstacle as a line of a plan.
@@ -75,12 +85,6 @@ impl LocalMember {
         let mut add = |message: String, remedy: Advice, is_blocking| {
             found.push(Obstacle::new(format!("{}: {message}", self.name), &remedy, is_blocking));
         };
-        if let Err(error @ Error::MountInside { .. }) =
-            Fence::check_possible(&RealDisk, &self.paths)
-        {
-            let failure = Failure::from(error);
-            add(failure.message, failure.remedy.unwrap_or_default(), true);
-        }
         for directory in self.host.written_directories(settings) {
             let existing = directory.ancestors().find(|path| path.exists());
             if let Some(Err(error)) = existing.map(|path| access(path, Access::WRITE_OK)) {
@@ -124,7 +128,17 @@ impl LocalMember {
                 add(message.to_owned(), remedy, state == KubeletState::Stopped);
             }
         }
+        found.extend(self.mount_obstacle());
         found
+    }
+
+    /// A file system that is mounted inside the data that a fence would move aside.
+    fn mount_obstacle(&self) -> Option<Obstacle> {
+        let error = Fence::check_possible(&RealDisk, &self.paths).err();
+        let failure = Failure::from(error.filter(|it| matches!(it, Error::MountInside { .. }))?);
+        let message = format!("{}: {}", self.name, failure.message);
+        let obstacle = Obstacle::new(message, &failure.remedy.unwrap_or_default(), true);
+        Some(Obstacle { is_only_for_moves: true, ..obstacle })
     }
 
     /// Whether etcd certainly reads the file of `flag` from `path`, and nothing creates it first.

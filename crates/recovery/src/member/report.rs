@@ -98,6 +98,11 @@ pub struct HostReport {
 }
 
 impl HostReport {
+    /// The obstacles to an operation that moves the member's data aside, or to one that does not.
+    pub(crate) fn obstacles_if(&self, moves_data: bool) -> impl Iterator<Item = &Obstacle> {
+        self.obstacles.iter().filter(move |obstacle| moves_data || !obstacle.is_only_for_moves)
+    }
+
     /// etcd's systemd unit. For an older release, it is taken from the start action.
     pub(crate) fn unit(&self) -> Option<&str> {
         self.unit.as_deref().or_else(|| {

@@ -6,13 +6,15 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::directory::{Directory, split};
+use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 const STATE_FILE: &str = "unattended.json";
+const SUPERSEDED_FILE: &str = "unattended.superseded";
 const PROCESS_LOCK_FILE: &str = "unattended.lock";
 const ACTION_LOCK_FILE: &str = "unattended.hand";
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -88,16 +90,37 @@ impl DurableState {
     /// Writes the state durably. Call this before any action that depends on the state.
     pub(super) fn save(&self, context: &Context) -> Result<(), Failure> {
         let bytes = serde_json::to_vec(self).unwrap_or_default();
-        write_durably(&state_dir(context)?.join(STATE_FILE), &bytes)
+        write_state(context, STATE_FILE, &bytes)
     }
 }
 
-/// Replaces a file atomically and durably. Creates its directory, because a command may run before
+/// The clusters that had a successor when this host last read the ledger.
+pub(super) fn superseded_clusters(context: &Context) -> BTreeSet<u64> {
+    let bytes =
+        context.state_dir().and_then(|state| std::fs::read(state.join(SUPERSEDED_FILE)).ok());
+    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// Records [`superseded_clusters`]. A failure is ignored, because the record is needed only while
+/// the ledger is unreachable.
+pub(super) fn remember_superseded(context: &Context, clusters: &BTreeSet<u64>) {
+    if superseded_clusters(context) != *clusters {
+        let bytes = serde_json::to_vec(clusters).unwrap_or_default();
+        let _ = write_state(context, SUPERSEDED_FILE, &bytes);
+    }
+}
+
+/// Replaces a file in the state directory. Creates that directory, because a command may run before
 /// the agent has.
+pub(super) fn write_state(context: &Context, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+    let state = state_dir(context)?;
+    Directory::create(&state).map_err(|error| Failure::io("creating", &state, &error))?;
+    write_durably(&state.join(name), bytes)
+}
+
+/// Replaces a file atomically and durably.
 pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    split(path)
-        .and_then(|(directory, _)| Directory::create(directory))
-        .and_then(|_| write_atomic(path, bytes, 0o666, Durability::Synced))
+    write_atomic(path, bytes, 0o666, Durability::Synced)
         .map_err(|error| Failure::io("writing", path, &error))
 }
 

@@ -221,6 +221,11 @@ impl LedgerContents {
         self.successions().next().map(|(_, succession)| succession.cluster)
     }
 
+    /// The clusters that the current one has replaced. The agents fence their members.
+    pub(super) fn superseded_clusters(&self) -> BTreeSet<u64> {
+        self.successions().next().map(|(_, newest)| newest.replaces.clone()).unwrap_or_default()
+    }
+
     pub(super) fn plan(&self, epoch: Epoch) -> Option<&PlanRecord> {
         match &self.epoch(epoch)?.decision {
             Some(DecisionRecord::Plan(planned)) => Some(planned),

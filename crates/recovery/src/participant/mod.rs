@@ -236,6 +236,7 @@ impl<'a> Participant<'a> {
         self.durable = DurableState::load(self.context)?;
         self.save_pending_unrest()?;
         let contents = self.ledger.read()?;
+        local_state::remember_superseded(self.context, &contents.superseded_clusters());
         self.answer_liveness_call(&contents)?;
         if self.init_ledger(&contents)? {
             return Ok(true);

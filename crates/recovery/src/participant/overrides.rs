@@ -1,7 +1,7 @@
 //! Manual overrides for automatic recovery.
 
 use super::ledger::Ledger;
-use super::local_state::{DurableState, auto_recovery, not_configured};
+use super::local_state::{self, DurableState, auto_recovery, not_configured};
 use super::messages::{
     Adoption, ClusterOrigin, DeadDeclaration, DecisionRecord, LedgerContents, LivenessCall,
     Succession,
@@ -144,15 +144,15 @@ fn ensure_no_agent_replies(
 }
 
 /// Whether automatic recovery has registered a successor of `cluster`, so that the agents fence its
-/// members. An unreadable ledger is only a warning, because the storage may be part of the outage.
+/// members. If the ledger is unreadable, this host's last knowledge counts, because the storage may
+/// be part of the outage.
 pub(crate) fn is_superseded(context: &Context, cluster: u64) -> bool {
     if auto_recovery(context).is_none() {
         return false;
     }
     match open_ledger(context) {
-        Ok((_, _, contents, _)) => {
-            contents.successions().next().is_some_and(|(_, last)| last.replaces.contains(&cluster))
-        }
+        Ok((_, _, contents, _)) => contents.superseded_clusters().contains(&cluster),
+        Err(_) if local_state::superseded_clusters(context).contains(&cluster) => true,
         Err(failure) => {
             context.warn(format!(
                 "cannot check whether automatic recovery will accept cluster {cluster:x}: {}",
@@ -227,9 +227,11 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
     let mut replaces = contents.clusters();
     replaces.remove(&cluster);
     let members = settings.hosts.iter().map(|host| host.name.clone()).collect();
-    let adopted = Adoption { members, succession: Succession { cluster, replaces } };
+    let succession = Succession { cluster, replaces: replaces.clone() };
+    let adopted = Adoption { members, succession };
     match ledger.publish(&format!("{:05}/decision", epoch.0), &DecisionRecord::Adopted(adopted))? {
         true => {
+            local_state::remember_superseded(context, &replaces);
             empty_start::accept_data(&local.paths.data_dir)?;
             context.print(&format!(
                 "{}: registered cluster {cluster:x} for automatic recovery (recovery attempt \

@@ -11,6 +11,7 @@ use rekindle_config::Cluster;
 use rekindle_datadir::{Fence, RealDisk};
 use rekindle_etcd::{ClusterId, MemberId};
 use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::host_pins::HostPins;
 use rekindle_ops::access::key_files::with_signing_key;
 use rekindle_ops::access::spool::Spool;
 use rekindle_ops::context::Context;
@@ -127,6 +128,7 @@ pub(super) fn publish(
     let archive =
         with_signing_key(context, open_configured(archive)?, &WriteKeyOptions::default())?;
     let spool = Spool::new(context, None, &format!("{id}.db"))?;
+    HostPins::check(context, spool.directory(), &archive, None)?;
     let origin = SnapshotOrigin {
         cluster: ClusterId(disk.cluster),
         member: MemberId(disk.member),

@@ -78,7 +78,7 @@ pub(crate) fn ensure_may_start(context: &Context, local: &LocalMember) -> Result
         }
     }
     // Without this record the check is only repeated, so a full or read-only disk blocks nothing.
-    if let Err(failure) = local_state::write_durably(&boot_check_path, boot.as_bytes()) {
+    if let Err(failure) = local_state::write_state(context, BOOT_CHECK_FILE, boot.as_bytes()) {
         context.warn(format!(
             "{}; the next start of etcd will need the archive's storage again",
             failure.message

@@ -1,8 +1,9 @@
 //! Executes the steps of automatic recovery on this host. Each step is safe to repeat after a
 //! crash.
 //!
-//! Invariants: a host votes only while it is fenced. A fence is lifted only after the ledger allows
-//! it. etcd starts on restored data only after the ledger records that start.
+//! Invariants: a host votes only while it is fenced, and after it has delivered its journal.
+//! A fence is lifted only after the ledger allows it. etcd starts on restored data only after the
+//! ledger records that start.
 
 use super::local_state::FencePromise;
 use super::messages::{
@@ -19,7 +20,9 @@ use crate::plan::unattended::{
 };
 use crate::remedy::Action;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_etcd::Revision;
 use rekindle_ops::error::Failure;
+use rekindle_ops::journal::Journals;
 use rekindle_ops::options::{MomentOptions, PointOptions};
 use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions};
 use rekindle_os::exec::find_in_path;
@@ -196,7 +199,7 @@ impl Participant<'_> {
                 steps::fence(&self.local, &self.fence_id(*epoch), FENCE_REASON)?;
                 "stopped etcd and fenced its data directory".to_owned()
             }
-            Step::Vote(epoch) => self.vote(*epoch)?,
+            Step::Vote(epoch) => self.vote(*epoch, contents)?,
             Step::Publish(epoch) => self.publish(*epoch, contents)?,
             Step::Decide(epoch, decision) => match self.decide(*epoch, decision, contents) {
                 // Give up on a plan that cannot be restored, because no other point can be restored
@@ -258,14 +261,25 @@ impl Participant<'_> {
         Ok("started etcd with its existing data".to_owned())
     }
 
-    fn vote(&mut self, epoch: Epoch) -> Result<String, Failure> {
+    fn vote(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {
         let fence = self.fence_id(epoch);
         let (data, wal) =
             steps::data_paths(&self.local, &Fence::locate(&RealDisk, &self.local.paths, &fence)?)?;
         // etcd may have started on an empty directory just before it was fenced.
         let wal_dir = wal.clone().unwrap_or_else(|| data.join("member/wal"));
         self.update_emptied_state(&data, data_dir::wal_metadata(&wal_dir).is_some())?;
-        let vote = match data_dir::facts(&data, wal.as_deref(), None) {
+        let facts = data_dir::facts(&data, wal.as_deref(), None);
+        let intact = facts.as_ref().ok().filter(|(_, fault)| fault.is_none());
+        let revision = intact.map(|(found, _)| found.revision);
+        match self.deliver_journal(revision.filter(|_| self.durable.emptied.is_none())) {
+            // Give up, because a manual recovery is impossible while the members stay fenced.
+            Err(failure) if failure.code != Code::Interrupted && self.has_wait_expired() => {
+                self.context.info(format!("recovery attempt {}: {}", epoch.0, failure.message));
+                return self.decide(epoch, &Decision::GiveUp, contents);
+            }
+            delivered => delivered?,
+        }
+        let vote = match facts {
             _ if self.durable.emptied.is_some() => Vote {
                 data: None,
                 fault: Some("etcd was started on an empty data directory".to_owned()),
@@ -289,6 +303,16 @@ impl Participant<'_> {
         };
         self.ledger.publish(&format!("{:05}/votes/{}", epoch.0, self.local.name), &vote)?;
         Ok(message)
+    }
+
+    /// Delivers this host's journal, unless the member's intact data at `revision` has its writes.
+    /// A plan needs every host's vote, so its point is chosen after all deliveries.
+    fn deliver_journal(&self, revision: Option<i64>) -> Result<(), Failure> {
+        let journals = Journals::find(self.context);
+        if journals.last_revision().map(Revision::get) <= revision {
+            return Ok(());
+        }
+        journals.deliver().ensure_settled()
     }
 
     fn disk_summary(&self, found: &data_dir::MemberDataReport) -> DiskSummary {

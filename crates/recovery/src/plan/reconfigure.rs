@@ -5,6 +5,7 @@
 
 use super::replace::ListedMember;
 use crate::remedy::{Action, Host, Remedy};
+use std::collections::BTreeSet;
 
 /// The contents of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,6 +251,10 @@ const NOTE_TTL_MS: i64 = 15 * 60 * 1000;
 const NOTE_REFRESH_MS: i64 = NOTE_TTL_MS / 3;
 
 impl HostNote {
+    fn is_recent(&self, now: i64) -> bool {
+        now.abs_diff(self.at_ms) <= NOTE_TTL_MS.unsigned_abs()
+    }
+
     /// The note's object name, relative to the notes directory. The name encodes the whole note.
     #[must_use]
     pub(crate) fn name(&self) -> String {
@@ -288,7 +293,7 @@ impl HostNote {
 /// be unknown.
 #[must_use]
 pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Option<NoteState> {
-    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
+    let last = last_note(notes, own);
     match last.map(|note| note.state) {
         // The restore succeeded, but was interrupted before it wrote its note.
         Some(NoteState::Restoring(revision)) => Some(NoteState::Restored { revision, cluster }),
@@ -305,7 +310,7 @@ pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Op
 /// repeating.
 #[must_use]
 pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
-    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
+    let last = last_note(notes, own);
     last.is_some_and(|last| {
         last.state == said && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
     })
@@ -325,6 +330,35 @@ pub(crate) fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
     notes.filter_map(of).max().map(|(_, cluster)| cluster)
 }
 
+/// The revisions of `cluster` that hosts other than `own` are restoring or have just restored. The
+/// first is the one to adopt: that of a finished restore, or else the one that was chosen first.
+#[must_use]
+pub(crate) fn chosen_revisions(
+    notes: &[HostNote],
+    own: &str,
+    all: &[String],
+    cluster: u64,
+    now: i64,
+) -> Vec<i64> {
+    let choice = |name: &String| {
+        let note = last_note(notes, name).filter(|note| name != own && note.is_recent(now))?;
+        match note.state {
+            // The restore that created `cluster` belongs to an earlier loss.
+            NoteState::Restored { revision, cluster: created } if created != cluster => {
+                Some((0, note.at_ms, revision))
+            }
+            NoteState::Restoring(revision) => Some((1, note.at_ms, revision)),
+            _ => None,
+        }
+    };
+    let choices = BTreeSet::from_iter(all.iter().filter_map(choice));
+    choices.into_iter().map(|(_, _, revision)| revision).collect()
+}
+
+fn last_note<'a>(notes: &'a [HostNote], member: &str) -> Option<&'a HostNote> {
+    notes.iter().filter(|note| note.member == member).max_by_key(|note| note.at_ms)
+}
+
 /// Counts the hosts, including this one, that report lost data or a restore from `revision`.
 /// Returns 0 if this host was already restored from that point, because a second restore would
 /// discard writes that it has acknowledged since.
@@ -341,10 +375,9 @@ pub(crate) fn count_lost_hosts(
         return 0;
     }
     let is_gone = |name: &&String| {
-        let last = notes.iter().filter(|note| note.member == **name).max_by_key(|note| note.at_ms);
-        let is_recent = |note: &&HostNote| now.abs_diff(note.at_ms) <= NOTE_TTL_MS.unsigned_abs();
+        let last = last_note(notes, name).filter(|note| note.is_recent(now));
         let is_gone = |said| said == NoteState::DataLost || said == NoteState::Restoring(revision);
-        last.filter(is_recent).is_some_and(|note| is_gone(note.state) || is_restored(note))
+        last.is_some_and(|note| is_gone(note.state) || is_restored(note))
     };
     all.iter().filter(is_gone).count()
 }
@@ -490,6 +523,22 @@ mod tests {
         }
         assert_eq!(HostNote::parse("a/5-other"), None);
         assert_eq!(HostNote::parse("a/5-gone-5"), None);
+    }
+
+    #[test]
+    fn a_host_adopts_the_point_that_others_have_chosen() {
+        let all = ["a", "b", "c"].map(str::to_owned);
+        let chosen = |notes: &[HostNote]| chosen_revisions(notes, "a", &all, 7, 100);
+        let restoring = |member, at, revision| note(member, at, NoteState::Restoring(revision));
+        let restored = |cluster| note("c", 9, NoteState::Restored { revision: 60, cluster });
+        assert_eq!(chosen(&[restoring("a", 1, 40), restoring("b", 3, 50)]), [50]);
+        assert_eq!(chosen(&[restoring("b", 3, 50), restoring("c", 2, 60)]), [60, 50]);
+        assert_eq!(chosen(&[restoring("b", 3, 50), restored(8)]), [60, 50]);
+        let withdrawn = [restoring("b", 3, 50), note("b", 4, NoteState::DataLost)];
+        let expired = [restoring("b", -NOTE_TTL_MS, 50)];
+        for notes in [&withdrawn[..], &expired, &[restored(7)]] {
+            assert!(chosen(notes).is_empty(), "{notes:?}");
+        }
     }
 
     #[test]

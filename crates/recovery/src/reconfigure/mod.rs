@@ -353,7 +353,7 @@ fn restore_member(
     };
     // `Restoring` allows a retry after a failure. `Restored` prevents a second restore from the
     // same point.
-    rendezvous.publish_note(&point.archive, &local.name, NoteState::Restoring(point.revision))?;
+    rendezvous.choose(point, &local.name)?;
     // As root, the restore creates files that the unit's user could not open.
     let is_unit = |etcd: &LocalEtcd| matches!(etcd.supervisor, Supervisor::Systemd { .. });
     let is_for_unit =

@@ -2,19 +2,21 @@
 //! through the archives' storage.
 
 use crate::plan::reconfigure::{
-    ArchiveState, HostNote, NoteState, correcting_note, count_lost_hosts, is_already_noted,
-    last_cluster,
+    ArchiveState, HostNote, NoteState, chosen_revisions, correcting_note, count_lost_hosts,
+    is_already_noted, last_cluster,
 };
 use jiff::Timestamp;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::points::{Catalog, Selector};
 use rekindle_archive::{Archive, StoreError, StoreErrorKind};
 use rekindle_etcd::{ClusterFault, ClusterId, InitialCluster};
-use rekindle_ops::access::archive::try_open_archive;
+use rekindle_ops::access::archive::{open_archive_at, try_open_archive};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::journal::Journals;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::source::{ArchivePoint, AuthPolicy};
+use rekindle_protocol::exit::Code;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -45,9 +47,13 @@ pub(super) struct Rendezvous {
     directory: String,
 }
 
-/// The newest restore point found in an archive.
+/// The restore point to use from an archive: the one that other hosts have chosen, or else the
+/// newest.
 pub(super) struct NewestPoint {
     pub archive: Archive,
+    cluster: ClusterId,
+    /// Whether another host is restoring this point, or has restored it.
+    is_chosen: bool,
     pub revision: i64,
     pub timeline: TimelineId,
     /// Whether the point belongs to the cluster that these hosts were last part of.
@@ -67,6 +73,30 @@ impl Rendezvous {
         let name =
             |it: &str| HostNote::parse(it.strip_prefix(&*self.directory)?.strip_prefix('/')?);
         Ok(listed.iter().filter_map(|it| name(&it.name)).collect())
+    }
+
+    /// The revisions of `cluster` that other hosts have chosen.
+    fn chosen_by_others(&self, notes: &[HostNote], own_name: &str, cluster: ClusterId) -> Vec<i64> {
+        let now = Timestamp::now().as_millisecond();
+        chosen_revisions(notes, own_name, &self.members, cluster.0, now)
+    }
+
+    /// Announces that this host restores `point`. Fails if another host has chosen differently: of
+    /// two that announce at once, at least one sees the other.
+    pub(super) fn choose(&self, point: &NewestPoint, own_name: &str) -> Result<(), Failure> {
+        self.publish_note(&point.archive, own_name, NoteState::Restoring(point.revision))?;
+        let notes = self.read_notes(&point.archive)?;
+        let chosen = self.chosen_by_others(&notes, own_name, point.cluster);
+        let Some(other) = chosen.into_iter().find(|revision| *revision != point.revision) else {
+            return Ok(());
+        };
+        self.publish_note(&point.archive, own_name, NoteState::DataLost)?;
+        let message = format!(
+            "{own_name}: another host has chosen to restore revision {other} instead of {}",
+            point.revision
+        );
+        Err(Failure::new(Code::Transient, message)
+            .remedy("wait for the next start of etcd, which repeats this check"))
     }
 
     /// Publishes a note about the state of `member`'s data to all hosts that use this archive.
@@ -99,7 +129,30 @@ impl CandidateArchives {
         if self.locations.is_empty() {
             return Ok((ArchiveState::NoArchive, None));
         }
-        let point = match self.newest_point() {
+        // The note tells the other hosts that this one has nothing more to deliver.
+        let open = |location: &String| open_archive_at(&self.context, location, &self.store);
+        let delivery =
+            Journals::find(&self.context).deliver_to(self.locations.iter().map(open), &self.keys);
+        if let Err(failure) = delivery.ensure_settled() {
+            return Ok((ArchiveState::Unreachable(failure.message), None));
+        }
+        let found = self.report_data_lost(own_name)?;
+        match found {
+            // The last host may have delivered its journal after this one had read the archives.
+            (ArchiveState::Cluster { gone, all }, _) if gone >= all => {
+                self.report_data_lost(own_name)
+            }
+            _ => Ok(found),
+        }
+    }
+
+    /// Finds the point to restore, records in its archive that this host's data is lost, and counts
+    /// the hosts that have done so.
+    fn report_data_lost(
+        &self,
+        own_name: &str,
+    ) -> Result<(ArchiveState, Option<NewestPoint>), Failure> {
+        let point = match self.newest_point(own_name) {
             (_, Some(unreachable)) => return Ok((ArchiveState::Unreachable(unreachable), None)),
             (None, None) => return Ok((ArchiveState::Empty, None)),
             (Some(point), None) => point,
@@ -120,13 +173,14 @@ impl CandidateArchives {
 
     /// Returns the newest point of all archives, and the error of an archive that could not be
     /// read.
-    fn newest_point(&self) -> (Option<NewestPoint>, Option<String>) {
+    fn newest_point(&self, own_name: &str) -> (Option<NewestPoint>, Option<String>) {
         let (mut newest, mut unreachable) = (None::<NewestPoint>, None);
         for location in &self.locations {
-            match self.newest_point_in(location) {
+            match self.newest_point_in(location, own_name) {
                 Ok(Some(point)) => {
                     // A recovered cluster may have a lower revision than its predecessor.
-                    let rank = |it: &NewestPoint| (it.is_from_last_cluster, it.revision);
+                    let rank =
+                        |it: &NewestPoint| (it.is_from_last_cluster, it.is_chosen, it.revision);
                     if newest.as_ref().is_none_or(|newest| rank(&point) > rank(newest)) {
                         newest = Some(point);
                     }
@@ -140,7 +194,11 @@ impl CandidateArchives {
 
     /// Returns `None` only if the archive has never held a cluster. Unreadable contents are an
     /// error.
-    fn newest_point_in(&self, location: &str) -> Result<Option<NewestPoint>, String> {
+    fn newest_point_in(
+        &self,
+        location: &str,
+        own_name: &str,
+    ) -> Result<Option<NewestPoint>, String> {
         let archive = try_open_archive(&self.context, location, &self.store)
             .map_err(|failure| failure.message)?;
         let archive = archive.ok_or_else(|| format!("no archive found at {location}"))?;
@@ -166,9 +224,15 @@ impl CandidateArchives {
         let policy = AuthPolicy::Enforce(None);
         let point = ArchivePoint::open(&self.context, archive.clone(), &self.keys, &latest, policy)
             .map_err(|failure| failure.message)?;
+        // What has reached the archive since another host chose its point is left out.
+        let (cluster, newest) = (point.entry.cluster(), point.revision().get());
+        let chosen = self.rendezvous.chosen_by_others(&notes, own_name, cluster);
+        let chosen = chosen.first().copied().filter(|chosen| *chosen <= newest);
         Ok(Some(NewestPoint {
             archive,
-            revision: point.revision().get(),
+            cluster,
+            is_chosen: chosen.is_some(),
+            revision: chosen.unwrap_or(newest),
             timeline: point.entry.timeline(),
             is_from_last_cluster: last.is_some(),
         }))
@@ -177,7 +241,7 @@ impl CandidateArchives {
     /// Records that this host joins `cluster`. A member that joins acknowledges writes, so it must
     /// not be restored from the newest point later. Failures are ignored.
     pub(super) fn report_join(&self, own_name: &str, cluster: u64) {
-        if let (Some(point), _) = self.newest_point() {
+        if let (Some(point), _) = self.newest_point(own_name) {
             let state = NoteState::Restored { revision: point.revision, cluster };
             let _ = self.rendezvous.publish_note(&point.archive, own_name, state);
         }

@@ -72,7 +72,10 @@ fn settings_match_etcd(it: &Proposal<'_>) -> Result<(), Failure> {
 }
 
 fn etcd_can_be_restarted(it: &Proposal<'_>) -> Result<(), Failure> {
-    Obstacle::ensure_none_blocks(it.survey.reports.iter().flat_map(|host| &host.obstacles))
+    let reports = &it.survey.reports;
+    // Running members are fenced to inspect their data.
+    let moves_data = it.restores() || reports.iter().any(|host| host.runs);
+    Obstacle::ensure_none_blocks(reports.iter().flat_map(|host| host.obstacles_if(moves_data)))
 }
 
 fn compaction_is_possible(it: &Proposal<'_>) -> Result<(), Failure> {

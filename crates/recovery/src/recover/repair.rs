@@ -150,7 +150,9 @@ impl Recovery<'_> {
             }
         }
         self.ensure_no_foreign_fence(&reports)?;
-        let changed = repairs.iter().flat_map(|(at, _)| &reports[*at].obstacles);
+        let changed = repairs
+            .iter()
+            .flat_map(|(at, repair)| reports[*at].obstacles_if(*repair == MemberRepair::Replace));
         crate::member::Obstacle::ensure_none_blocks(changed)
     }
 

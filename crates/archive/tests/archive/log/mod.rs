@@ -1,6 +1,7 @@
 //! Tests of the captured log: the writer's claim, the journal, and base backups that are compared
 //! with the log.
 
+mod backlog;
 mod bases;
 mod changed;
 mod damaged;

@@ -1,6 +1,7 @@
 //! Tests of automatic recovery (`rekindle unattended`) against real clusters.
 
-use crate::harness::{DEADLINE, done, rekindle, told};
+use crate::harness::{DEADLINE, done, failed, rekindle, told};
+use crate::recovery::journal::strand_writes;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::Host;
@@ -161,6 +162,51 @@ fn recovers_automatically_after_losing_all_disks() {
     // A second loss restores the same point, because nothing was saved since.
     scene.hosts.iter().for_each(Host::lose);
     guards.have(10);
+}
+
+/// The archive was unreachable when the disks were lost, so only a journal has the last writes.
+#[test]
+fn restores_the_writes_of_a_journal() {
+    let scene = Scene::new(3);
+    let _captures = strand_writes(&scene, &["m1"]);
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    scene.hosts.iter().for_each(Host::lose);
+    guards.have(10);
+}
+
+/// The agents would fence the old cluster, also if they learn of its successor only later.
+#[test]
+fn a_registered_recovery_is_not_rolled_back() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    scene.save();
+    scene.fill(5, 9);
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    (0..3).for_each(|number| guards.end(number));
+    let (archive, config) = (scene.path("archive"), format!("--config={}", scene.path("m0.yaml")));
+    let recover =
+        |words: &[&str]| scene.recover(&[&[&*config, "--allow-healthy-cluster"], words].concat());
+    done(recover(&[&archive, "--from=backup", "--resume=r1"]));
+    let check_refused = || {
+        let refused = failed(4, recover(&["--resume=r1", "--rollback"]));
+        assert!(refused.contains("the agents would stop the old one"), "{refused}");
+    };
+    check_refused();
+    fs::rename(&archive, scene.path("away")).unwrap();
+    check_refused();
+    fs::rename(scene.path("away"), &archive).unwrap();
+    (0..3).for_each(|number| guards.begin(number));
+    guards.ready();
+    scene.has(5);
+    // The refusal advises this way back.
+    let old_data = format!("{}.fenced-r1", scene.hosts.host(0).data_dir.display());
+    (0..3).for_each(|number| guards.end(number));
+    done(recover(&[&old_data]));
+    (0..3).for_each(|number| guards.begin(number));
+    guards.ready();
+    scene.has(9);
 }
 
 /// After a power cut, the members restart with their data. One host has changed its signing key.

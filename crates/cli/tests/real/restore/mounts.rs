@@ -4,6 +4,8 @@ use crate::harness::rekindle;
 use crate::restore::command::restore_alone;
 use crate::restore::directories::{check_is_restored, check_is_the_old_one, snapshot, stopped};
 use crate::restore::listing::{aside, listing, names};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Hosts, Members};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -48,6 +50,33 @@ fn mount_point_contents_are_replaced_and_rolled_back() {
     let members = names(&data_dir);
     assert!(members.len() == 2 && members[1].starts_with("member.undone-"), "{members:?}");
     check_is_the_old_one(&cluster);
+}
+
+/// `recover` and `replace` move the data aside with the same step, which must fail before it stops etcd.
+#[test]
+fn a_member_with_a_mount_point_below_its_data_directory_is_not_fenced() {
+    let hosts = Hosts::start(Version::LATEST, Members(1), false);
+    let host = hosts.host(0);
+    let on_host = |step: &str| {
+        let words = [
+            "on-host".to_owned(),
+            format!("--endpoints={}", host.client_url),
+            format!("--name={}", host.name),
+            format!("--data-dir={}", host.data_dir.display()),
+            format!("--initial-advertise-peer-urls={}", host.peer_url),
+            format!("--start-command={}", host.start),
+            format!("--stop-command={}", host.stop),
+            step.to_owned(),
+            "--id=r1".to_owned(),
+        ];
+        with_mounts(&[&host.data_dir.join("member/wal")], words)
+    };
+    let report: serde_json::Value = serde_json::from_slice(&on_host("look").stdout).unwrap();
+    let obstacle = &report["obstacles"][0];
+    assert!(obstacle["isBlocking"] == true && obstacle["isOnlyForMoves"] == true, "{report}");
+    let refused = on_host("fence");
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    hosts.put("alive", "1");
 }
 
 /// A mount would follow the renamed directory, and the next boot would put the old data back.

@@ -1,0 +1,62 @@
+//! Tests of delivering a journal without a capture.
+
+use super::following::Following;
+use crate::keyspaces::{Keyspace, advance, cut, now, now_is, revision};
+use rekindle_archive::{Backlog, Error, GRACE_PERIOD_MS, Journal};
+
+/// The journal of a standby that has received `ranges` of `keyspace`, long after the writer.
+fn standby(following: &Following, keyspace: &Keyspace, ranges: &[(i64, i64)]) -> Journal {
+    advance(60_000);
+    let directory = following.saving.spool.path().join("standby");
+    let mut journal = Journal::open(&directory, 1 << 30, now_is()).unwrap();
+    journal.clear().unwrap();
+    for (first, last) in ranges {
+        journal.add(&cut(keyspace, *first, *last)).unwrap();
+    }
+    journal.link_as_standby(following.saving.archive.id(), following.writer.timeline()).unwrap();
+    journal
+}
+
+fn find(following: &Following, journal: &Journal) -> Option<Backlog> {
+    Backlog::find(&following.saving.archive, journal.directory(), now_is()).unwrap()
+}
+
+#[test]
+fn the_writers_journal_is_delivered_up_to_its_limit() {
+    let mut following = Following::new();
+    let (archive, end) = (following.saving.archive.clone(), following.end);
+    following.write(10);
+    following.journal.link(archive.id(), following.writer.timeline()).unwrap();
+    following.journal.add(&cut(&following.keyspace, end + 1, end + 5)).unwrap();
+    following.journal.limit_all_links().unwrap();
+    following.journal.add(&cut(&following.keyspace, end + 6, end + 10)).unwrap();
+    let backlog = find(&following, &following.journal).unwrap();
+    assert_eq!(backlog.deliver(&archive, "here", now).unwrap(), revision(end + 5));
+    assert!(matches!(following.writer.check_claim(), Err(Error::WriterSuperseded { .. })));
+    let rest = find(&following, &following.journal).unwrap();
+    assert_eq!((rest.archived(), rest.is_deliverable()), (revision(end + 5), false));
+    advance(GRACE_PERIOD_MS);
+    assert!(find(&following, &following.journal).is_none());
+}
+
+#[test]
+fn a_standbys_journal_is_delivered_only_if_it_continues_the_log() {
+    let mut following = Following::new();
+    let (mut other, base) = (following.keyspace.clone(), following.end);
+    following.write(5);
+    following.follow();
+    following.write(5);
+    (0..10).for_each(|_| other.write(&[("/always", false)], 100));
+    let (keyspace, whole) = (&following.keyspace, [(base + 1, base + 10)]);
+    for (keyspace, ranges) in
+        [(&other, &whole[..]), (keyspace, &[(base + 1, base + 5), (base + 7, base + 10)])]
+    {
+        let journal = standby(&following, keyspace, ranges);
+        assert!(!find(&following, &journal).unwrap().is_deliverable(), "{ranges:?}");
+    }
+    let journal = standby(&following, keyspace, &whole);
+    let backlog = find(&following, &journal).unwrap();
+    let reached = backlog.deliver(&following.saving.archive, "there", now).unwrap();
+    assert_eq!(reached, revision(base + 10));
+    assert!(find(&following, &journal).is_none());
+}
