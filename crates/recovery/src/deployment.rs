@@ -2,7 +2,7 @@
 //! distribution that owns the cluster.
 
 use crate::health::{Finding, FindingKind};
-use crate::remedy::{Action, Remedy};
+use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, env_var, etcdctl_var};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -104,12 +104,14 @@ pub(crate) fn runbook_remedy() -> Remedy {
 /// The remedy for `finding` if a distribution owns etcd. `None` if the usual one applies.
 pub(crate) fn distribution_remedy(finding: &Finding) -> Option<Remedy> {
     let suggests = |action| finding.remedy.suggests(action);
-    Some(if suggests(Action::Salvage) {
+    Some(if finding.kind == FindingKind::Damaged && suggests(Action::Recover) {
         remedy![
             "follow the distribution's own procedure, which ",
             Action::Runbook,
-            " prints. Without a backup or a healthy member, first create a snapshot with ",
-            Action::Salvage
+            " prints. Without a backup or a healthy member, create a snapshot with ",
+            Action::Salvage,
+            ", and follow ",
+            Action::RunbookSalvaged
         ]
     } else if suggests(Action::RecoverCopy) {
         remedy![
@@ -128,9 +130,9 @@ pub(crate) fn distribution_remedy(finding: &Finding) -> Option<Remedy> {
         ]
     } else if finding.kind == FindingKind::NoData {
         remedy![
-            "check for a missing mount (",
-            Action::ListMounts,
-            ", /etc/fstab). If the data is lost, follow the distribution's own procedure, which ",
+            "check that etcd's disk is mounted",
+            Action::ListMounts.described(Host::Here),
+            ". If the data is lost, follow the distribution's own procedure, which ",
             Action::Runbook,
             " prints"
         ]
@@ -190,7 +192,6 @@ mod tests {
             let remedy = distribution_remedy(&finding).unwrap();
             assert!(remedy.suggests(Action::Runbook), "{remedy:?}");
             assert!(!remedy.actions().any(Action::changes_members), "{remedy:?}");
-            assert!(!remedy.suggests(Action::RestoreSalvaged), "{remedy:?}");
         }
     }
 }

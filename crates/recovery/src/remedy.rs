@@ -28,8 +28,6 @@ pub(crate) mod input {
     pub(crate) const FILE: Input = Input::new("FILE", "the path of the file");
     pub(crate) const HOST: Input = Input::new("HOST", "the ssh destination of the member's host");
     pub(crate) const IDENTITY_FILE: Input = Input::IDENTITY_FILE;
-    pub(crate) const INITIAL_CLUSTER: Input =
-        Input::new("INITIAL-CLUSTER", "the name and peer URL of each member, as NAME=URL");
     pub(crate) const MEMBER: Input = Input::new("MEMBER", "the name of the member to keep");
     pub(crate) const MEMBER_ID: Input = Input::new("MEMBER-ID", "the member's ID, in hexadecimal");
     pub(crate) const MEMBER_URL: Input = Input::new("MEMBER-URL", "the member's client URL");
@@ -93,6 +91,7 @@ actions! {
     Doctor: "diagnose the cluster, the host's member and the backups",
     DoctorWithKey: "diagnose the contents of the encrypted archive",
     Runbook: "print the recovery procedure",
+    RunbookSalvaged: "print the procedure that restores the salvaged keys",
     Defragment: "defragment the members with much unused space",
     DefragmentAll: "defragment all members",
     Compact: "discard the history of all keys",
@@ -113,6 +112,7 @@ actions! {
     RecoverCopy: "restore the cluster from the copy of the member's data",
     RecoverMember: "restore the cluster from one member's data",
     RecoverPoint: "restore the cluster to a restore point",
+    RecoverFarthest: "restore the cluster to the highest revision that it had reached",
     RecoverResume: "resume the unfinished recovery",
     RecoverRollback: "roll back the unfinished recovery",
     RecoverSaved: "restore the cluster from the member's snapshot",
@@ -137,9 +137,6 @@ actions! {
     // The member's files.
     Status: "show the state of the member's data",
     Salvage: "write the readable keys to a snapshot",
-    MoveData: "move the member's data aside",
-    RestoreDirectory: "create a cluster of one member from the data that was moved aside",
-    RestoreSalvaged: "create a cluster of one member from the salvaged keys",
     RestoreResume: "finish the interrupted restore",
     RestoreRollback: "undo the interrupted restore",
     ChmodData: "make the data directory private",
@@ -172,6 +169,11 @@ impl Action {
         Remedy { parts: vec![Part::Command { action: self, host, is_shown: false }] }
     }
 
+    /// Whether the action repairs this host's stopped member, and so must be able to start it.
+    pub(crate) fn starts_member(self) -> bool {
+        matches!(self, Self::Replace | Self::Recover | Self::RecoverCopy | Self::RecoverFarthest)
+    }
+
     /// Whether the action changes the membership or replaces the cluster.
     pub(crate) fn changes_members(self) -> bool {
         matches!(
@@ -188,12 +190,22 @@ impl Action {
                 | Self::RecoverCopy
                 | Self::RecoverMember
                 | Self::RecoverPoint
+                | Self::RecoverFarthest
                 | Self::RecoverResume
                 | Self::RecoverRollback
                 | Self::RecoverSaved
                 | Self::RecoverSnapshot
         )
     }
+}
+
+/// The remedy for members that are stopped, lost or corrupt.
+pub(crate) fn recover_cluster() -> Remedy {
+    remedy![
+        "run ",
+        Action::Recover,
+        ". It inspects every member, and asks before it runs the plan that loses the least data"
+    ]
 }
 
 /// The remedy for a user whose command would interfere with an automatic recovery.
@@ -249,6 +261,13 @@ impl Remedy {
             Part::Complete(_) => None,
             Part::Command { action, .. } => Some(*action),
         })
+    }
+
+    /// The remedy up to its first displayed command, if it displays several.
+    pub(crate) fn first_step(&self) -> Option<Self> {
+        let is_shown = |part: &Part| matches!(part, Part::Command { is_shown: true, .. });
+        let (first, rest) = self.parts.split_at(self.parts.iter().position(is_shown)? + 1);
+        rest.iter().any(is_shown).then(|| Self { parts: first.to_vec() })
     }
 
     pub(crate) fn suggests(&self, wanted: Action) -> bool {

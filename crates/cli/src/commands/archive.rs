@@ -102,9 +102,10 @@ pub(crate) struct VerifyArgs {
 
 /// Export a restore point as a plain etcd snapshot file.
 ///
-/// The file contains the keys, values, users, leases and members of the restore point, and `etcdutl
-/// snapshot restore` accepts it. The file gets its final name only after it has been read back and
-/// its HashKV verified.
+/// The source may also be a snapshot, even a compressed or encrypted one, or a stopped member's data
+/// directory. The file contains the keys, values, users, leases and members of the source, and
+/// `etcdutl snapshot restore` accepts it. The file gets its final name only after it has been read
+/// back and its HashKV verified.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ExportArgs {
     #[command(flatten)]

@@ -13,10 +13,12 @@ use rekindle_recovery::diagnose::{DoctorOptions, diagnose};
 
 /// Diagnose problems with the cluster, this host's member, certificates and backups
 ///
-/// Each finding comes with evidence and a suggested fix. For the most complete result, run the
-/// command as root on a member's host. It writes a small temporary file next to the data directory
-/// to measure disk latency, and changes nothing else. If a distribution manages etcd and a recovery
-/// is needed, the command prints that distribution's own procedure.
+/// The report starts with a verdict and the command to run, followed by the findings and their
+/// evidence. For the most complete result, run the command as root on a member's host. It writes a
+/// small temporary file next to the data directory to measure disk latency, and changes nothing
+/// else. On a healthy cluster, it uses ssh to test that a recovery could reach the other members'
+/// hosts. If a distribution manages etcd and a recovery is needed, the command prints that
+/// distribution's own procedure.
 ///
 /// Exit codes: 0 no critical problem; 10 at least one critical problem.
 #[derive(Debug, ClapArgs)]

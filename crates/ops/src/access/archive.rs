@@ -74,7 +74,7 @@ pub fn try_open_archive(
 /// Like [`try_open_archive`], for a location that may name a snapshot object instead. A host that
 /// only handles snapshots may lack the permission to list, and S3 then denies it access to a
 /// missing `archive.json`.
-pub(crate) fn try_open_archive_or_snapshot(
+pub fn try_open_archive_or_snapshot(
     context: &Context,
     location: &str,
     store: &StorageOptions,

@@ -1,12 +1,13 @@
-//! `rekindle archive export`: writes a restore point as a snapshot file.
+//! `rekindle archive export`: writes a restore point, or any other source, as a plain snapshot file.
 //!
 //! The file is written sequentially, then read back and verified before it gets its final name.
 
 use crate::access::spool::free_space;
 use crate::context::Context;
-use crate::error::Failure;
-use crate::error::suggest;
-use crate::options::{PointOptions, ReadKeyOptions, StorageOptions, users_source_parser};
+use crate::error::{Failure, FailureKind, suggest};
+use crate::options::{
+    PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
+};
 use crate::report::{Field, Output, Report};
 use crate::restore::{CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump};
 use crate::save::{ensure_replaceable, missing_directories};
@@ -27,7 +28,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The options of `rekindle archive export`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ExportOptions {
-    /// Archive and restore point: ARCHIVE[@POINT]. The default point is the newest.
+    /// ARCHIVE[@POINT], a snapshot or a stopped member's data directory. The default point is the
+    /// newest.
     pub source: PathBuf,
     /// Snapshot file to write.
     pub file: PathBuf,
@@ -45,6 +47,15 @@ pub struct ExportOptions {
     /// data.
     #[arg(long)]
     pub mark_compacted: bool,
+    /// Export a file that has no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
+    pub skip_hash_check: bool,
+    /// WAL directory of the source, if the source is a data directory with a separate WAL.
+    #[arg(long, value_name = "DIR")]
+    pub source_wal_dir: Option<PathBuf>,
+    /// The staging directory for a snapshot that is downloaded, decrypted or unpacked.
+    #[command(flatten)]
+    pub spool: SpoolOptions,
     /// The restore point.
     #[command(flatten)]
     pub point: PointOptions,
@@ -67,22 +78,24 @@ pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure
     let accepted = options.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from)));
     let access = SourceOptions {
         store,
-        spool: None,
+        spool: options.spool.directory(),
         keys,
         point: Some(point),
         auth_policy: accepted.unwrap_or(AuthPolicy::Warn),
     };
-    let source =
-        Source::open_any(context, &store.source_path(Some(&options.source))?, None, &access)?;
-    let SourceKind::Base(base) = &source.kind else {
-        let message = format!("{} is not an archive", options.source.display());
-        return Err(
-            Failure::usage(message).remedy("specify an archive as ARCHIVE or ARCHIVE@POINT")
-        );
-    };
+    let path = store.source_path(Some(&options.source))?;
+    let source = Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)?;
+    let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
+    // The export gets a new SHA-256, which would hide any corruption of the source.
+    match source.kind {
+        _ if options.skip_hash_check => {}
+        SourceKind::Snapshot(_) => drop(source.verify_digest(&progress.stop)?),
+        SourceKind::Database => return Err(source.missing_hash_error()),
+        SourceKind::DataDir(_) | SourceKind::Base(_) => {}
+    }
     let keep = KeepHistory::from_flags(options.compact, None);
     let facts = source.backend()?.facts()?;
-    let bump = plan_bump(context, request, base, facts.revision())?;
+    let bump = plan_bump(context, request, &source, facts.revision())?;
     let compact_revision = match bump {
         Some(bump) => Some(bump.to),
         None => keep.compact_revision(&source, &facts)?,
@@ -92,22 +105,30 @@ pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure
     for directory in missing_directories(&options.file) {
         context.info(format!("creating directory {}", directory.display()));
     }
-    let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
-    let exported = export(context, &history, bump, base, &options.file, &progress);
+    let exported = export(context, &history, bump, &options.file, &progress);
     let exported = exported.map_err(|failure| source.suggest_intact_point(context, failure))?;
     Ok(Output::of(&exported))
+}
+
+/// The restore point, if the source is in an archive.
+fn archive_point(source: &Source) -> Option<&ArchivePoint> {
+    match &source.kind {
+        SourceKind::Base(point) => Some(point),
+        SourceKind::Snapshot(_) | SourceKind::Database | SourceKind::DataDir(_) => None,
+    }
 }
 
 /// The bump that the flags request. Warns if the cluster has already been at the bumped revision.
 fn plan_bump(
     context: &Context,
     request: BumpRequest,
-    base: &ArchivePoint,
+    source: &Source,
     revision: Revision,
 ) -> Result<Option<Bump>, Failure> {
     let BumpRequest::By(amount) = request else { return Ok(None) };
     let bump = Bump::new(revision, amount).map_err(|error| Failure::usage(error.to_string()))?;
-    let highest = base.archive.highest_revision()?;
+    let Some(point) = archive_point(source) else { return Ok(Some(bump)) };
+    let highest = point.archive.highest_revision()?;
     if bump.to <= highest {
         context.warn(format!(
             "the cluster had already reached revision {highest}: clients that saw this revision \
@@ -163,7 +184,9 @@ fn check_target(options: &ExportOptions, history: &CompactedSource<'_>) -> Resul
 
 /// A snapshot file that was written and verified.
 struct ExportedSnapshot<'a> {
-    point: &'a ArchivePoint,
+    source: &'a Source,
+    /// The source's revision, before any bump.
+    revision: Revision,
     path: &'a Path,
     database: Database,
     digest: Sha256Digest,
@@ -174,9 +197,8 @@ struct ExportedSnapshot<'a> {
 
 fn export<'a>(
     context: &Context,
-    history: &CompactedSource<'_>,
+    history: &CompactedSource<'a>,
     bump: Option<Bump>,
-    base: &'a ArchivePoint,
     path: &'a Path,
     progress: &Progress,
 ) -> Result<ExportedSnapshot<'a>, Failure> {
@@ -195,7 +217,7 @@ fn export<'a>(
     let read = AtomicU64::new(0);
     let verify = || {
         std::thread::scope(|threads| {
-            let proven = threads.spawn(|| verify_export(&part, base, history));
+            let proven = threads.spawn(|| verify_export(&part, history));
             let digest = file_digest(&part, &progress.stop, &read);
             let panicked = |_| {
                 Err(Failure::new(
@@ -212,7 +234,11 @@ fn export<'a>(
     snapshot.append_digest(&digest)?;
     snapshot.publish()?;
     Ok(ExportedSnapshot {
-        point: base,
+        source: history.source,
+        revision: match archive_point(history.source) {
+            Some(point) => point.revision(),
+            None => backend.facts()?.revision(),
+        },
         path,
         database,
         digest,
@@ -224,45 +250,44 @@ fn export<'a>(
 
 /// Checks every page and key version of the written file, and compares its HashKV with the
 /// backup's.
-fn verify_export(
-    part: &Path,
-    base: &ArchivePoint,
-    history: &CompactedSource<'_>,
-) -> Result<HashKv, Failure> {
+fn verify_export(part: &Path, history: &CompactedSource<'_>) -> Result<HashKv, Failure> {
+    let point = archive_point(history.source);
     let file = FileSource::open(part).map_err(|error| Failure::io("reading", part, &error))?;
     let backend = Backend::open(file)?;
     let status = backend.status(KeyCount::Reckoned)?;
     let hash = backend.hash_kv(&history.hash_request())?;
-    let known = match history.compact_revision {
-        Some(_) => Some(history.expected_hash()?.hash),
+    let known = match point.filter(|_| history.compact_revision.is_none()) {
+        None => Some(history.expected_hash()?.hash),
         // If no hash was recorded at this revision, only the structure can be checked.
-        None => base.is_exactly_base().then_some(base.base.hash),
+        Some(point) => point.is_exactly_base().then_some(point.base.hash),
     };
-    match status.is_sound() && known.is_none_or(|known| known == hash.hash) {
-        true => Ok(hash),
-        false => {
-            let message = format!(
-                "verification of the exported snapshot failed: it is corrupt or differs from the \
-                 backup (HashKV {}{})",
-                hash.hash,
-                known.map_or_else(String::new, |known| format!(", expected {known}"))
-            );
-            Err(Failure::new(Code::BadData, message).remedy(advice!(
-                "run ",
-                suggest::verify_archive(),
-                " to find the problem in the archive"
-            )))
-        }
+    if status.is_sound() && known.is_none_or(|known| known == hash.hash) {
+        return Ok(hash);
     }
+    let message = format!(
+        "verification of the exported snapshot failed: it is corrupt or differs from the backup \
+         (HashKV {}{})",
+        hash.hash,
+        known.map_or_else(String::new, |known| format!(", expected {known}"))
+    );
+    let failure = Failure::new(Code::BadData, message);
+    Err(match point {
+        Some(_) => failure.remedy(advice!(
+            "run ",
+            suggest::verify_archive(),
+            " to find the problem in the archive"
+        )),
+        None => failure.of_kind(FailureKind::CorruptDatabase).remedy("use another backup"),
+    })
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ExportJson<'a> {
     file: String,
-    object: &'a str,
+    object: Option<&'a str>,
     revision: i64,
-    time: String,
+    time: Option<String>,
     reckoned: bool,
     records: u64,
     unknown_leases: u64,
@@ -281,12 +306,15 @@ impl ExportedSnapshot<'_> {
 
     /// What the HashKV of the file was compared with.
     fn describe_hash_check(&self) -> String {
+        let Some(point) = archive_point(self.source) else {
+            return "matches the source".to_owned();
+        };
         if self.is_compacted {
             let compact = self.compact_revision();
             format!("matches the restore point after compaction at revision {compact}")
-        } else if !self.point.is_exactly_base() {
+        } else if !point.is_exactly_base() {
             "computed from the archive; no member hash was recorded at this revision".to_owned()
-        } else if self.point.base.erased > 0 {
+        } else if point.base.erased > 0 {
             "matches the original snapshot without the erased keys".to_owned()
         } else {
             "matches the original snapshot".to_owned()
@@ -311,12 +339,13 @@ impl Report for ExportedSnapshot<'_> {
     ];
 
     fn json(&self) -> impl Serialize {
+        let point = archive_point(self.source);
         ExportJson {
             file: self.path.display().to_string(),
-            object: &self.point.entry.name,
-            revision: self.point.revision().get(),
-            time: format_time(self.point.time()),
-            reckoned: self.point.is_time_estimated,
+            object: point.map(|point| &*point.entry.name),
+            revision: self.revision.get(),
+            time: point.map(ArchivePoint::time).or(self.source.taken_at).map(format_time),
+            reckoned: point.is_some_and(|point| point.is_time_estimated),
             records: self.database.records,
             unknown_leases: self.database.unknown_leases,
             total_size: self.database.size,
@@ -332,12 +361,13 @@ impl Report for ExportedSnapshot<'_> {
     }
 
     fn text(&self) -> String {
+        let revision = match archive_point(self.source) {
+            Some(point) => format!("{}, as of {}", self.revision, point.describe_time()),
+            None => self.revision.to_string(),
+        };
         let mut lines = vec![
             ("exported", self.path.display().to_string()),
-            (
-                "revision",
-                format!("{}, as of {}", self.point.revision(), self.point.describe_time()),
-            ),
+            ("revision", revision),
             ("records", group_digits(self.database.records)),
             ("size", text::format_bytes(self.database.size)),
             ("SHA-256", self.digest.to_string()),

@@ -35,6 +35,6 @@ pub use export::{EXPORT_FILE, EXPORT_VAR, export};
 pub(crate) use host::unit_properties;
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
 pub use procedure::Procedure;
-pub use select::{LOCAL_ETCD_VAR, Selector, discover, read_unit, selected};
+pub use select::{LOCAL_ETCD_VAR, Selector, discover, moved_manifest, read_unit, selected};
 pub(crate) use select::{NO_SEARCH, from_manifest, read_named, search_host};
 pub use settings::{Mismatch, SettingSource};

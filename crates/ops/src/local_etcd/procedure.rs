@@ -4,9 +4,11 @@
 //!
 //! | Placeholder | Value |
 //! |---|---|
-//! | `{export}` | `rekindle archive export ARCHIVE@POINT` |
+//! | `{export}` | `rekindle archive export SOURCE` |
+//! | `{source-flags}` | The storage and key flags of the source |
 //! | `{restore-files}` | `rekindle restore-files ARCHIVE --host=HOST` |
 //! | `{access}` | The storage and key flags of the archive |
+//! | `{files}` | The directory that the host files are extracted to. Empty without an archive. |
 //! | `{bump}` | The flags that bump the revision |
 //! | `{root}` | The distribution's own data directory |
 //! | `{version}` | etcd's version |
@@ -17,6 +19,9 @@ use std::path::{Path, PathBuf};
 
 /// Makes Kubernetes clients list again, instead of trusting caches from after the restore point.
 const BUMP_FLAGS: &str = "--bump-revision=1000000000 --mark-compacted";
+/// Takes the place of a command that reads host files from an archive, if there is none.
+const NO_ARCHIVE: &str =
+    "# No archive has these files. If they are lost, copy them from another host or backup.";
 
 /// How a distribution restores its cluster and replaces one member.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,18 +44,32 @@ type Step = (&'static str, &'static [&'static str]);
 /// The site's values for a procedure. An unknown value is a word in capitals, such as `ARCHIVE`.
 #[derive(Clone, Debug)]
 pub struct ProcedureValues {
-    /// Path or URL of the archive.
-    pub archive: String,
-    /// The restore point, as written after `@`.
-    pub point: String,
-    /// The archive's storage and key flags, not quoted.
-    pub access_flags: Vec<String>,
+    /// What is restored: a restore point, a snapshot or a data directory.
+    pub source: BackupArgs,
+    /// The archive that has the host files, if there is one.
+    pub archive: Option<BackupArgs>,
     /// The name under which the host files were saved.
     pub host: String,
     /// etcd's version.
     pub version: String,
     /// etcd's data directory, which shows whether the distribution uses its default directory.
     pub data_dir: Option<PathBuf>,
+}
+
+/// A backup, as a command names it.
+#[derive(Clone, Debug, Default)]
+pub struct BackupArgs {
+    /// Path or URL, with the restore point if it has one.
+    pub location: String,
+    /// The flags that read the backup, not quoted.
+    pub flags: Vec<String>,
+}
+
+impl BackupArgs {
+    /// The quoted flags, each after a space.
+    fn quoted_flags(&self) -> String {
+        self.flags.iter().flat_map(|flag| [" ".to_owned(), quote_for_display(flag)]).collect()
+    }
 }
 
 /// Every procedure.
@@ -76,16 +95,17 @@ impl Procedure {
     }
 
     fn render(&self, steps: &[Step], values: &ProcedureValues) -> String {
-        let ProcedureValues { archive, point, access_flags, host, version, data_dir } = values;
-        let export =
-            ShellCommand::rekindle("archive export").location(format!("{archive}@{point}"));
-        let files = ShellCommand::rekindle("restore-files").location(archive);
-        let access = access_flags.iter().flat_map(|it| [" ".to_owned(), quote_for_display(it)]);
+        let ProcedureValues { source, archive, host, version, data_dir } = values;
+        let export = ShellCommand::rekindle("archive export").location(&source.location);
+        let location = archive.as_ref().map_or("", |archive| &archive.location);
+        let files = ShellCommand::rekindle("restore-files").location(location);
         let root = self.root_of(data_dir.as_deref());
         let placeholders = [
             ("{export}", export.to_string()),
             ("{restore-files}", files.arg(format!("--host={host}")).to_string()),
-            ("{access}", access.collect()),
+            ("{source-flags}", source.quoted_flags()),
+            ("{access}", archive.as_ref().map(BackupArgs::quoted_flags).unwrap_or_default()),
+            ("{files}", archive.iter().map(|_| "rekindle-restore/files").collect()),
             ("{bump}", BUMP_FLAGS.to_owned()),
             ("{root}", quote_for_display(&root.to_string_lossy())),
             ("{version}", quote_for_display(version)),
@@ -94,6 +114,8 @@ impl Procedure {
         for (number, (instruction, commands)) in (1..).zip(steps) {
             let _ = writeln!(text, "{number}. {instruction}\n");
             for command in *commands {
+                let lacks_archive = archive.is_none() && command.starts_with("{restore-files}");
+                let command = if lacks_archive { NO_ARCHIVE } else { command };
                 let _ = writeln!(text, "       {}", fill(command, &placeholders));
             }
             if !commands.is_empty() {
@@ -133,8 +155,8 @@ fn fill(command: &str, placeholders: &[(&str, String)]) -> String {
 }
 
 const MAKE_DIRECTORY: &str = "mkdir -p -m 700 rekindle-restore";
-const EXPORT_WITH_BUMP: &str = "{export} rekindle-restore/snapshot.db {bump}{access}";
-const EXTRACT_FILES: &str = "{restore-files} --to=rekindle-restore/files{access}";
+const EXPORT_WITH_BUMP: &str = "{export} rekindle-restore/snapshot.db {bump}{source-flags}";
+const EXTRACT_FILES: &str = "{restore-files} --to={files}{access}";
 const RESTART_CLIENTS: Step = (
     "Restart the kubelet of every worker node, and the controllers and operators that run in \
      pods, because they cache cluster state.",
@@ -142,7 +164,7 @@ const RESTART_CLIENTS: Step = (
 );
 
 const RANCHER_EXPORT: Step = (
-    "Choose one server. On that server, as root, export the restore point:",
+    "Choose one server. On that server, as root, export the backup:",
     &[MAKE_DIRECTORY, EXPORT_WITH_BUMP],
 );
 const RANCHER_TOKEN: Step = (
@@ -254,8 +276,8 @@ pub static K0S: Procedure = Procedure {
     etcd_dir: "etcd",
     restore: &[
         (
-            "Choose one controller. On that controller, as root, export the restore point:",
-            &[MAKE_DIRECTORY, "{export} rekindle-restore/etcd-snapshot.db {bump}{access}"],
+            "Choose one controller. On that controller, as root, export the backup:",
+            &[MAKE_DIRECTORY, "{export} rekindle-restore/etcd-snapshot.db {bump}{source-flags}"],
         ),
         (
             "Only if that controller is new or has lost its `pki` directory: restore its \
@@ -327,10 +349,10 @@ pub static OPENSHIFT: Procedure = Procedure {
     etcd_dir: "",
     restore: &[
         (
-            "Choose one control-plane node. On that node, as root, export a restore point from \
+            "Choose one control-plane node. On that node, as root, export a backup from \
              the OpenShift release that the cluster runs. Current releases bump the revision \
              themselves:",
-            &[MAKE_DIRECTORY, "{export} rekindle-restore/snapshot_rekindle.db{access}"],
+            &[MAKE_DIRECTORY, "{export} rekindle-restore/snapshot_rekindle.db{source-flags}"],
         ),
         (
             "Pack the static pod resources next to the snapshot. For an older restore point, add \
@@ -339,7 +361,7 @@ pub static OPENSHIFT: Procedure = Procedure {
                 EXTRACT_FILES,
                 "tar -czf rekindle-restore/static_kuberesources_rekindle.tar.gz \
                  --no-wildcards-match-slash --exclude='static-pod-resources/*-certs' \
-                 -C rekindle-restore/files/etc/kubernetes static-pod-resources",
+                 -C {files}/etc/kubernetes static-pod-resources",
             ],
         ),
         (
@@ -396,11 +418,11 @@ pub static KOPS: Procedure = Procedure {
     etcd_dir: "",
     restore: &[
         (
-            "Export the restore point in the layout of an etcd-manager backup. A revision bump \
+            "Export the backup in the layout of an etcd-manager backup. A revision bump \
              would have no effect, because etcd-manager copies the keys into a new cluster:",
             &[
                 MAKE_DIRECTORY,
-                "{export} rekindle-restore/etcd.backup{access}",
+                "{export} rekindle-restore/etcd.backup{source-flags}",
                 "gzip rekindle-restore/etcd.backup",
                 "printf '{\"etcdVersion\":\"%s\"}' {version} > rekindle-restore/_etcd_backup.meta",
             ],
@@ -456,7 +478,7 @@ pub static TALOS: Procedure = Procedure {
     root: "",
     etcd_dir: "",
     restore: &[
-        ("On a host with talosctl, export the restore point:", &[MAKE_DIRECTORY, EXPORT_WITH_BUMP]),
+        ("On a host with talosctl, export the backup:", &[MAKE_DIRECTORY, EXPORT_WITH_BUMP]),
         (
             "Wipe the EPHEMERAL partition of every control-plane node. This deletes etcd's data \
              for good. Create a lost node again from its original machine configuration:",
@@ -493,10 +515,13 @@ mod tests {
     use std::process::Command;
 
     fn values() -> ProcedureValues {
+        let backup = |location: &str| BackupArgs {
+            location: location.to_owned(),
+            flags: vec!["--identity=key.txt".to_owned()],
+        };
         ProcedureValues {
-            archive: "/srv/it's {root}".to_owned(),
-            point: "42".to_owned(),
-            access_flags: vec!["--identity=key.txt".to_owned()],
+            source: backup("/srv/it's {root}@42"),
+            archive: Some(backup("/srv/it's {root}")),
             host: "node-1".to_owned(),
             version: "3.5.21".to_owned(),
             data_dir: None,
@@ -516,6 +541,17 @@ mod tests {
             let parsed = Command::new("sh").arg("-nc").arg(commands.join("\n")).status().unwrap();
             assert!(parsed.success(), "{text}");
             assert_eq!(Procedure::named(&procedure.name.to_lowercase()), Some(procedure));
+        }
+    }
+
+    #[test]
+    fn no_step_needs_an_archive_if_there_is_none() {
+        let source = BackupArgs { location: "/salvaged.db".to_owned(), flags: Vec::new() };
+        let values = ProcedureValues { source, archive: None, ..values() };
+        for procedure in ALL {
+            let text = procedure.restore_steps(&values);
+            assert!(text.contains("rekindle archive export /salvaged.db "), "{text}");
+            assert!(!text.contains("restore-files") && !text.contains("/files"), "{text}");
         }
     }
 

@@ -15,7 +15,7 @@ use rekindle_config::static_pod::current_manifest_path;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Environment files that are read if systemd does not run.
 const ENV_FILES: [&str; 3] = ["/etc/etcd.env", "/etc/etcd-events.env", "/etc/default/etcd"];
@@ -105,6 +105,16 @@ fn add_moved_manifests(host: &Host, found: &mut Vec<LocalEtcd>, purpose: Purpose
         moved.push(path);
     }
     moved
+}
+
+/// The path of kubeadm's manifest, if it was moved aside and describes the host's only etcd.
+pub(super) fn moved_manifest(host: &Host) -> Option<PathBuf> {
+    match search(host, Purpose::Restore).ok()??.chosen.supervisor {
+        Supervisor::StaticPod { manifest } if manifest != host.locate(KUBEADM_PATH) => {
+            Some(manifest)
+        }
+        _ => None,
+    }
 }
 
 fn moved_manifest_error(path: &str) -> Failure {

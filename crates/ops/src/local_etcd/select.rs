@@ -4,7 +4,7 @@ use super::api_server::ApiServer;
 use super::choice::{self, Purpose};
 use super::export::{self, EXPORT_VAR};
 use super::host::Host;
-use super::manifest::Manifest;
+use super::manifest::{KUBEADM_PATH, Manifest};
 use super::model::LocalEtcd;
 use super::process::Process;
 use super::search::{self, SearchResult};
@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The variable that stands in for `--local-etcd`.
 pub const LOCAL_ETCD_VAR: &str = "REKINDLE_LOCAL_ETCD";
@@ -81,6 +81,18 @@ pub fn discover(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
         }
         etcd => Ok(etcd),
     }
+}
+
+/// Where an administrator has moved kubeadm's manifest to stop etcd. `None` if it is in its place,
+/// or if the flags, the configuration or the environment name another etcd.
+pub fn moved_manifest(context: &Context, selector: Selector<'_>) -> Option<PathBuf> {
+    let cluster = context.cluster();
+    let unit = selector.unit.or_else(|| cluster?.member.as_ref()?.unit.as_deref());
+    let is_meant = match selector.from_manifest.or_else(|| cluster?.manifest.as_deref()) {
+        Some(path) => path == Path::new(KUBEADM_PATH) && selector.local_etcd.is_none(),
+        None => unit.is_none() && effective_value(context, selector).is_none_or(|it| it == "auto"),
+    };
+    is_meant.then(|| search::moved_manifest(&Host::local()))?
 }
 
 /// `--local-etcd`, else the configuration's `localEtcd`, else the environment variable.

@@ -27,7 +27,7 @@ use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 
 /// Splits `FILE#ENTRY` or `URL#ENTRY`. An existing file whose own name contains `#` is not split.
-pub(crate) fn split_entry(text: &str) -> (&str, Option<&str>) {
+pub fn split_entry(text: &str) -> (&str, Option<&str>) {
     let local = |text| Path::new(str::strip_prefix(text, "file://").unwrap_or(text));
     let is_url = text.contains("://") && !text.starts_with("file://");
     if !text.contains('#') || (!is_url && local(text).exists()) {

@@ -50,7 +50,7 @@ mod wal;
 pub use archive::ArchivePoint;
 pub(crate) use archive::MAX_CHANGE_SCAN_BYTES;
 pub use auth::AuthPolicy;
-pub(crate) use bundle::split_entry;
+pub use bundle::split_entry;
 pub use corrupt::{SALVAGED_FILE, salvage_command};
 pub use length::LengthFault;
 pub use resolution::{ambiguity_failure, resolve_point};

@@ -108,6 +108,8 @@ findings! {
     Held: Urgent,
     /// A member's certificate is not valid for its URLs.
     HostName: Urgent,
+    /// A recovery from this host could not use a member's host.
+    HostUnreachable: Warning,
     /// All private keys of an archive are on a member's host.
     IdentitiesOnHost: Warning,
     /// Other users can access a member's private key.

@@ -27,9 +27,8 @@ impl Advisor<'_> {
         let archive = self.archive(topic.subject);
         let file = path_or(topic.subject, input::FILE);
         let recovery_id = known_or(topic.subject, input::RECOVERY_ID);
-        let recover = || self.recover(topic).input(self.archive(None));
-        let restore_cluster =
-            |source: Argument| self.recover(topic).input(source).arg("--allow-healthy-cluster");
+        let recover = || self.recover().inputs(self.key_flags(topic));
+        let resume = || self.connected("recover").input(value_flag("resume", recovery_id.clone()));
         let reading = |subcommand| self.on_archive(subcommand, topic).inputs(self.key_flags(topic));
         match action {
             Action::Check => self.connected("check"),
@@ -40,6 +39,7 @@ impl Advisor<'_> {
                 .inputs(self.member_flags())
                 .input(value_flag("identity", input::IDENTITY_FILE)),
             Action::Runbook => self.connected("runbook"),
+            Action::RunbookSalvaged => self.connected("runbook").arg(SALVAGED_FILE),
             Action::Defragment => self.connected("defragment"),
             Action::DefragmentAll => {
                 self.connected("defragment").args(["--free-bytes=1", "--free-percent=0"])
@@ -74,20 +74,26 @@ impl Advisor<'_> {
                 let endpoints = value_flag("endpoints", known_or(peers, input::MEMBER_URL));
                 self.rekindle("replace", Some(endpoints)).inputs(self.member_flags())
             }
-            Action::Recover => recover(),
-            Action::RecoverDryRun => recover().arg("--dry-run"),
-            Action::RecoverCopy => restore_cluster(input::DATA_COPY.into()),
-            Action::RecoverMember => self.recover(topic).input(value_flag("from", input::MEMBER)),
-            Action::RecoverPoint => self
-                .recover(topic)
+            Action::Recover => self.recover_from_backup(topic),
+            Action::RecoverDryRun => self.recover_from_backup(topic).arg("--dry-run"),
+            Action::RecoverCopy => {
+                self.recover().input(input::DATA_COPY).arg("--allow-healthy-cluster")
+            }
+            Action::RecoverMember => recover().input(value_flag("from", input::MEMBER)),
+            Action::RecoverPoint => recover()
                 .input(at_chosen_point(archive))
                 .args(["--from=backup", "--allow-healthy-cluster"]),
-            Action::RecoverResume => recover().input(value_flag("resume", recovery_id)),
-            Action::RecoverRollback => {
-                self.recover(topic).input(value_flag("resume", recovery_id)).arg("--rollback")
+            Action::RecoverFarthest => recover()
+                .input(path_or(topic.subject, input::ARCHIVE_AT_POINT))
+                .arg("--allow-healthy-cluster"),
+            Action::RecoverResume => resume(),
+            Action::RecoverRollback => resume().arg("--rollback"),
+            Action::RecoverSaved => self.recover().arg(snapshot),
+            Action::RecoverSnapshot => match topic.subject {
+                Some(file) => self.recover_snapshot(file),
+                None => recover().input(input::SNAPSHOT_FILE),
             }
-            Action::RecoverSaved => self.recover(topic).arg(snapshot),
-            Action::RecoverSnapshot => restore_cluster(archive),
+            .arg("--allow-healthy-cluster"),
             Action::Adopt => self.connected("unattended --adopt"),
             Action::DeclareDead => self
                 .configured("recover")
@@ -118,13 +124,6 @@ impl Advisor<'_> {
                 ShellCommand::rekindle("status").input(self.data_dir()).args(self.wal_flag())
             }
             Action::Salvage => self.salvage(topic),
-            // The data directory itself may be a mount point.
-            Action::MoveData => ShellCommand::new("mv")
-                .arg("-T")
-                .input(self.data_dir().between("", "/member"))
-                .input(self.moved_data()),
-            Action::RestoreDirectory => self.restore_member(self.moved_data(), self.source_wal()),
-            Action::RestoreSalvaged => self.restore_member(SALVAGED_FILE.into(), None),
             Action::RestoreResume => self.unfinished_restore().arg("--resume"),
             Action::RestoreRollback => self.unfinished_restore().arg("--rollback"),
             Action::ChmodData => ShellCommand::new("chmod").arg("700").input(self.data_dir()),
@@ -197,13 +196,32 @@ impl Advisor<'_> {
         self.rekindle("replace", self.serving_endpoints().map(Argument::from))
     }
 
-    /// `recover` with the flags that reach every member, but without a source.
-    fn recover(&self, topic: Topic<'_>) -> ShellCommand {
-        let command = self.connected("recover").inputs(self.key_flags(topic));
-        if self.local.is_some() && matches!(&*self.observed.members, [only] if only.is_listed()) {
-            return command.inputs(self.member_flags());
+    /// `recover` for all members, without a source.
+    fn recover(&self) -> ShellCommand {
+        self.connected("recover --all-members")
+            .inputs(self.member_flags())
+            .inputs(host_flags(self.context, &self.peers()))
+    }
+
+    /// [`Self::recover`] with the known backup. `recover` itself finds a configured archive.
+    fn recover_from_backup(&self, topic: Topic<'_>) -> ShellCommand {
+        // A cluster with a quorum is repaired from its own data.
+        if self.observed.members.iter().any(ObservedMember::is_serving) {
+            return self.recover();
         }
-        command.inputs(host_flags(self.context, &self.peers()))
+        match self.snapshot {
+            Some(file) => self.recover_snapshot(file),
+            None => self.recover().inputs(self.key_flags(topic)),
+        }
+    }
+
+    /// [`Self::recover`] with a snapshot that the agent has saved.
+    fn recover_snapshot(&self, file: &str) -> ShellCommand {
+        let job = self.context.cluster().and_then(|cluster| cluster.snapshots_to(file));
+        let is_encrypted = job.is_some_and(|job| !job.recipients.is_empty());
+        let topic = Topic { is_locked: self.keys.identities.is_empty(), ..Topic::default() };
+        let keys = if is_encrypted { self.key_flags(topic) } else { Vec::new() };
+        self.recover().inputs(keys).location(file)
     }
 
     fn on_archive(&self, subcommand: &'static str, topic: Topic<'_>) -> ShellCommand {
@@ -220,24 +238,6 @@ impl Advisor<'_> {
             .args(archive.map(|archive| flag("fill-from", &archive.place)))
             .args(config_flags(self.context))
             .inputs(archive.map(|_| self.key_flags(topic)).unwrap_or_default())
-    }
-
-    /// The restore of this host's member as a cluster of its own.
-    fn restore_member(&self, source: Argument, source_wal: Option<&Path>) -> ShellCommand {
-        let named = self.local.filter(|_| !self.unknown.name);
-        let name = known_or(named.map(|local| &*local.name), input::NAME);
-        let cluster = named.filter(|_| !self.unknown.peer_urls).map(|local| {
-            let peers = local.peer_urls.iter().map(|url| format!("{}={url}", local.name));
-            peers.collect::<Vec<_>>().join(",")
-        });
-        ShellCommand::rekindle("restore")
-            .input(source)
-            .args(source_wal.map(|directory| path_flag("source-wal-dir", directory)))
-            .input(value_flag("data-dir", self.data_dir()))
-            .input(value_flag("name", name))
-            .args(self.wal_flag())
-            .input(value_flag("initial-advertise-peer-urls", self.peer_urls()))
-            .input(value_flag("initial-cluster", known_or(cluster, input::INITIAL_CLUSTER)))
     }
 
     fn unfinished_restore(&self) -> ShellCommand {
@@ -298,11 +298,6 @@ impl Advisor<'_> {
 
     fn data_dir(&self) -> Argument {
         known_or(self.local.map(|local| absolute(&local.paths.data_dir)), input::DATA_DIR)
-    }
-
-    /// The place to which [`Action::MoveData`] moves the member's data.
-    fn moved_data(&self) -> Argument {
-        self.data_dir().between("", ".old")
     }
 
     fn wal_dir(&self) -> Option<&Path> {

@@ -9,7 +9,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::command::{Input, ShellCommand};
-use rekindle_os::hosts::{LOCAL_HOST, MemberHost, destinations, is_loopback};
+use rekindle_os::hosts::{MemberHost, destinations, is_loopback};
 use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use rekindle_protocol::suggestion::Argument;
 use std::fmt::Display;
@@ -148,7 +148,7 @@ pub(crate) fn sole_member(context: &Context) -> Option<&LocalMember> {
 /// The name and the peer URLs of each member.
 pub(crate) type PeerList = Vec<(String, Vec<String>)>;
 
-/// The ssh destination of each member's host, or [`LOCAL_HOST`].
+/// The `--host` value of each member's host.
 pub(super) fn member_hosts(context: &Context, peers: &PeerList) -> Vec<Argument> {
     let local = context.cluster().and_then(|cluster| cluster.member.as_ref());
     let own_urls = local.map_or(&[][..], |local| &local.peer_urls);
@@ -165,23 +165,9 @@ pub(super) fn member_hosts(context: &Context, peers: &PeerList) -> Vec<Argument>
     hosts.map(known_or_input).collect()
 }
 
-/// The flags with which `recover` on this host reaches these members. If none is known, the cluster
-/// is assumed to have three.
+/// A `--host` flag for each member whose host `recover` cannot find from its peer URLs.
 pub(crate) fn host_flags(context: &Context, peers: &PeerList) -> Vec<Argument> {
-    let has_member = context.cluster().is_some_and(|cluster| cluster.member.is_some());
-    let mut hosts = member_hosts(context, peers);
-    if peers.is_empty() && sole_member(context).is_none() {
-        let first = if has_member { LOCAL_HOST.into() } else { input::numbered_host(1) };
-        hosts = vec![first, input::numbered_host(2), input::numbered_host(3)];
-    }
-    if hosts == [Argument::from(LOCAL_HOST)] {
-        return Vec::new();
-    }
-    let mut flags: Vec<_> = hosts.into_iter().map(|host| value_flag("host", host)).collect();
-    if has_member && !flags.is_empty() {
-        // The remote shell removes the inner quotes, and the user's shell the outer ones.
-        let remote = ShellCommand::new("rekindle").args(config_flags(context));
-        flags.push(flag("remote-command", remote).into());
-    }
-    flags
+    let hosts = member_hosts(context, peers).into_iter();
+    let unknown = hosts.filter(|host| matches!(host, Argument::Input { .. }));
+    unknown.map(|host| value_flag("host", host)).collect()
 }

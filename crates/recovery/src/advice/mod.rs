@@ -8,17 +8,20 @@ mod tests;
 use crate::deployment::distribution_remedy;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
 use crate::member::{LocalMember, MemberOptions};
-use crate::remedy::{Host, Part, Remedy, input};
+use crate::remedy::{Action, Host, Part, Remedy, input};
 use flags::{PeerList, member_hosts};
+use rekindle_config::static_pod::{KUBEADM_PATH, held_path};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::Finding as ReportedFinding;
 use rekindle_protocol::suggestion::{Argument, Suggestion};
+use std::path::Path;
 
 /// The circumstances of the command that gives advice.
 pub(crate) struct Advisor<'a> {
@@ -35,6 +38,10 @@ pub(crate) struct Advisor<'a> {
     pub unknown: UnknownIdentity,
     /// The flags that read the archives.
     pub keys: &'a ReadKeyOptions,
+    /// The agent's last snapshot, if the configuration has no archive.
+    pub snapshot: Option<&'a str>,
+    /// Where an administrator has moved etcd's manifest to stop it.
+    pub moved_manifest: Option<&'a Path>,
 }
 
 /// The parts of a member's identity that neither the flags, the cluster nor its data reveal.
@@ -79,6 +86,8 @@ pub(crate) fn advise_unobserved(
         member,
         unknown: UnknownIdentity::default(),
         keys: &ReadKeyOptions::default(),
+        snapshot: None,
+        moved_manifest: None,
     };
     advisor.advise(remedy, topic)
 }
@@ -90,17 +99,24 @@ pub(crate) fn finding_failure(code: Code, message: String, finding: &ReportedFin
 }
 
 impl Advisor<'_> {
+    /// What the advice for `finding`, which is one of `findings`, is about.
+    pub(crate) fn topic<'a>(&self, finding: &'a Finding, findings: &[Finding]) -> Topic<'a> {
+        let subject = finding.subject.as_deref();
+        let archives = self.context.cluster().map_or(&[][..], |cluster| &cluster.archives);
+        // Commands read the first archive, unless the finding is about another one.
+        let names = [subject, subject.and_then(|point| Some(point.rsplit_once('@')?.0))];
+        let own = archives.iter().find(|archive| names.contains(&Some(&*archive.place)));
+        let archive = own.or(archives.first()).map(|archive| &*archive.place);
+        let is_locked = findings.iter().any(|other| {
+            other.kind == FindingKind::Encrypted && other.subject.as_deref() == archive
+        });
+        Topic { member: finding.member.as_deref(), subject, is_locked }
+    }
+
     /// The findings with complete remedies. `is_owned` says whether a distribution owns etcd.
     pub(crate) fn report(&self, findings: &[Finding], is_owned: bool) -> Vec<ReportedFinding> {
         let report = |finding: &Finding| {
-            let is_locked = findings.iter().any(|other| {
-                other.kind == FindingKind::Encrypted && other.subject == finding.subject
-            });
-            let topic = Topic {
-                member: finding.member.as_deref(),
-                subject: finding.subject.as_deref(),
-                is_locked,
-            };
+            let topic = self.topic(finding, findings);
             let replacement = distribution_remedy(finding).filter(|_| is_owned);
             let advice = self.advise(replacement.as_ref().unwrap_or(&finding.remedy), topic);
             ReportedFinding {
@@ -120,9 +136,14 @@ impl Advisor<'_> {
     pub(crate) fn advise(&self, remedy: &Remedy, topic: Topic<'_>) -> Advice {
         let mut advice = Advice::default();
         for part in remedy.parts() {
-            advice = match part {
-                Part::Complete(complete) => advice.then(complete.clone()),
-                Part::Command { action, host, is_shown } => {
+            advice = match (part, self.moved_manifest) {
+                (Part::Complete(complete), _) => advice.then(complete.clone()),
+                (Part::Command { action, host: Host::Here, is_shown: true }, Some(manifest))
+                    if action.starts_member() =>
+                {
+                    advice.then(self.after_handover(manifest, *action, topic))
+                }
+                (Part::Command { action, host, is_shown }, _) => {
                     let command = self.command(*action, topic).purpose(action.purpose());
                     let hosts = self.hosts(*host, topic).into_iter();
                     let mut suggestions = hosts.map(|host| Suggestion { host, ..command.clone() });
@@ -134,6 +155,18 @@ impl Advisor<'_> {
             };
         }
         advice
+    }
+
+    /// `action`, after the commands that move `manifest` to where Rekindle keeps it while etcd is
+    /// stopped. In the kubelet's directory, it could start etcd on an empty data directory.
+    fn after_handover(&self, manifest: &Path, action: Action, topic: Topic<'_>) -> Advice {
+        let held = held_path(Path::new(KUBEADM_PATH));
+        let commands = vec![
+            ShellCommand::new("mkdir").arg("-p").args(held.parent().map(Path::display)),
+            ShellCommand::new("mv").args([manifest.display(), held.display()]),
+            self.command(action, topic),
+        ];
+        Advice::sequence(commands, action.purpose())
     }
 
     /// The values of [`Suggestion::host`] for `host`. There is at least one.

@@ -37,6 +37,8 @@ fn advise(members: &[ObservedMember], remedy: impl Into<Remedy>, topic: Topic<'_
         member: &MemberOptions::default(),
         unknown: UnknownIdentity::default(),
         keys: &ReadKeyOptions::default(),
+        snapshot: None,
+        moved_manifest: None,
     };
     advisor.advise(&remedy.into(), topic)
 }
@@ -61,7 +63,12 @@ fn commands_have_the_connection_flags_but_no_password() {
         assert_eq!(advise(&members, action, topic).to_string(), format!("`{want}`"));
     }
     let recover = advise(&members, Action::Recover, Topic::default()).to_string();
-    assert!(recover.ends_with(" --host=HOST ARCHIVE`"), "{recover}");
+    assert!(recover.ends_with(" --host=HOST`"), "{recover}");
+    let members = [member("a", "https://10.0.0.1:2380"), member("b", "https://10.0.0.2:2380")];
+    assert_eq!(
+        advise(&members, Action::Recover, Topic::default()).to_string(),
+        format!("`rekindle recover --all-members --endpoints=a:2379 {access}`")
+    );
 }
 
 /// A program must never pass a placeholder as if it were a value.

@@ -162,6 +162,8 @@ fn build_report(
         member: &MemberOptions::default(),
         unknown: UnknownIdentity::default(),
         keys: &ReadKeyOptions::default(),
+        snapshot: None,
+        moved_manifest: None,
     };
     let findings = advisor.report(&health.findings, is_owned);
     let mut text = health_text(observed, health, &findings, history);

@@ -41,7 +41,10 @@ pub(super) fn check_host(
     }
     let ids: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
     let listed = observed.cluster.map(|cluster| (cluster, ids.as_slice()));
-    let dir = inspect_data_dir(local, etcd)?;
+    let is_other = |urls: &[String]| !urls.iter().any(|url| local.peer_urls.contains(url));
+    let has_failed_peer =
+        observed.members.iter().any(|member| member.is_down() && is_other(&member.peer_urls));
+    let dir = DataDirFacts { has_failed_peer, ..inspect_data_dir(local, etcd)? };
     let mut findings = check_data_dir(&dir, listed, observed.revision());
     findings.extend(check_flag_sources(&collect_flag_sources(local, observed, etcd, dir.wal_ids)));
     // The latency test is skipped if the directory is not writable.
@@ -125,6 +128,7 @@ fn inspect_data_dir(
         free_bytes: rustix::fs::statvfs(&disk).ok().map(|stats| stats.f_bavail * stats.f_frsize),
         write_error: test_write_error(&disk),
         is_running,
+        has_failed_peer: false,
     })
 }
 

@@ -2,16 +2,19 @@
 
 mod backups;
 mod local_member;
+mod other_hosts;
+mod report;
 mod stopped_member;
 
-use crate::advice::{Advisor, Topic, UnknownIdentity, finding_failure};
-use crate::deployment::{named_endpoints, owner, related_etcd};
-use crate::doctor::{check_fragmentation, check_key_pair, check_stray_manifests};
+use crate::advice::{Advisor, Topic, UnknownIdentity};
+use crate::deployment::{distribution_remedy, named_endpoints, owner, related_etcd};
+use crate::doctor::{
+    Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude,
+};
 use crate::health::{
     Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe_with,
 };
-use crate::health_report::{finding_highlights, finding_sign, finding_text, member_prefix};
-use crate::member::{LocalMember, MemberOptions};
+use crate::member::{LocalMember, MemberOptions, data_dir, recorded_peers};
 use crate::remedy::Action;
 use crate::replace::peers::with_other_members;
 use crate::runbook::default_procedure_values;
@@ -27,14 +30,13 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::manifest::stray_manifests;
 use rekindle_ops::local_etcd::procedure::Procedure;
-use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
+use rekindle_ops::local_etcd::{LocalEtcd, Selector, Supervisor, moved_manifest};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::preflight::{UnusableFiles, find_unusable_files};
-use rekindle_ops::report::{Field, Report, Tone};
+use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
-use rekindle_protocol::exit::Code;
-use rekindle_protocol::health::Finding as ReportedFinding;
-use serde::Serialize;
+pub use report::Diagnosis;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Findings after which one member or the whole cluster may have to be recovered.
@@ -75,19 +77,6 @@ pub struct DoctorOptions {
 /// it, because the job records belong to the agent.
 pub type LastVerified<'a> = &'a dyn Fn(&Store, &str) -> Option<Timestamp>;
 
-/// The result of [`diagnose`].
-#[derive(Debug)]
-pub struct Diagnosis {
-    /// The problems, most severe first.
-    findings: Vec<ReportedFinding>,
-    /// This host's etcd, if it belongs to the cluster.
-    etcd: Option<LocalEtcd>,
-    /// What was not checked, and why.
-    notes: Vec<String>,
-    /// The recovery procedure of the distribution that owns etcd, or where to find it.
-    procedure: Option<String>,
-}
-
 /// What the checks have found, before the remedies are completed.
 #[derive(Debug, Default)]
 struct Examination {
@@ -100,6 +89,8 @@ struct Examination {
     member: MemberOptions,
     /// The values of `local` and `member` that could not be found.
     unknown: UnknownIdentity,
+    /// Where an administrator has moved etcd's manifest to stop it.
+    moved_manifest: Option<PathBuf>,
     /// What was not checked, and why.
     notes: Vec<String>,
 }
@@ -115,17 +106,23 @@ pub fn diagnose(
 ) -> Result<Diagnosis, Failure> {
     let calls = context.calls()?;
     let now = Timestamp::now();
-    let client = connect(context, &options.connect).map(|connection| connection.client);
-    let (mut examination, mut observed) = examine(context, &calls, options, client.as_ref(), now)?;
-    // The advice for lost data depends on the other members, but the only known endpoint may be
-    // that of this host's member.
+    let moved = find_moved_manifest(context, options);
+    let mut examined = options.clone();
+    examined.connect.from_manifest = moved.clone().or(examined.connect.from_manifest);
+    let examine = |client: Result<&Client, &Failure>| {
+        examine(context, &calls, &examined, moved.as_deref(), client, now)
+    };
+    let client = connect(context, &examined.connect).map(|connection| connection.client);
+    let (mut examination, mut observed) = examine(client.as_ref())?;
+    // The advice for a stopped member depends on the others, but the only known endpoint may be
+    // its own.
     if let (Ok(client), Some(local)) = (client, &examination.local)
         && observed.is_unreachable()
-        && examination.findings.iter().any(is_data_loss)
+        && !data_dir::is_running(&local.paths).unwrap_or(false)
     {
         let search = async { Ok::<_, Failure>(with_other_members(context, local, client).await) };
         if let Ok(client) = calls.wait(search)? {
-            (examination, observed) = examine(context, &calls, options, Ok(&client), now)?;
+            (examination, observed) = examine(Ok(&client))?;
         }
     }
     let findings = &mut examination.findings;
@@ -137,10 +134,26 @@ pub fn diagnose(
     if options.last_snapshot.is_none() {
         findings.extend(crate::doctor::check_without_snapshot(context.cluster()));
     }
+    let procedure = owner(context, &options.connect, examination.etcd.as_ref());
+    if procedure.is_none() {
+        findings.extend(other_hosts::check_other_hosts(context, options, &observed));
+    }
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
     examination.check_agent_files(context);
-    Ok(examination.advise(context, options, &observed))
+    Ok(examination.advise(context, options, &observed, procedure))
+}
+
+/// The manifest that an administrator has moved aside to stop etcd, if it describes the cluster.
+fn find_moved_manifest(context: &Context, options: &DoctorOptions) -> Option<PathBuf> {
+    let DoctorOptions { connect, member, .. } = options;
+    let names_manifest = connect.from_manifest.is_some()
+        || context.cluster().is_some_and(|cluster| cluster.manifest.is_some());
+    // Endpoints may belong to another cluster.
+    if named_endpoints(context, connect).is_some() && !names_manifest {
+        return None;
+    }
+    moved_manifest(context, Selector { unit: member.unit.as_deref(), ..connect.selector() })
 }
 
 /// Checks the cluster and this host.
@@ -148,6 +161,7 @@ fn examine(
     context: &Context,
     calls: &CallRunner,
     options: &DoctorOptions,
+    moved_manifest: Option<&Path>,
     client: Result<&Client, &Failure>,
     now: Timestamp,
 ) -> Result<(Examination, ObservedCluster), Failure> {
@@ -169,14 +183,14 @@ fn examine(
             member.status().and_then(|status| check_fragmentation(&member.label(), status)),
         );
     }
-    let mut examination =
-        Examination { findings, member: options.member.clone(), ..Examination::default() };
+    let mut examination = Examination {
+        findings,
+        member: options.member.clone(),
+        moved_manifest: moved_manifest.map(Path::to_owned),
+        ..Examination::default()
+    };
     examination.check_this_host(context, options, &observed, now)?;
     Ok((examination, observed))
-}
-
-fn is_data_loss(finding: &Finding) -> bool {
-    matches!(finding.kind, FindingKind::Damaged | FindingKind::NoData)
 }
 
 fn connection_finding(what: String) -> Finding {
@@ -185,9 +199,13 @@ fn connection_finding(what: String) -> Finding {
 }
 
 fn not_checked_note(failure: &Failure) -> String {
+    failure_note("this host's member was not checked", failure)
+}
+
+fn failure_note(consequence: &str, failure: &Failure) -> String {
     let remedy = failure.remedy.as_ref().map(|remedy| format!("\n   what to do: {remedy}"));
     let (why, remedy) = (escape_controls(&failure.message), remedy.unwrap_or_default());
-    format!("this host's member was not checked: {why}{remedy}")
+    format!("{consequence}: {why}{remedy}")
 }
 
 impl Examination {
@@ -228,7 +246,9 @@ impl Examination {
             ));
             return Ok(());
         }
-        if let Some(Supervisor::StaticPod { manifest }) = etcd.map(|etcd| &etcd.supervisor) {
+        if let Some(Supervisor::StaticPod { manifest }) = etcd.map(|etcd| &etcd.supervisor)
+            && self.moved_manifest.is_none()
+        {
             self.findings.extend(check_stray_manifests(&stray_manifests(manifest)));
         }
         let mut local = member.resolve_paths(context, connect);
@@ -258,14 +278,26 @@ impl Examination {
         Ok(())
     }
 
-    /// Completes the remedies. If a distribution owns etcd, puts its procedure in place of
-    /// Rekindle's recovery commands.
+    /// Whether the member's data proves that its cluster has no other member.
+    fn is_only_member(&self) -> bool {
+        self.local.as_ref().is_some_and(|LocalMember { paths, peer_urls, .. }| {
+            let recorded = recorded_peers::read(&paths.data_dir, &data_dir::wal_directory(paths));
+            !recorded.is_empty() && recorded.iter().all(|url| peer_urls.contains(url))
+        })
+    }
+
+    /// Reaches the verdict and completes the remedies. If a distribution owns etcd, puts its
+    /// procedure in place of Rekindle's recovery commands.
     fn advise(
-        self,
+        mut self,
         context: &Context,
         options: &DoctorOptions,
         observed: &ObservedCluster,
+        procedure: Option<&Procedure>,
     ) -> Diagnosis {
+        let is_only_member = observed.is_unreachable() && self.is_only_member();
+        let Verdict { summary, cause } = conclude(&mut self.findings, observed, is_only_member);
+        let snapshot = options.last_snapshot.as_ref().map(|(file, _)| &**file);
         let advisor = Advisor {
             context,
             connect: &options.connect,
@@ -275,13 +307,40 @@ impl Examination {
             member: &self.member,
             unknown: self.unknown,
             keys: &options.keys,
+            snapshot: snapshot.filter(|file| file.contains("://") || Path::new(file).exists()),
+            moved_manifest: self.moved_manifest.as_deref(),
         };
-        let procedure = owner(context, &options.connect, self.etcd.as_ref());
+        let is_owned = procedure.is_some();
+        let repairs =
+            cause.iter().flat_map(|cause| cause.remedy.actions()).any(Action::starts_member);
+        if repairs
+            && !is_owned
+            && self.local.is_some()
+            && self.moved_manifest.is_none()
+            && let Err(failure) = self.member.resolve(context, &options.connect, "recover")
+        {
+            self.notes.push(failure_note("the suggested command is incomplete", &failure));
+        }
         Diagnosis {
-            findings: advisor.report(&self.findings, procedure.is_some()),
+            verdict: summary,
+            next_step: cause.map(|cause| self.next_step(&advisor, &cause, is_owned)),
+            findings: advisor.report(&self.findings, is_owned),
             procedure: procedure.map(|procedure| self.procedure_text(&advisor, procedure)),
             etcd: self.etcd,
             notes: self.notes,
+        }
+    }
+
+    /// The remedy for `cause`, cut after its first command.
+    fn next_step(&self, advisor: &Advisor<'_>, cause: &Finding, is_owned: bool) -> Advice {
+        let replacement = distribution_remedy(cause).filter(|_| is_owned);
+        let remedy = replacement.as_ref().unwrap_or(&cause.remedy);
+        let topic = advisor.topic(cause, &self.findings);
+        match remedy.first_step() {
+            Some(first) => {
+                advisor.advise(&first, topic).then(format!(" (details under {})", cause.kind))
+            }
+            None => advisor.advise(remedy, topic),
         }
     }
 
@@ -300,94 +359,24 @@ impl Examination {
     }
 
     fn procedure_text(&self, advisor: &Advisor<'_>, procedure: &Procedure) -> String {
-        let Advisor { context, observed, etcd, .. } = *advisor;
+        let Advisor { context, observed, etcd, snapshot, .. } = *advisor;
         let name = procedure.name;
         let runbook = advisor.command(Action::Runbook, Topic::default());
         let mut text =
             format!("{name} manages this etcd. `{runbook}` prints its recovery procedure.\n");
         if self.findings.iter().any(|finding| RECOVERY_FINDINGS.contains(&finding.kind)) {
             let status = observed.members.iter().find_map(|member| member.status());
-            let values =
-                default_procedure_values(context, etcd, status.map(|status| &*status.version));
+            let version = status.map(|status| &*status.version);
+            let values = default_procedure_values(context, snapshot, etcd, version);
             text += "\nIf one member is lost, and the others have a quorum:\n\n";
             text += &procedure.replace_steps(&values);
             if !observed.members.iter().any(ObservedMember::is_serving) {
-                text += "If the quorum cannot be regained, restore a backup. POINT is `latest`, a \
-                     revision or a time:\n\n";
+                text += "If the quorum cannot be regained, restore a backup. The export \
+                     accepts ARCHIVE@POINT, where POINT is `latest`, a revision or a time, and any \
+                     snapshot or stopped member's data directory:\n\n";
                 text += &procedure.restore_steps(&values);
             }
         }
         text
-    }
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct DiagnosisJson<'a> {
-    urgent: usize,
-    findings: &'a [ReportedFinding],
-    local_etcd: Option<String>,
-    notes: &'a [String],
-    procedure: Option<&'a str>,
-}
-
-impl Report for Diagnosis {
-    const FIELDS: &'static [Field] = &[("urgent", "Urgent"), ("findings", "Findings")];
-
-    fn json(&self) -> impl Serialize {
-        DiagnosisJson {
-            urgent: self.urgent_count(),
-            findings: &self.findings,
-            local_etcd: self.etcd.as_ref().map(LocalEtcd::summary),
-            notes: &self.notes,
-            procedure: self.procedure.as_deref(),
-        }
-    }
-
-    fn text(&self) -> String {
-        let mut text = String::new();
-        if let Some(etcd) = &self.etcd {
-            text += &format!("{}\n\n", etcd.summary().trim_end());
-        }
-        for finding in &self.findings {
-            let ReportedFinding { name, remedy, .. } = finding;
-            let sign = finding_sign(finding);
-            let member = member_prefix(finding);
-            let what = finding_text(finding);
-            text += &format!("{sign} {name}: {member}{what}\n   what to do: {remedy}\n");
-        }
-        text.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
-        if self.findings.is_empty() {
-            text += "No problems were found from this host.\n";
-        }
-        text.extend(self.procedure.as_deref());
-        text
-    }
-
-    fn simple(&self) -> String {
-        format!("{}, {}", self.urgent_count(), self.findings.len())
-    }
-
-    fn highlights(&self) -> Vec<(String, Tone)> {
-        let mut highlights = finding_highlights();
-        highlights.push(("No problems".to_owned(), Tone::Good));
-        highlights
-    }
-}
-
-impl Diagnosis {
-    fn urgent_count(&self) -> usize {
-        self.findings.iter().filter(|finding| finding.severity == Severity::Urgent).count()
-    }
-
-    /// Maps the findings to the command's exit code.
-    ///
-    /// # Errors
-    /// The first critical finding, if there is one.
-    pub fn exit_status(&self) -> Result<(), Failure> {
-        match self.findings.first().filter(|worst| worst.severity == Severity::Urgent) {
-            Some(worst) => Err(finding_failure(Code::Degraded, worst.what.clone(), worst)),
-            None => Ok(()),
-        }
     }
 }

@@ -3,6 +3,7 @@
 use crate::advice::UnknownIdentity;
 use crate::doctor::Corruption;
 use crate::health::ObservedCluster;
+use crate::member::raft_log::RaftLog;
 use crate::member::{MemberOptions, data_dir};
 use crate::remedy::input;
 use rekindle_datadir::Place;
@@ -10,7 +11,7 @@ use rekindle_etcd::salvage::recover_frame;
 use rekindle_etcd::{Backend, BoltError, BoltReason, Error, KeyCount, RaftIndex};
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::resolve_directories;
-use rekindle_ops::source::{Source, WalSummary, newest_valid_snapshot, read_wal};
+use rekindle_ops::source::Source;
 
 /// Completes `member`, which names only a data directory, with the member's name and peer URLs.
 /// If neither the cluster nor the database has them, they get dummy values and count as unknown.
@@ -53,49 +54,24 @@ pub(super) fn find_corruption(place: &Place) -> Option<Corruption> {
 }
 
 fn inspect(place: &Place) -> Result<Option<Corruption>, Failure> {
-    let (directory, wal) = (place.data_dir.join("member/snap"), data_dir::wal_directory(place));
-    let log = match wal.try_exists() {
-        Ok(false) => WalSummary::default(),
-        _ => read_wal(&wal)?,
-    };
-    let newest = log.state.snapshot().map_or(0, |mark| mark.index.0);
-    // etcd ignores a snapshot that the WAL does not record.
-    let snapshot = newest_valid_snapshot(&directory, newest);
-    let has_snap_db = directory.join(format!("{snapshot:016x}.snap.db")).exists();
-    let reaches_back = log
-        .state
-        .first_entry
-        .map_or(snapshot == newest, |first| first.0 <= snapshot.saturating_add(1));
+    let directory = place.data_dir.join("member/snap");
+    let log = RaftLog::read(&directory, &data_dir::wal_directory(place))?;
     let database = directory.join("db");
     let is_lost = database.metadata().map_or_else(
         |error| error.kind() == std::io::ErrorKind::NotFound,
         |found| found.len() == 0,
     );
     if is_lost {
-        let has_log = log.fault(RaftIndex(0)).is_none() && reaches_back;
-        let can_rebuild = has_log && (newest == 0 || has_snap_db);
-        return Ok(Some(Corruption::NoDatabase { can_rebuild }));
+        return Ok(Some(Corruption::NoDatabase { can_rebuild: log.can_rebuild_database() }));
     }
     let (applied, freelist) =
         match check_database(&Source::open(&database, None)?.with_read_ahead()) {
             Ok(checked) => checked,
             Err(corruption) => return Ok(Some(corruption)),
         };
-    Ok(match log.fault(applied) {
-        Some(fault) => Some(match newest_valid_snapshot(&directory, u64::MAX) {
-            snapshot if applied.0 < snapshot => {
-                Corruption::OutdatedWithoutWal { applied: applied.0, snapshot, fault }
-            }
-            _ => Corruption::Wal(fault),
-        }),
-        None if applied.0 < snapshot && !has_snap_db => {
-            Some(Corruption::NoSnapshotDatabase { applied: applied.0, snapshot })
-        }
-        None if freelist.is_some() => freelist,
-        None if snapshot < newest => Some(Corruption::RaftSnapshot { can_start: reaches_back }),
-        // The WAL files that record the snapshot are gone.
-        None if !reaches_back => Some(Corruption::RaftSnapshot { can_start: false }),
-        None => None,
+    Ok(match log.corruption(applied) {
+        milder @ (None | Some(Corruption::RaftSnapshot { .. })) => freelist.or(milder),
+        worse => worse,
     })
 }
 

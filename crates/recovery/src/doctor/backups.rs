@@ -123,8 +123,27 @@ pub(crate) fn check_archive(
             ],
         );
     }
-    found.extend(inconsistencies(archive, revision));
+    found.extend(revision.and_then(|revision| check_revision(archive, revision)));
+    found.extend(inconsistencies(archive));
     found
+}
+
+/// Reports a cluster whose `revision` is below the one that it has reached according to the archive.
+fn check_revision(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
+    let place = &archive.location;
+    let farthest = archive.expected_revision.filter(|farthest| revision < *farthest)?;
+    let message = format!(
+        "the cluster's revision went backwards: it is at {revision}, but {place} has revisions up \
+         to {farthest}"
+    );
+    let remedy = remedy![
+        "run ",
+        Action::RecoverFarthest,
+        ". The cluster was started empty or restored from older data. To keep its current data \
+         instead, back it up to a new archive"
+    ];
+    // `latest` may be a backup of the empty cluster.
+    Some(Finding::new(FindingKind::WentBack, message, remedy).about(&format!("{place}@{farthest}")))
 }
 
 /// Reports a cluster whose `revision` is below that of its last snapshot, `file`.
@@ -167,7 +186,7 @@ pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Findin
     Some(Finding::new(FindingKind::NoKnownBackup, message, remedy))
 }
 
-fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding> {
+fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     let place = &archive.location;
     let mut add = |kind, message: String, remedy: Remedy| {
@@ -190,24 +209,6 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
             Action::Save
         ];
         add(FindingKind::WitnessesDiffer, message, remedy);
-    }
-    if let Some((revision, farthest)) = revision.zip(archive.expected_revision)
-        && revision < farthest
-    {
-        let message = format!(
-            "the cluster's revision went backwards: it is at {revision}, but {place} has \
-             revisions up to {farthest}"
-        );
-        let remedy = remedy![
-            "choose a restore point with ",
-            Action::ArchiveList,
-            ", and restore it with ",
-            Action::RecoverPoint,
-            ". The cluster was started empty or restored from older data, so watchers may have \
-             seen revisions that no longer exist. To keep its current data instead, back it up \
-             to a new archive"
-        ];
-        add(FindingKind::WentBack, message, remedy);
     }
     if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
         let message = format!(

@@ -1,4 +1,4 @@
-//! Explains why etcd cannot start on a data directory, and chooses the way to recover.
+//! Explains why etcd cannot start on a data directory.
 
 use crate::health::{Finding, FindingKind};
 use crate::remedy::{Action, Remedy};
@@ -54,7 +54,7 @@ const NO_SNAP_DB: &str =
 
 impl Corruption {
     /// The description of the state, and the messages that etcd prints for it.
-    fn describe(&self) -> (String, &'static str) {
+    pub(crate) fn describe(&self) -> (String, &'static str) {
         match self {
             Self::Unreadable(why) => (why.clone(), ""),
             Self::MetaPages => (
@@ -107,135 +107,34 @@ impl Corruption {
         }
     }
 
-    fn remedy(&self, can_replace: bool) -> Remedy {
-        match self {
-            Self::Unreadable(_) => {
-                remedy![
-                    "run ",
-                    Action::Status,
-                    " for details. If the data is lost, run ",
-                    Action::Replace,
-                    " if the other members have a quorum, or ",
-                    Action::Recover,
-                    " if not"
-                ]
-            }
-            _ if can_replace => {
-                remedy![
-                    "run ",
-                    Action::Replace,
-                    " on this host. The other members are healthy and have a quorum, so no data \
-                     is lost"
-                ]
-            }
-            Self::NoDatabase { can_rebuild: true } => {
-                remedy![
-                    "start etcd, which rebuilds the database from the member's other files. If \
-                     that fails, run ",
-                    Action::Recover
-                ]
-            }
-            Self::NoDatabase { can_rebuild: false } => {
-                remedy![
-                    "run ",
-                    Action::Recover,
-                    ", which restores the newest backup or another member's data. No healthy \
-                     member was found"
-                ]
-            }
-            Self::MetaPages | Self::Truncated(_) | Self::Page(_) | Self::Value(_) => {
-                remedy![
-                    "run ",
-                    Action::Recover,
-                    " if you have a backup, or if another member has intact data. No healthy \
-                     member was found. Otherwise stop etcd, run ",
-                    Action::Salvage,
-                    " to recover the readable keys, then ",
-                    Action::MoveData,
-                    " and ",
-                    Action::RestoreSalvaged,
-                    ", with the revision bump that the salvage advises. This creates a cluster of \
-                     one member"
-                ]
-            }
-            Self::OutdatedWithoutWal { .. } => {
-                remedy![
-                    "the database lacks later writes, so run ",
-                    Action::Recover,
-                    " if you have a backup, or if another member has intact data. No healthy \
-                     member was found. Otherwise stop etcd, run ",
-                    Action::Salvage,
-                    " to see what is lost, then ",
-                    Action::MoveData,
-                    " and ",
-                    Action::RestoreSalvaged,
-                    ", with the revision bump that the salvage advises. This creates a cluster of \
-                     one member"
-                ]
-            }
-            Self::NoSnapshotDatabase { .. } => {
-                remedy![
-                    "restore from this directory: stop etcd, run ",
-                    Action::MoveData,
-                    ", then ",
-                    Action::RestoreDirectory,
-                    ". This loses the writes that the database lacks. To keep the simple ones \
-                     from the WAL, first run ",
-                    Action::Salvage,
-                    ", and restore with ",
-                    Action::RestoreSalvaged,
-                    " instead. No healthy member was found, but if another member or a backup has \
-                     newer data, run ",
-                    Action::Recover
-                ]
-            }
-            Self::Freelist(_) | Self::Wal(_) | Self::RaftSnapshot { .. } => {
-                remedy![
-                    "restore from this directory, because the keys in its database are readable: \
-                     stop etcd, run ",
-                    Action::MoveData,
-                    ", then ",
-                    Action::RestoreDirectory,
-                    ". This creates a cluster of one member, and loses any writes that were only \
-                     in the WAL. No healthy member was found, but if another member or a backup \
-                     has newer data, run ",
-                    Action::Recover,
-                    " instead"
-                ]
-            }
-        }
-    }
-
-    /// The finding for the data directory at `path`. `can_replace` says whether the other members
-    /// have a quorum and all of this member's data.
-    pub(super) fn finding(&self, path: &str, can_replace: bool) -> Finding {
+    /// The finding for the data directory at `path`. `repair` is the remedy for lost data.
+    pub(super) fn finding(&self, path: &str, repair: Remedy) -> Finding {
         let (state, messages) = self.describe();
         if *self == (Self::RaftSnapshot { can_start: true }) {
             let remedy = remedy![
                 "start etcd, which replays the WAL instead. If it fails with \"wal: slice bounds \
-                 out of range\", run ",
-                Action::Replace,
-                " if the other members have a quorum. If not, run ",
-                Action::MoveData,
-                " and ",
-                Action::RestoreDirectory
+                 out of range\", ",
+                repair
             ];
-            let message = format!("{path}: {state}");
-            return Finding::new(FindingKind::RaftSnapshot, message, remedy);
+            return Finding::new(FindingKind::RaftSnapshot, format!("{path}: {state}"), remedy);
         }
         let mut message = format!("the data in {path} is corrupt or unreadable: {state}");
         if !messages.is_empty() {
             message += &format!(". etcd typically fails with {messages}");
         }
-        let mut remedy = self.remedy(can_replace);
-        if let Self::Wal(WalFault::Missing)
-        | Self::OutdatedWithoutWal { fault: WalFault::Missing, .. } = self
-        {
-            remedy = remedy.then(
+        let remedy = match self {
+            Self::NoDatabase { can_rebuild: true } if !repair.suggests(Action::Replace) => remedy![
+                "start etcd, which rebuilds the database from the member's other files. If that \
+                 fails, ",
+                repair
+            ],
+            Self::Wal(WalFault::Missing)
+            | Self::OutdatedWithoutWal { fault: WalFault::Missing, .. } => repair.then(
                 ". If the WAL is in another directory, change nothing, and repeat this check with \
                  --wal-dir",
-            );
-        }
+            ),
+            _ => repair,
+        };
         Finding::new(FindingKind::Damaged, message, remedy)
     }
 }
@@ -264,25 +163,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_depends_on_the_other_members_and_the_database() {
+    fn each_state_quotes_etcd_and_has_one_command() {
         let behind = Corruption::NoSnapshotDatabase { applied: 1, snapshot: 2 };
         let outdated =
             Corruption::OutdatedWithoutWal { applied: 7, snapshot: 21, fault: WalFault::Missing };
-        for (corruption, quoted, alone) in [
-            (Corruption::MetaPages, "invalid database", Action::RestoreSalvaged),
-            (outdated, "(index 21), and the member's WAL is missing", Action::Salvage),
-            (Corruption::Page(String::new()), "freepages", Action::Salvage),
-            (Corruption::Freelist(String::new()), "freelist", Action::RestoreDirectory),
-            (Corruption::NoDatabase { can_rebuild: false }, "snapshot file", Action::Recover),
-            (behind, "snapshot file", Action::RestoreDirectory),
-            (Corruption::Wal(WalFault::Missing), "bootstrapped", Action::RestoreDirectory),
-            (Corruption::RaftSnapshot { can_start: false }, "not found", Action::RestoreDirectory),
+        for (corruption, quoted) in [
+            (Corruption::MetaPages, "invalid database"),
+            (outdated, "(index 21), and the member's WAL is missing"),
+            (Corruption::Page(String::new()), "freepages"),
+            (Corruption::Freelist(String::new()), "freelist"),
+            (Corruption::NoDatabase { can_rebuild: false }, "snapshot file"),
+            (Corruption::NoDatabase { can_rebuild: true }, "empty or missing"),
+            (behind, "snapshot file"),
+            (Corruption::Wal(WalFault::Missing), "bootstrapped"),
+            (Corruption::RaftSnapshot { can_start: false }, "not found"),
+            (Corruption::RaftSnapshot { can_start: true }, ".snap file"),
         ] {
-            let Finding { what, remedy, .. } = corruption.finding("d", false);
+            let Finding { what, remedy, .. } = corruption.finding("d", Action::Recover.into());
             assert!(what.contains(quoted), "{what}");
-            assert!(remedy.suggests(alone) && !remedy.suggests(Action::Replace), "{remedy:?}");
-            let remedy = corruption.finding("d", true).remedy;
-            assert_eq!(Vec::from_iter(remedy.actions()), [Action::Replace]);
+            assert_eq!(Vec::from_iter(remedy.actions()), [Action::Recover]);
         }
     }
 }

@@ -4,7 +4,7 @@ use super::Corruption;
 use crate::health::{Finding, FindingKind};
 use crate::plan::reconfigure::{describe_if_ahead, keep_data_remedy};
 use crate::plan::unattended;
-use crate::remedy::{Action, Host, Remedy, do_not_intervene};
+use crate::remedy::{Action, Host, Remedy, do_not_intervene, recover_cluster};
 use rekindle_client::Status;
 use rekindle_os::text::format_bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +119,8 @@ pub(crate) struct DataDirFacts {
     pub free_bytes: Option<u64>,
     /// The error of a test write on the file system, if it failed.
     pub write_error: Option<String>,
+    /// Whether another member is down too.
+    pub has_failed_peer: bool,
 }
 
 /// Minimum free space in bytes. etcd preallocates its next 64 MB WAL file, and exits if that fails
@@ -133,7 +135,8 @@ pub(crate) fn check_data_dir(
     listed: Option<(u64, &[u64])>,
     serving: Option<i64>,
 ) -> Vec<Finding> {
-    let mut found = check_startup(dir);
+    let repair = repair_remedy(dir, listed, serving);
+    let mut found = check_startup(dir, &repair);
     let path = &dir.path;
     let mut add =
         |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
@@ -186,20 +189,39 @@ pub(crate) fn check_data_dir(
         found.push(Finding::new(FindingKind::Owner, message, remedy).about(stranger));
     }
     if let Some(corruption) = dir.corruption.as_ref().filter(|_| !dir.is_running) {
-        // A member serves only if the cluster has a quorum.
-        let can_replace = serving.is_some()
-            && describe_if_ahead(dir.revision, serving).is_none()
-            && dir.wal_ids.zip(listed).is_none_or(|((own, _), (theirs, _))| own == theirs);
-        found.push(corruption.finding(path, can_replace));
+        found.push(corruption.finding(path, repair.clone()));
     }
-    found.extend(check_membership(dir, listed, serving));
+    found.extend(check_membership(dir, listed, serving, repair));
     found
+}
+
+/// The remedy for a member whose data is unusable. It never restores this member alone, because
+/// the others may have a quorum that this host cannot see.
+fn repair_remedy(
+    dir: &DataDirFacts,
+    listed: Option<(u64, &[u64])>,
+    serving: Option<i64>,
+) -> Remedy {
+    // A member serves only if the cluster has a quorum.
+    let can_replace = serving.is_some()
+        && !dir.has_failed_peer
+        && describe_if_ahead(dir.revision, serving).is_none()
+        && dir.wal_ids.zip(listed).is_none_or(|((own, _), (theirs, _))| own == theirs);
+    if !can_replace {
+        return recover_cluster();
+    }
+    remedy![
+        "run ",
+        Action::Replace,
+        " on this host. The other members have a quorum, so no data is lost"
+    ]
 }
 
 fn check_membership(
     dir: &DataDirFacts,
     listed: Option<(u64, &[u64])>,
     serving: Option<i64>,
+    repair: Remedy,
 ) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &dir.path;
@@ -229,7 +251,7 @@ fn check_membership(
                 "the data in {path} belongs to member {member:x}, which was removed from the \
                  cluster"
             );
-            add(FindingKind::Removed, message, remedy!["run ", Action::Replace, " on this host"]);
+            add(FindingKind::Removed, message, repair);
         }
     }
     found
@@ -250,8 +272,7 @@ fn fence_finding(path: &str, id: &str) -> Finding {
         remedy![
             "run ",
             Action::RecoverResume,
-            " to resume the recovery, with its original source if that was another one. Add \
-             --rollback to roll it back instead",
+            " to resume the recovery, or add --rollback to roll it back",
             Action::RecoverRollback.described(Host::Here)
         ]
     };
@@ -259,7 +280,7 @@ fn fence_finding(path: &str, id: &str) -> Finding {
 }
 
 /// Reports conditions that prevent etcd from starting, or make a start unsafe.
-fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
+fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
     let path = &dir.path;
     let mut found = Vec::from_iter(dir.fence.as_deref().map(|id| fence_finding(path, id)));
     let mut add =
@@ -290,14 +311,10 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
             FindingKind::NoData,
             message,
             remedy![
-                "check for a missing mount (",
-                Action::ListMounts,
-                ", /etc/fstab), and do not start etcd on an empty directory. If the data is lost, \
-                 run ",
-                Action::Replace,
-                " if the other members have a quorum, or ",
-                Action::Recover,
-                " if not"
+                "check that etcd's disk is mounted",
+                Action::ListMounts.described(Host::Here),
+                ", and do not start etcd on an empty directory. If the data is lost, ",
+                repair.clone()
             ],
         );
     }

@@ -5,6 +5,7 @@ mod backups;
 mod certificates;
 mod corruption;
 mod host;
+mod verdict;
 
 pub(crate) use backups::{ArchiveFacts, check_archive, check_snapshot, check_without_snapshot};
 pub(crate) use certificates::{KeyPair, check_key_pair};
@@ -13,3 +14,4 @@ pub(crate) use host::{
     DataDirFacts, FlagSource, MUST_MATCH_FLAGS, REPLACE_FENCE_PREFIX, check_data_dir,
     check_disk_latency, check_flag_sources, check_fragmentation, check_stray_manifests,
 };
+pub(crate) use verdict::{Verdict, conclude};

@@ -16,7 +16,7 @@ pub struct Finding {
     pub what: String,
     /// Advice for fixing the problem.
     pub(crate) remedy: Remedy,
-    /// The archive, file or operation ID that the remedy's commands act on.
+    /// The archive, restore point, file or operation ID that the remedy's commands act on.
     pub subject: Option<String>,
 }
 

@@ -2,7 +2,7 @@
 
 use super::finding::Finding;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
-use crate::remedy::{Action, Host, Remedy};
+use crate::remedy::{Action, Host, Remedy, recover_cluster};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
@@ -179,12 +179,7 @@ impl Evaluator {
                     "the quorum is lost: only {answering} of {voters} voting members respond"
                 ),
             };
-            let remedy = remedy![
-                "start the members that are down. If their data is lost, run ",
-                Action::Doctor.on(Host::Each),
-                " on each host for the next step"
-            ];
-            self.add_finding(FindingKind::NoQuorum, None, message, remedy);
+            self.add_finding(FindingKind::NoQuorum, None, message, recover_cluster());
         }
         if answering > 0 && leaders.is_empty() {
             let remedy = "check the members' logs. If leader elections keep repeating, the disk or network \

@@ -211,6 +211,20 @@ impl ObservedMember {
         self.best_probe().is_some_and(|seen| seen.read.is_ok())
     }
 
+    /// Whether the member could not be asked, so that its silence does not mean that it is down:
+    /// no endpoint leads to it, or it rejects this client.
+    #[must_use]
+    pub(crate) fn is_unasked(&self) -> bool {
+        !self.has_responded()
+            && (self.is_unchecked || self.probes.iter().any(|probe| probe.is_rejected))
+    }
+
+    /// Whether the member is listed, was asked, and did not respond.
+    #[must_use]
+    pub(crate) fn is_down(&self) -> bool {
+        self.is_listed() && !self.has_responded() && !self.is_unasked()
+    }
+
     /// The member's name, else its ID, else its endpoint.
     #[must_use]
     pub(crate) fn label(&self) -> String {

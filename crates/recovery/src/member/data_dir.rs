@@ -1,14 +1,16 @@
 //! Inspects a member's data directory, also while etcd is running.
 
+use super::raft_log::RaftLog;
 use super::voters::VoterSets;
+use crate::doctor::Corruption;
 use crate::plan::recover::{MemberData, Voter};
 use crate::plan::replace::DataDirState;
 use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
 use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
-use rekindle_etcd::{Backend, Changed, KeyCount, Revision, kind_of};
+use rekindle_etcd::{Backend, Changed, KeyCount, RaftIndex, Revision, kind_of};
 use rekindle_ops::error::{Failure, FailureKind};
-use rekindle_ops::source::{Source, SourceKind};
+use rekindle_ops::source::{Source, SourceKind, find_database};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -182,6 +184,35 @@ pub fn facts(
     since: Option<Revision>,
 ) -> Result<(MemberDataReport, Option<Failure>), Failure> {
     inspect_source(Source::open(data, wal)?, since)
+}
+
+/// Like [`facts`], but any data on which etcd cannot start counts as corrupt.
+pub(crate) fn inspect_stopped(
+    data: &Path,
+    wal: Option<&Path>,
+    since: Option<Revision>,
+) -> Result<(MemberDataReport, Option<Failure>), Failure> {
+    let found = facts(data, wal, since);
+    let Ok(database) = find_database(data) else { return found };
+    let report = match found {
+        Ok((report, None)) => report,
+        Err(failure)
+            if failure.code == Code::BadData && failure.kind != FailureKind::CorruptWal =>
+        {
+            return Err(failure.of_kind(FailureKind::CorruptDatabase));
+        }
+        found => return found,
+    };
+    let snap_dir = database.parent().unwrap_or(data);
+    let wal = wal.map_or_else(|| snap_dir.with_file_name("wal"), Path::to_owned);
+    let fault = match RaftLog::read(snap_dir, &wal)?.corruption(RaftIndex(report.applied)) {
+        None | Some(Corruption::RaftSnapshot { can_start: true }) => None,
+        Some(outdated @ Corruption::NoSnapshotDatabase { .. }) => {
+            Some(corrupt(FailureKind::CorruptDatabase, outdated.describe().0))
+        }
+        Some(other) => Some(corrupt(FailureKind::CorruptWal, other.describe().0)),
+    };
+    Ok((MemberDataReport { sound: fault.is_none(), ..report }, fault))
 }
 
 /// Like [`facts`], while etcd may be running. An etcd without a quorum rarely writes, but a

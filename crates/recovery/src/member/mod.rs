@@ -4,6 +4,7 @@ pub mod data_dir;
 pub mod framing;
 mod host_step;
 mod obstacles;
+pub(crate) mod raft_log;
 pub(crate) mod recorded_peers;
 mod report;
 mod resolve;

@@ -150,7 +150,7 @@ pub(super) fn inspect_host(
     let restored_from = std::fs::read_to_string(source_label_path(&fence)).ok();
     let fenced_by = fence_at(&RealDisk, &local.paths)?;
     let opened = restored_from.is_some() && fenced_by.is_none();
-    let facts = if runs { data_dir::inspect_running } else { data_dir::facts };
+    let facts = if runs { data_dir::inspect_running } else { data_dir::inspect_stopped };
     let found = if runs && !opened && !allow_running {
         Err(Failure::refused("the data was not inspected, because etcd is running")
             .of_kind(FailureKind::DataDirInUse))

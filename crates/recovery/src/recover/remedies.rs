@@ -53,6 +53,8 @@ impl Recovery<'_> {
             member,
             unknown: UnknownIdentity::default(),
             keys,
+            snapshot: None,
+            moved_manifest: None,
         };
         advisor.report(&health.findings, false)
     }

@@ -3,7 +3,7 @@
 
 use super::RunbookFacts;
 use super::markdown::{code, plain, script_line};
-use super::source::ArchiveArgs;
+use super::source::SourceArgs;
 use crate::advice::flags::{
     access_flags, config_flags, effective_access, endpoints_flag, flag, host_flags, path_flag,
     sole_member, value_flag,
@@ -13,7 +13,6 @@ use rekindle_client::{MemberInfo, Role};
 use rekindle_config::LocalMember;
 use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::suggestion::Argument;
 use std::fmt::Write;
 
@@ -23,10 +22,11 @@ const DEFAULT_UNIT: &str = "etcd";
 impl RunbookFacts<'_> {
     /// The sections on replacing a member and on restoring, if a distribution owns etcd.
     pub(super) fn distribution_sections(&self, procedure: &Procedure) -> String {
-        let unknown = ArchiveArgs::unknown();
+        let unknown = SourceArgs::unknown();
         let first = self.sources.first().unwrap_or(&unknown);
-        let values =
-            first.procedure_values(self.point, self.etcd.as_ref(), self.version.as_deref());
+        let archive = self.archives.first().map(|archive| &archive.args);
+        let (etcd, version) = (self.etcd.as_ref(), self.version.as_deref());
+        let values = first.procedure_values(self.point, archive, etcd, version);
         let name = procedure.name;
         let mut text = format!(
             "\n## One member is lost, and the others are healthy\n\n{name} manages etcd's members, \
@@ -35,13 +35,12 @@ impl RunbookFacts<'_> {
              one: `systemctl stop rekindle`. ",
             procedure.replace_steps(&values)
         );
-        if self.sources.is_empty() {
-            text += "No archive is configured, so copy a snapshot to the path that the export below \
-                 would write.\n";
-        } else {
+        if first.is_archive {
             text += "Then choose a restore point:\n\n";
             text += &self.restore_point_choice();
         }
+        text += "\nThe export below accepts any backup: a restore point, a plain, compressed, \
+             encrypted or salvaged snapshot, or a stopped member's data directory.\n";
         let _ = write!(
             text,
             "\nRestore with {name}'s own procedure. Stay in one working directory on each host:\n\n{}",
@@ -52,7 +51,7 @@ impl RunbookFacts<'_> {
                 .args(&other.store)
                 .inputs(other.identity.clone());
             let (first, words) = (plain(&first.name), code(&words.to_string()));
-            let _ = writeln!(text, "If archive {first} is unavailable, use {words}.");
+            let _ = writeln!(text, "If {first} is unavailable, use {words}.");
         }
         format!("{}\n", text.trim_end())
     }
@@ -110,47 +109,33 @@ impl RunbookFacts<'_> {
         let members = self.members.iter().filter(|member| !member.peer_urls.is_empty());
         let peers = members.map(|member| (member.name.clone(), member.peer_urls.clone()));
         let hosts = host_flags(self.context, &peers.collect());
-        let place = if hosts.is_empty() {
-            "the member's host"
-        } else if hosts.contains(&flag("host", LOCAL_HOST).into()) {
-            "the host that printed this runbook, which must reach the other members with ssh. On \
-             any other host, replace `here` with that host's address"
-        } else {
-            "a host that can reach all members with ssh"
-        };
-
-        let needs = match self.manifest().is_some() || self.discovered_unit().is_some() {
-            true => "Rekindle",
-            false => "Rekindle and a configuration with its `member`, at the same path",
-        };
-        let mut text = format!(
-            "To recover with one command, run it on {place}. \
-             Each host needs {needs}. The command inspects every disk, shows what will be lost, \
-             and asks for confirmation:\n\n"
-        );
-
+        let config = config_flags(self.context);
+        let mut text =
+            "Run this command on one member's host. The other hosts need Rekindle, and must \
+             be reachable with ssh. The command inspects every disk, shows what will be lost, and \
+             asks for confirmation:\n\n"
+                .to_owned();
         for source in &self.sources {
             let command = match self.point {
-                Some(_) => source.command_at("recover", self.point),
-                None => source.command("recover"),
+                Some(_) => source.command_at("recover --all-members", self.point),
+                None => source.command("recover --all-members"),
             };
+            let flags = self.connection_flags();
+            // A snapshot job's flags already name the configuration.
+            let named = if source.store.starts_with(&config) { config.len() } else { 0 };
             let command = command
                 .inputs(source.identity.clone())
-                .args(self.connection_flags())
+                .args(flags.iter().skip(named))
                 .inputs(hosts.clone());
             let _ = writeln!(text, "    {command}");
         }
         let point = input::POINT.name;
-        if self.sources.iter().any(|source| source.identity.is_some()) {
-            text += "\nEach host reads the archive itself, so the private key file must exist at the \
-                 same path on every host.\n";
-        }
         let _ = write!(
             text,
-            "\nIf the cluster is healthy but its data is wrong, append the restore point to the \
-             archive as `@{point}`, and add `--allow-healthy-cluster`. If the command is \
-             interrupted, it prints how to resume or roll back.\n\nIf you cannot use that \
-             command, restore host by host:\n\n"
+            "\nIf the cluster is healthy but its data is wrong, add `--allow-healthy-cluster`, and \
+             append the restore point to an archive as `@{point}`. If the command is interrupted, \
+             it prints how to resume or roll back.\n\nWithout ssh, restore every member, host by \
+             host:\n\n"
         );
         text
     }

@@ -22,7 +22,9 @@ use rekindle_archive::points::{Catalog, CurrentBackups};
 use rekindle_client::MemberInfo;
 use rekindle_config::Cluster;
 use rekindle_etcd::digest::SnapshotDigest;
-use rekindle_ops::access::archive::{open_archive_at, open_configured};
+use rekindle_ops::access::archive::{
+    open_archive_at, open_configured, try_open_archive_or_snapshot,
+};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
@@ -30,13 +32,13 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::procedure::{self, Procedure};
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::source::ambiguity_failure;
+use rekindle_ops::source::{ambiguity_failure, split_entry};
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::format_time;
 use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Argument;
-use source::{ArchiveArgs, split_source};
+use source::{SourceArgs, split_source};
 use std::fmt::Write;
 use std::io::Read;
 use std::path::Path;
@@ -49,8 +51,8 @@ const STOPPED_MANIFESTS_DIR: &str = "/etc/kubernetes/stopped";
 /// The options of [`runbook`].
 #[derive(Clone, Debug, Default, Args)]
 pub struct RunbookOptions {
-    /// Archive and restore point for the commands: ARCHIVE, ARCHIVE@POINT or @POINT [default: the
-    /// configured archives, and a placeholder for the point]
+    /// Backup for the commands: ARCHIVE, ARCHIVE@POINT, @POINT, a snapshot or a data directory
+    /// [default: the configured archives, and a placeholder for the point]
     pub source: Option<String>,
     /// Print the procedure of this distribution: k3s, rke2, k0s, openshift, kops or talos [default:
     /// the one found on this host]
@@ -81,6 +83,21 @@ fn named_procedure(name: &str) -> Result<&'static Procedure, Failure> {
     })
 }
 
+/// Whether `location` is a snapshot or a data directory. An unreachable or missing location counts
+/// as an archive.
+fn is_file_source(context: &Context, location: &str) -> bool {
+    let opened = try_open_archive_or_snapshot(context, location, &StorageOptions::default());
+    let path = Path::new(split_entry(location).0);
+    let exists = || {
+        if path.is_dir() {
+            path.read_dir().is_ok_and(|mut it| it.next().is_some())
+        } else {
+            path.exists()
+        }
+    };
+    matches!(opened, Ok(None)) && (location.contains("://") || exists())
+}
+
 const POST_RECOVERY_ITEMS: &str = "
 - Kubernetes: run `kubectl get nodes`. Restart the components that cache cluster state
   (kube-controller-manager, kube-scheduler, kubelets, operators).
@@ -89,7 +106,7 @@ const POST_RECOVERY_ITEMS: &str = "
 
 /// An archive, with the result of opening it.
 struct RunbookArchive<'a> {
-    args: ArchiveArgs,
+    args: SourceArgs,
     /// `None` if only the command line names the archive.
     configured: Option<&'a rekindle_config::Archive>,
     opened: Result<Archive, Failure>,
@@ -98,18 +115,14 @@ struct RunbookArchive<'a> {
 impl<'a> RunbookArchive<'a> {
     fn open(archive: &'a rekindle_config::Archive) -> Self {
         let opened = open_configured(archive);
-        Self { args: ArchiveArgs::configured(archive, &opened), configured: Some(archive), opened }
+        Self { args: SourceArgs::configured(archive, &opened), configured: Some(archive), opened }
     }
 
     fn open_at(context: &Context, location: &str) -> Self {
         let opened = open_archive_at(context, location, &StorageOptions::default());
         let is_encrypted = opened.as_ref().is_ok_and(Archive::is_encrypted);
         let identity = is_encrypted.then(|| value_flag("identity", input::IDENTITY_FILE));
-        Self {
-            args: ArchiveArgs { identity, ..ArchiveArgs::at(location) },
-            configured: None,
-            opened,
-        }
+        Self { args: SourceArgs { identity, ..SourceArgs::at(location) }, configured: None, opened }
     }
 
     fn location(&self) -> &str {
@@ -217,8 +230,8 @@ struct RunbookFacts<'a> {
     cluster: Option<&'a Cluster>,
     /// The configured archives, and the one that the command line names.
     archives: Vec<RunbookArchive<'a>>,
-    /// The archives that the commands name. Empty if the cluster has only snapshot jobs.
-    sources: Vec<ArchiveArgs>,
+    /// The backups that the commands name. There is at least one.
+    sources: Vec<SourceArgs>,
     /// The chosen restore point. `None` if the reader chooses it.
     point: Option<&'a str>,
     id: Option<u64>,
@@ -246,13 +259,22 @@ impl<'a> RunbookFacts<'a> {
         let is_chosen = |archive: &RunbookArchive<'_>| {
             location.as_ref().is_none_or(|it| Path::new(it) == Path::new(&full(archive.location())))
         };
-        if let Some(location) = location.as_ref().filter(|_| !archives.iter().any(is_chosen)) {
-            archives.push(RunbookArchive::open_at(context, location));
-        }
         let mut sources: Vec<_> =
             archives.iter().filter(|it| is_chosen(it)).map(|it| it.args.clone()).collect();
-        if sources.is_empty() && cluster.is_none() {
-            sources.push(ArchiveArgs::unknown());
+        match location.as_deref().filter(|_| sources.is_empty()) {
+            Some(location) if point.is_none() && is_file_source(context, location) => {
+                sources.push(SourceArgs::file(context, location));
+            }
+            Some(location) => {
+                let archive = RunbookArchive::open_at(context, location);
+                sources.push(archive.args.clone());
+                archives.push(archive);
+            }
+            None if sources.is_empty() => sources = SourceArgs::snapshots(context),
+            None => {}
+        }
+        if sources.is_empty() {
+            sources.push(SourceArgs::unknown());
         }
         Ok(Self {
             context,
@@ -336,7 +358,7 @@ impl<'a> RunbookFacts<'a> {
             text += &source.section(self.context);
         }
         text += &self.snapshots_section();
-        if self.cluster.is_none() && self.archives.is_empty() {
+        if self.cluster.is_none() && self.source_archives().any(|it| it.location.is_none()) {
             let archive = Input::ARCHIVE.name;
             let _ = write!(
                 text,
@@ -354,7 +376,7 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn post_recovery_section(&self) -> String {
-        let records = match self.sources.first().filter(|_| self.cluster.is_none()) {
+        let records = match self.source_archives().next().filter(|_| self.cluster.is_none()) {
             Some(source) => source.command("records"),
             None => ShellCommand::rekindle("records").args(config_flags(self.context)),
         };
@@ -427,6 +449,11 @@ impl<'a> RunbookFacts<'a> {
             );
         }
         text
+    }
+
+    /// The sources that have restore points.
+    fn source_archives(&self) -> impl Iterator<Item = &SourceArgs> {
+        self.sources.iter().filter(|source| source.is_archive)
     }
 
     fn snapshot_jobs(&self) -> impl Iterator<Item = &rekindle_config::Snapshots> {
@@ -533,9 +560,13 @@ impl<'a> RunbookFacts<'a> {
         text += &self.recover_section();
         text += "1. Stop the agent on every host that runs one: `systemctl stop rekindle`. Existing \
              backups are kept.\n";
-        text += "2. **Choose one restore point and use it on every host.** To list the restore \
-             points:\n\n";
-        text += &self.restore_point_choice();
+        if self.source_archives().next().is_some() {
+            text += "2. **Choose one restore point and use it on every host.** To list the \
+                 restore points:\n\n";
+            text += &self.restore_point_choice();
+        } else {
+            text += "2. **Use the same backup on every host.** Copy it there if it is a file.\n";
+        }
         text += "3. On every host, stop etcd and the clients that write to it:\n\n";
         match self.manifest() {
             Some(path) => self.write_static_pod_steps(&mut text, path),
@@ -600,36 +631,17 @@ impl<'a> RunbookFacts<'a> {
         let _ = write!(text, "\n5. Start etcd on every host:\n\n       {start}\n");
     }
 
-    /// Writes the restore commands for every archive, because any of them may be the only one left.
+    /// Writes the restore commands for every source, because any of them may be the only one left.
     fn write_restore_commands(&self, text: &mut String, members: &[Vec<Argument>]) {
-        let mut all: Vec<_> = self
-            .sources
-            .iter()
-            .map(|source| {
-                let restore = source.command_at("restore", self.point);
-                (format!("archive {}", plain(&source.name)), restore, source.identity.clone())
-            })
-            .collect();
-        if all.is_empty() {
-            for (name, is_plain) in [("a snapshot", true), ("an encrypted snapshot", false)] {
-                if self.snapshot_jobs().any(|job| job.recipients.is_empty() == is_plain) {
-                    let identity =
-                        (!is_plain).then(|| value_flag("identity", input::IDENTITY_FILE));
-                    let restore = ShellCommand::rekindle("restore").input(input::SNAPSHOT_FILE);
-                    all.push((name.to_owned(), restore, identity));
-                }
-            }
-        }
-        for (number, (name, restore, identity)) in all.iter().enumerate() {
+        for (number, source) in self.sources.iter().enumerate() {
             let intro =
                 if number == 0 { "   From" } else { "\n   Or, if that is unavailable, from" };
-            let _ = writeln!(text, "{intro} {name}:\n");
+            let kind = if source.is_archive { "archive " } else { "" };
+            let _ = writeln!(text, "{intro} {kind}{}:\n", plain(&source.name));
+            let restore = source.command_at("restore", self.point);
             for flags in members {
-                let _ = writeln!(
-                    text,
-                    "       {}",
-                    restore.clone().inputs(flags.clone()).inputs(identity.clone())
-                );
+                let command = restore.clone().inputs(flags.clone()).inputs(source.identity.clone());
+                let _ = writeln!(text, "       {command}");
             }
         }
     }

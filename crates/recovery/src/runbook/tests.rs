@@ -58,9 +58,8 @@ fn commands_name_the_members_the_archive_and_the_configuration() {
     assert_eq!(events, []);
     let root = directory.path().display();
     let recover = format!(
-        "rekindle recover {root}/archive --config {root}/config.yaml --config-cluster prod \
-         --host=here --host=b.invalid \
-         '--remote-command=rekindle --config {root}/config.yaml --config-cluster prod'\n"
+        "rekindle recover --all-members {root}/archive --config {root}/config.yaml \
+         --config-cluster prod\n"
     );
     let restore = format!(
         "rekindle restore {root}/archive@POINT --name=b \
@@ -91,7 +90,7 @@ fn missing_facts_become_placeholders_and_one_warning() {
 fn an_outage_runbook_uses_the_configured_member() {
     let directory = tempfile::tempdir().unwrap();
     let (text, _) = render(directory.path(), Vec::new());
-    for want in ["--host=here --host=HOST-2", "--name=a ", "=a=http://a.invalid:2380,NAME="] {
+    for want in ["recover --all-members", "--name=a ", "=a=http://a.invalid:2380,NAME="] {
         assert!(text.contains(want), "{want}\n{text}");
     }
     let path = directory.path().join("config.yaml");

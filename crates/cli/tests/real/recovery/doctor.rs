@@ -16,16 +16,23 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
+/// `doctor` with JSON output. Its `PATH` has no ssh, so it contacts no host.
+fn doctor_command() -> Command {
+    let mut command = rekindle(["doctor", "-w=json", "--timeout=3s"]);
+    command.env("PATH", "/nonexistent");
+    command
+}
+
 /// Runs `doctor`, and returns its exit code and the names of its findings.
 #[track_caller]
 fn doctor(words: &[String]) -> (i32, Vec<String>) {
-    let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(words).output().unwrap();
+    let output = doctor_command().args(words).output().unwrap();
     let found: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", told(&output)));
     let found = found["findings"].as_array().unwrap().iter();
     let names = found.map(|it| it["name"].as_str().unwrap().to_owned());
-    // Disk latency depends on the machine's other load.
-    let names = names.filter(|name| name != "SlowDisk").collect();
+    // Disk latency depends on the machine's other load, and no host is reachable without ssh.
+    let names = names.filter(|name| name != "SlowDisk" && name != "HostUnreachable").collect();
     (output.status.code().unwrap(), names)
 }
 
@@ -49,7 +56,7 @@ fn finds(words: &[String], name: &str) {
 /// to be gone.
 #[track_caller]
 fn advice_clears(words: &[String], name: &str, more: &str) {
-    let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(words).output().unwrap();
+    let output = doctor_command().args(words).output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let finding = report["findings"].as_array().unwrap().iter().find(|it| it["name"] == name);
     let remedy = finding.unwrap_or_else(|| panic!("{name}: {report}"))["remedy"].as_str().unwrap();
@@ -65,7 +72,7 @@ fn a_program_can_run_a_suggestion() {
     let own = member(&hosts, host);
     host.end();
     fs::remove_dir_all(host.data_dir.join("member")).unwrap();
-    let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(&own).output().unwrap();
+    let output = doctor_command().args(&own).output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let mut findings = report["findings"].as_array().unwrap().iter();
     let lost = findings.find(|finding| finding["kind"] == "NoData");
@@ -115,41 +122,57 @@ fn reports_each_certificate_problem() {
 
 #[track_caller]
 fn damaged_remedy(words: &[String]) -> String {
-    let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(words).output().unwrap();
+    let output = doctor_command().args(words).output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["findings"][0]["name"], "Damaged", "{report}");
     report["findings"][0]["remedy"].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn advises_a_restore_or_a_salvage_for_a_single_member() {
+fn advises_one_command_for_a_corrupt_single_member() {
     let hosts = Hosts::start(Version::LATEST, Members(1), false);
     hosts.etcdctl(&["put", "/a", "1"]);
-    // A snapshot makes etcd commit its database.
     let scratch = tempfile::tempdir().unwrap();
-    hosts.etcdctl(&["snapshot", "save", scratch.path().join("s.db").to_str().unwrap()]);
     let host = hosts.host(0);
-    host.end();
     let path = host.data_dir.display().to_string();
-    let words = [format!("--endpoints={}", host.client_url), format!("--data-dir={path}")];
+    // The name and the peer URL come from the data.
+    let mut words = member(&hosts, host);
+    words.retain(|word| !word.starts_with("--name") && !word.starts_with("--initial"));
+    let stop = || {
+        // A snapshot makes etcd commit its database.
+        hosts.etcdctl(&["snapshot", "save", scratch.path().join("s.db").to_str().unwrap()]);
+        host.end();
+    };
+    let follow_advice = || {
+        let remedy = damaged_remedy(&words);
+        let line = remedy.split('`').nth(1).unwrap();
+        assert!(line.starts_with("rekindle recover --all-members "), "{remedy}");
+        let mut command = pasted(&format!("{line} --yes --accept-loss"), scratch.path());
+        done(command.env("HOME", scratch.path()));
+        assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
+    };
+    stop();
     fs::remove_dir_all(host.data_dir.join("member/wal")).unwrap();
-    for line in damaged_remedy(&words).split('`').skip(1).step_by(2).take(2) {
-        done(pasted(line, scratch.path()));
-    }
-    assert!(!doctor(&words).1.iter().any(|name| name == "Damaged"));
-    done(rekindle(["get", &path, "/a"]));
+    follow_advice();
 
+    // The WAL is valid, but ends before the database.
+    let wal = host.data_dir.join("member/wal");
+    let older = scratch.path().join("wal");
+    stop();
+    done(pasted(&format!("cp -a {} wal", wal.display()), scratch.path()));
+    host.begin();
+    hosts.wait_until_they_serve();
+    hosts.etcdctl(&["put", "/b", "1"]);
+    stop();
+    done(pasted(&format!("rm -r {0}; mv {1} {0}", wal.display(), older.display()), scratch.path()));
+    follow_advice();
+
+    stop();
     let database = fs::File::options().write(true).open(host.data_dir.join("member/snap/db"));
     database.unwrap().write_all_at(&[0; 8192], 0).unwrap();
     let status = told(&rekindle(["status", &path]).output().unwrap());
     assert!(status.contains(&format!("`rekindle salvage {path} --output ")), "{status}");
-    fs::remove_dir_all(format!("{path}.old")).unwrap();
-    // The first command is for those who have a backup.
-    for line in damaged_remedy(&words).split('`').skip(3).step_by(2) {
-        let accept = if line.starts_with("rekindle salvage ") { " --accept-loss" } else { "" };
-        done(pasted(&format!("{line}{accept}"), scratch.path()));
-    }
-    done(rekindle(["get", &path, "/a"]));
+    follow_advice();
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn restores_from_archive_after_losing_all_disks() {
         "{}",
         told(&serves)
     );
-    let typed = on_paper(&scene, "m0", &[], ["rekindle recover", "--host"]);
+    let typed = on_paper(&scene, "m0", &[], ["rekindle recover", "--all-members"]);
     scene.hosts.iter().for_each(Host::lose);
     let planned = scene.run(&["--dry-run", &scene.path("archive")]);
     assert!(told(&planned).contains("will be restored from the backup"), "{}", told(&planned));

@@ -106,6 +106,55 @@ fn k3s_without_etcd_and_its_data() {
     assert!(told(&host.rekindle(6, &["save-files", ARCHIVE])).contains("server/token"));
 }
 
+/// The export in the procedure runs as printed, and etcdutl restores the exported keys.
+#[test]
+fn the_k3s_procedure_accepts_any_source() {
+    const DATA_DIR: &str = "/var/lib/rancher/k3s/server/db/etcd";
+    let mut host = Host::new(Version::V3_6);
+    let config = install_rancher_server(&host, "k3s");
+    host.start("etcd", &[format!("--config-file={config}")]);
+    host.etcdctl(LOCAL, &["put", "/registry/saved", "in-the-backup"]);
+    host.paste(
+        "rekindle save plain.db; gzip -k plain.db
+         rekindle archive init archive --generate-keys=key.txt; rekindle save archive
+         rekindle save encrypted.db --recipient=$(grep -o 'age1[a-z0-9]*' key.txt)
+         kill $(grep -lx etcd /proc/[0-9]*/comm | cut -d/ -f3)",
+    );
+    host.wait_until_etcd_has_exited();
+    host.paste(&format!(
+        "cp -a {DATA_DIR} copy; cp copy/member/snap/db bare.db
+         dd if=/dev/zero of={DATA_DIR}/member/snap/db bs=8192 count=1 conv=notrunc"
+    ));
+    let advice = told(&host.rekindle(10, &["doctor", "--timeout=1s"]));
+    let salvage = advice.split('`').find(|part| part.starts_with("rekindle salvage ")).unwrap();
+    host.paste(&format!("{salvage} --accept-loss"));
+
+    let sources = [
+        "salvaged.db",
+        "plain.db",
+        "plain.db.gz",
+        "encrypted.db",
+        "bare.db",
+        "copy",
+        "archive@latest",
+    ];
+    for source in sources {
+        let runbook = told(&host.rekindle(0, &["runbook", &format!("/var/lib/{source}")]));
+        assert_eq!(runbook.contains("rekindle restore-files"), source.contains('@'), "{runbook}");
+        let mut lines = runbook.lines().map(str::trim);
+        let export = lines.find(|line| line.starts_with("rekindle archive export ")).unwrap();
+        host.paste(&format!(
+            "rm -rf rekindle-restore; {}
+             etcdutl snapshot restore rekindle-restore/snapshot.db --data-dir=rekindle-restore/data
+             rekindle get rekindle-restore/data /registry/saved | grep in-the-backup",
+            export.replace("IDENTITY-FILE", "key.txt")
+        ));
+    }
+    // A new SHA-256 must not hide that the source is corrupt.
+    host.paste("sed s/in-the-backup/in-the-bucket/ plain.db > changed.db");
+    host.rekindle(3, &["archive", "export", "/var/lib/changed.db", "/var/lib/exported.db"]);
+}
+
 #[test]
 fn rke2() {
     const SERVER: &str = "/var/lib/rancher/rke2/server";

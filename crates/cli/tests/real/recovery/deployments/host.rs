@@ -154,6 +154,16 @@ impl Host {
         output
     }
 
+    /// Runs a printed line in `/var/lib`, with `rekindle` in the `PATH`.
+    #[track_caller]
+    pub fn paste(&self, line: &str) {
+        let own = Path::new(BINARY).parent().unwrap().display();
+        let mut shell = self.enter(true, "sh");
+        shell.env("PATH", format!("{own}:{}", search_path(self.version)));
+        let output = shell.args(["-ec", &format!("cd /var/lib; {line}")]).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", told(&output));
+    }
+
     /// Checks that `save`, `check`, `doctor` and `init` find the etcd at `endpoint`, and that the
     /// configuration from `init` reaches it too. Returns the output of `doctor`.
     #[track_caller]

@@ -108,6 +108,29 @@ fn replace_finds_the_other_members_on_kubeadm() {
     assert_eq!(host.etcdctl(LOCAL, &["get", "/key", "--print-value-only"]).trim(), "value");
 }
 
+/// Without the manifest's certificates, the healthy members would seem to be down.
+#[test]
+fn doctor_finds_the_quorum_while_the_manifest_is_moved_away() {
+    let host = stacked(Version::V3_6, PKI, 3);
+    host.etcdctl(LOCAL, &["put", "/key", "value"]);
+    let cluster = |endpoint: &str| {
+        let reply = host.etcdctl(endpoint, &["put", "/probe", "1", "-w=json"]);
+        serde_json::from_str::<serde_json::Value>(&reply).unwrap()["header"]["cluster_id"].clone()
+    };
+    host.paste(&format!("mkdir /etc/kubernetes/stopped; mv {MANIFEST} /etc/kubernetes/stopped"));
+    host.wait_until_etcd_has_exited();
+    fs::write(host.path("/var/lib/etcd/member/snap/db"), "corrupt").unwrap();
+    let healthy = cluster("127.0.0.12:2379");
+    cluster("127.0.0.13:2379");
+
+    let report = told(&host.rekindle(10, &["doctor", "--data-dir", DATA_DIR]));
+    assert!(report.contains("is corrupt; 2 of 3 voting members are available"), "{report}");
+    assert!(!report.contains("rekindle restore"), "{report}");
+    host.paste(&format!("{} --yes", report.split('`').nth(1).unwrap()));
+    assert_eq!(cluster(LOCAL), healthy);
+    assert_eq!(host.etcdctl(LOCAL, &["get", "/key", "--print-value-only"]).trim(), "value");
+}
+
 #[test]
 fn kubeadm_with_external_etcd() {
     let mut host = Host::new(Version::LATEST);

@@ -1,0 +1,107 @@
+//! The result of a diagnosis, as text and as JSON.
+
+use crate::health::Severity;
+use crate::health_report::{finding_highlights, finding_sign, finding_text, member_prefix};
+use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::LocalEtcd;
+use rekindle_ops::report::{Field, Report, Tone};
+use rekindle_os::advice::Advice;
+use rekindle_os::text::escape_controls;
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::health::Finding;
+use rekindle_protocol::suggestion::Suggestion;
+use serde::Serialize;
+
+/// The result of [`diagnose`](super::diagnose).
+#[derive(Debug)]
+pub struct Diagnosis {
+    /// The state of the cluster, in one line.
+    pub(super) verdict: String,
+    /// What to do first. `None` if no finding is critical.
+    pub(super) next_step: Option<Advice>,
+    /// The problems, most severe first.
+    pub(super) findings: Vec<Finding>,
+    /// This host's etcd, if it belongs to the cluster.
+    pub(super) etcd: Option<LocalEtcd>,
+    /// What was not checked, and why.
+    pub(super) notes: Vec<String>,
+    /// The recovery procedure of the distribution that owns etcd, or where to find it.
+    pub(super) procedure: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DiagnosisJson<'a> {
+    verdict: &'a str,
+    remedy: Option<String>,
+    suggestions: Vec<&'a Suggestion>,
+    urgent: usize,
+    findings: &'a [Finding],
+    local_etcd: Option<String>,
+    notes: &'a [String],
+    procedure: Option<&'a str>,
+}
+
+impl Report for Diagnosis {
+    const FIELDS: &'static [Field] = &[("urgent", "Urgent"), ("findings", "Findings")];
+
+    fn json(&self) -> impl Serialize {
+        DiagnosisJson {
+            verdict: &self.verdict,
+            remedy: self.next_step.as_ref().map(Advice::to_string),
+            suggestions: self.next_step.iter().flat_map(Advice::suggestions).collect(),
+            urgent: self.urgent_count(),
+            findings: &self.findings,
+            local_etcd: self.etcd.as_ref().map(LocalEtcd::summary),
+            notes: &self.notes,
+            procedure: self.procedure.as_deref(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let next_step = self.next_step.as_ref().map(Advice::to_string);
+        let mut lead = format!("{}\n", escape_controls(&self.verdict));
+        lead.extend(next_step.iter().map(|step| format!("What to do: {step}\n")));
+        let mut details = String::new();
+        for finding in &self.findings {
+            let Finding { name, remedy, .. } = finding;
+            let (sign, member) = (finding_sign(finding), member_prefix(finding));
+            details += &format!("{sign} {name}: {member}{}\n", finding_text(finding));
+            if next_step.as_ref() != Some(remedy) {
+                details += &format!("   what to do: {remedy}\n");
+            }
+        }
+        details.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
+        let etcd = self.etcd.as_ref().map(|etcd| format!("{}\n", etcd.summary().trim_end()));
+        let sections = [lead, details].into_iter().chain(etcd).chain(self.procedure.clone());
+        sections.filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n")
+    }
+
+    fn simple(&self) -> String {
+        format!("{}, {}", self.urgent_count(), self.findings.len())
+    }
+
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        let mut highlights = finding_highlights();
+        highlights.push(("Healthy".to_owned(), Tone::Good));
+        highlights.push(("Critical".to_owned(), Tone::Bad));
+        highlights
+    }
+}
+
+impl Diagnosis {
+    fn urgent_count(&self) -> usize {
+        self.findings.iter().filter(|finding| finding.severity == Severity::Urgent).count()
+    }
+
+    /// Maps the findings to the command's exit code.
+    ///
+    /// # Errors
+    /// The verdict, if a finding is critical.
+    pub fn exit_status(&self) -> Result<(), Failure> {
+        let Some(step) = &self.next_step else { return Ok(()) };
+        // The commands are complete, so they must not inherit this command's flags.
+        let remedy = Advice::from(step.to_string()).describing(step.suggestions().cloned());
+        Err(Failure::new(Code::Degraded, &self.verdict).remedy(remedy))
+    }
+}

@@ -1,0 +1,201 @@
+//! Sums up a diagnosis in one line, and chooses the finding to act on first.
+
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
+use crate::remedy::recover_cluster;
+
+/// Findings that come before a repair of the members, most important first. The repair would fail,
+/// or an administrator must decide which data to keep.
+const PREREQUISITES: [FindingKind; 16] = [
+    FindingKind::FilesGone,
+    FindingKind::Fenced,
+    FindingKind::Unfinished,
+    FindingKind::KnowsMore,
+    FindingKind::Split,
+    FindingKind::WentBack,
+    FindingKind::Corrupt,
+    FindingKind::Foreign,
+    FindingKind::OtherCluster,
+    FindingKind::NotWritable,
+    FindingKind::DiskFull,
+    FindingKind::NewerData,
+    FindingKind::NoCertificate,
+    FindingKind::Expired,
+    FindingKind::NotYetValid,
+    FindingKind::Connection,
+];
+
+/// The conclusion of a diagnosis.
+#[derive(Debug)]
+pub(crate) struct Verdict {
+    /// The state of the cluster, in one line.
+    pub summary: String,
+    /// The critical finding whose remedy comes first.
+    pub cause: Option<Finding>,
+}
+
+/// Reaches the verdict on `findings`, which are sorted by severity. If members must be repaired,
+/// all findings that report an outage get the same remedy. `is_only_member` says whether this
+/// host's data proves that there is no other member.
+pub(crate) fn conclude(
+    findings: &mut [Finding],
+    observed: &ObservedCluster,
+    is_only_member: bool,
+) -> Verdict {
+    let state = describe_cluster(observed, is_only_member);
+    let find = |kind: &FindingKind| findings.iter().find(|finding| finding.kind == *kind);
+    if let Some(finding) = PREREQUISITES.iter().find_map(find) {
+        return Verdict::of(finding);
+    }
+    let lost = findings.iter().find_map(|finding| Some((describe_loss(finding)?, finding.clone())));
+    let outage = findings.iter().find(|finding| is_outage(finding, observed));
+    let (summary, cause) = match (lost, outage) {
+        (Some((loss, finding)), _) => (format!("Critical: {loss}; {state}."), finding),
+        (None, Some(finding)) => {
+            let is_known = is_only_member || observed.members.iter().any(ObservedMember::is_listed);
+            let doubt = if is_known { "" } else { "check --endpoints. If they are correct, " };
+            let cause = Finding { remedy: remedy![doubt, recover_cluster()], ..finding.clone() };
+            (format!("Critical: {state}."), cause)
+        }
+        (None, None) => return without_outage(findings, observed, &state),
+    };
+    for finding in findings {
+        // An endpoint that is not in the member list probably belongs to a member that is down.
+        if member_down(finding, observed).is_some_and(|member| !member.is_unasked())
+            || is_outage(finding, observed)
+        {
+            finding.remedy = cause.remedy.clone();
+        }
+    }
+    Verdict { summary, cause: Some(cause) }
+}
+
+impl Verdict {
+    fn of(finding: &Finding) -> Self {
+        let member = finding.member.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+        Self {
+            summary: format!("Critical: {member}{}", finding.what),
+            cause: Some(finding.clone()),
+        }
+    }
+}
+
+fn without_outage(findings: &[Finding], observed: &ObservedCluster, state: &str) -> Verdict {
+    let unreached = findings.iter().find(|finding| finding.kind == FindingKind::Unreached);
+    if let Some((finding, why)) = unreached.zip(rejection(observed)) {
+        let remedy = remedy!["check --endpoints, --cacert, --cert, --key and --user"];
+        return Verdict {
+            summary: format!("Critical: the members could not be asked: {why}"),
+            cause: Some(Finding { remedy, ..finding.clone() }),
+        };
+    }
+    let summary = match findings {
+        [worst, ..] if worst.severity == Severity::Urgent => return Verdict::of(worst),
+        [] => format!("Healthy: {state}. No problems were found from this host."),
+        [_] => format!("Healthy, with 1 warning: {state}."),
+        _ => format!("Healthy, with {} warnings: {state}.", findings.len()),
+    };
+    Verdict { summary, cause: None }
+}
+
+/// What has happened to this host's member, if `finding` says that its data is unusable.
+fn describe_loss(finding: &Finding) -> Option<&'static str> {
+    match finding.kind {
+        FindingKind::Damaged => Some("the data of this host's member is corrupt"),
+        FindingKind::NoData => Some("this host's member has no data"),
+        FindingKind::Removed => Some("this host's member was removed from the cluster"),
+        _ => None,
+    }
+}
+
+/// Whether `finding` reports members that may need a repair. A member that rejects this client is
+/// running.
+fn is_outage(finding: &Finding, observed: &ObservedCluster) -> bool {
+    match finding.kind {
+        FindingKind::NoQuorum => true,
+        FindingKind::Unreached => rejection(observed).is_none(),
+        _ => member_down(finding, observed).is_some_and(ObservedMember::is_down),
+    }
+}
+
+/// The member that does not respond according to `finding`.
+fn member_down<'a>(finding: &Finding, observed: &'a ObservedCluster) -> Option<&'a ObservedMember> {
+    let label = finding.member.as_ref().filter(|_| finding.kind == FindingKind::Down)?;
+    observed.members.iter().find(|member| member.label() == *label)
+}
+
+/// The error of an endpoint that rejects this client.
+fn rejection(observed: &ObservedCluster) -> Option<&String> {
+    let mut probes = observed.members.iter().flat_map(|member| &member.probes);
+    probes.find(|probe| probe.is_rejected)?.read.as_ref().err()
+}
+
+/// The state of the quorum. Members that could not be asked never count as down.
+fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String {
+    let voters = observed.members.iter().filter(|member| member.is_voter && member.is_listed());
+    let count = |test: fn(&ObservedMember) -> bool| voters.clone().filter(|it| test(it)).count();
+    let total = voters.clone().count();
+    let quorum = total / 2 + 1;
+    let serving = count(ObservedMember::is_serving);
+    let down = count(ObservedMember::is_down);
+    let unasked = match count(ObservedMember::is_unasked) {
+        0 => String::new(),
+        number => format!(", and {number} could not be asked"),
+    };
+    if serving > 0 {
+        format!("{serving} of {total} voting members are available{unasked} (quorum: {quorum})")
+    } else if observed.members.iter().any(ObservedMember::is_serving) {
+        "the cluster is available, but its members are unknown".to_owned()
+    } else if total == 0 && is_only_member {
+        "the cluster's only member is down".to_owned()
+    } else if total == 0 || observed.may_serve_undetected() {
+        "the members could not be asked, so the state of the cluster is unknown".to_owned()
+    } else if total - down < quorum {
+        format!("the quorum is lost, because {down} of {total} voting members are down{unasked}")
+    } else {
+        format!("no member that responds has a quorum; {down} of {total} are down{unasked}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remedy::Action;
+
+    /// A cluster of silent members: `?` could not be asked, and `-` is down.
+    fn cluster(signs: &str) -> ObservedCluster {
+        let member = |(number, sign): (usize, char)| ObservedMember {
+            name: format!("m{number}"),
+            peer_urls: vec![format!("https://10.0.0.{number}:2380")],
+            is_voter: true,
+            is_unchecked: sign == '?',
+            ..ObservedMember::default()
+        };
+        let members = signs.chars().enumerate().map(member).collect();
+        ObservedCluster { members, ..ObservedCluster::default() }
+    }
+
+    #[test]
+    fn a_member_that_could_not_be_asked_is_not_down() {
+        for (signs, is_only_member, want) in [
+            ("--?", false, "the quorum is lost, because 2 of 3 voting members are down, and 1"),
+            ("-??", false, "1 of 3 are down, and 2 could not be asked"),
+            ("", false, "the state of the cluster is unknown"),
+            ("", true, "the cluster's only member is down"),
+        ] {
+            let state = describe_cluster(&cluster(signs), is_only_member);
+            assert!(state.contains(want), "{signs}: {state}");
+        }
+    }
+
+    #[test]
+    fn an_outage_comes_after_its_prerequisites_and_before_other_findings() {
+        for (other, want) in
+            [(FindingKind::Stale, Action::Recover), (FindingKind::Fenced, Action::Check)]
+        {
+            let mut findings =
+                [other, FindingKind::Unreached].map(|kind| Finding::new(kind, "", Action::Check));
+            let cause = conclude(&mut findings, &cluster("---"), false).cause.unwrap();
+            assert_eq!(Vec::from_iter(cause.remedy.actions()), [want]);
+        }
+    }
+}
