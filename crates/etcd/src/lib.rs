@@ -32,6 +32,7 @@ mod log;
 mod membership;
 pub mod raft;
 mod records;
+pub mod replay;
 pub mod restore;
 mod revision;
 mod roster;

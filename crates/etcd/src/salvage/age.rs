@@ -3,10 +3,11 @@
 //! The keys are merged from several transactions and sources, but each other bucket comes from one
 //! root. Between that root and the last recovered key, anything in the bucket may have changed.
 
-use super::entries::Log;
-use super::input::{SalvageError, Wal};
-use super::request::{Kind, Request};
+use super::input::SalvageError;
 use crate::ids::RaftIndex;
+use crate::replay::Wal;
+use crate::replay::entries::Log;
+use crate::replay::request::{Kind, Request};
 
 /// The last revision that each part of a salvage is known to have reached.
 #[derive(Debug, Default)]

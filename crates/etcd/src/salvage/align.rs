@@ -1,12 +1,12 @@
 //! Finds the WAL entries that belong to a revision. An entry does not name its revision, so it is
 //! identified by a put that no other entry has.
 
-use super::entries::Log;
 use super::input::SalvageError;
-use super::keyspace::Record;
 use super::ranges::{Position, Ranges};
-use super::request::{Kind, Op, Request};
 use crate::kv::KeyValue;
+use crate::replay::entries::Log;
+use crate::replay::keyspace::Record;
+use crate::replay::request::{Kind, Op, Request};
 use crate::revision::RecordKey;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,9 +18,9 @@ const SEARCHED_REVISIONS: i64 = 64;
 /// a corrupt value, or may precede the WAL and be repeated in it.
 const NEAREST_PUTS: usize = 2;
 
-/// One pass over all recovered records, ascending.
+/// One pass over all recovered records, ascending, each with whether its value is corrupt.
 pub(super) type VisitRecords<'a> =
-    &'a dyn Fn(&mut dyn FnMut(RecordKey, &KeyValue<'_>)) -> Result<(), SalvageError>;
+    &'a dyn Fn(&mut dyn FnMut(RecordKey, &KeyValue<'_>, bool)) -> Result<(), SalvageError>;
 
 fn digest(content: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -108,7 +108,7 @@ impl Evidence {
             this.edges.extend([(Position { sub: start.sub - 1, ..*start }, None), (*end, None)]);
         }
         let wanted: Ranges = wanted.into_iter().collect();
-        records(&mut |key, kv| {
+        records(&mut |key, kv, _| {
             let position = Position::from(key);
             if !wanted.overlaps(&(position..position.next())) {
                 return;
@@ -132,7 +132,7 @@ impl Evidence {
     ) -> Result<Self, SalvageError> {
         let (mut this, mut gaps) = (Self::default(), gaps.iter().peekable());
         let (mut before, mut wanted_after) = (VecDeque::new(), 0);
-        records(&mut |key, kv| {
+        records(&mut |key, kv, _| {
             if key.tombstone || kv.key.is_empty() {
                 return;
             }
@@ -170,7 +170,8 @@ impl Evidence {
                     *found = Some((found.map_or(request.index, |(first, _)| first), request.index));
                 }
             }
-        })
+        })?;
+        Ok(())
     }
 
     /// The range of indexes that encloses the entries of a compacted gap, found from the nearest

@@ -9,7 +9,7 @@ use super::input::SalvageError;
 use super::report::{AuthOutcome, BucketReport, Origin};
 use super::roots::{Root, Roots};
 use crate::ids::RaftIndex;
-use crate::lease::Lease;
+use crate::replay::replayer::{Access, Change, ROOT, has_root_role};
 use crate::restore::RebuildError;
 use crate::revision::{RecordKey, Revision};
 use crate::schema::{self, auth, meta};
@@ -22,8 +22,6 @@ const AUTH_BUCKETS: [&[u8]; 3] = [schema::AUTH, schema::AUTH_ROLES, schema::AUTH
 /// The buckets that a restore replaces, or that etcd fills again.
 const REPLACEABLE: [&[u8]; 5] =
     [schema::ALARM, schema::CLUSTER, schema::MEMBERS, schema::MEMBERS_REMOVED, schema::META];
-/// The name of the user and of the role that administer etcd.
-const ROOT: &[u8] = b"root";
 const FRAME_PAGE_SIZE: usize = 4096;
 
 /// One bucket of the output.
@@ -145,6 +143,8 @@ pub(super) struct Buckets {
     is_auth_current: bool,
     /// The highest auth revision of all roots and fill sources.
     highest_auth_revision: Option<u64>,
+    /// The revision of a replayed compaction. etcd removes its records at start-up.
+    pub scheduled_compaction: Option<Revision>,
     /// The consistent index and the compact revision of the newest root.
     progress: Option<(RaftIndex, Option<Revision>)>,
 }
@@ -271,7 +271,7 @@ impl Buckets {
     fn decide_auth(&self) -> AuthOutcome {
         let (revision, is_enabled) = self.auth_state();
         let root = self.content(schema::AUTH_USERS).and_then(|users| users.get(ROOT));
-        let has_admin = root.is_some_and(|user| content::has_role(user, ROOT));
+        let has_admin = root.is_some_and(has_root_role);
         let is_intact = self.is_intact(schema::AUTH);
         let is_current = self.is_certain(schema::AUTH) && self.is_auth_current;
         let is_superseded = !is_current && self.highest_auth_revision > revision;
@@ -302,7 +302,7 @@ impl Buckets {
         self.buckets.get(bucket).is_some_and(Recovered::is_intact)
     }
 
-    fn is_certain(&self, bucket: &[u8]) -> bool {
+    pub(super) fn is_certain(&self, bucket: &[u8]) -> bool {
         self.buckets.get(bucket).is_some_and(Recovered::is_certain)
     }
 
@@ -323,10 +323,43 @@ impl Buckets {
         pairs.map(|(key, value)| (key.as_slice(), value.as_slice()))
     }
 
-    /// Adds a lease, unless one with its ID exists.
-    pub(super) fn add_lease(&mut self, lease: Lease) {
-        let leases = self.pairs_mut(schema::LEASE);
-        leases.entry(lease.key().to_vec()).or_insert_with(|| lease.to_bytes());
+    /// The alarms and the authentication that a replay starts from.
+    pub(super) fn access(&self) -> Access {
+        let root = self.content(schema::AUTH_USERS).and_then(|users| users.get(ROOT));
+        // A fill source may already have the switches that are in the WAL.
+        let origin = self.buckets.get(schema::AUTH).and_then(|bucket| bucket.origin);
+        let is_certain = matches!(self.auth, AuthOutcome::Off | AuthOutcome::On)
+            && self.is_certain(schema::AUTH_USERS)
+            && origin == Some(Origin::Tree);
+        Access {
+            has_alarm: self.get(schema::ALARM).next().is_some(),
+            is_auth_on: self.auth != AuthOutcome::Off,
+            auth_revision: self.auth_state().0.unwrap_or_default(),
+            has_root: is_certain.then(|| root.is_some_and(has_root_role)),
+        }
+    }
+
+    /// Applies a replayed change.
+    pub(super) fn apply(&mut self, change: Change) {
+        match change {
+            Change::Granted(lease) => {
+                let leases = self.pairs_mut(schema::LEASE);
+                leases.entry(lease.key().to_vec()).or_insert_with(|| lease.to_bytes());
+            }
+            Change::Revoked(id) => _ = self.pairs_mut(schema::LEASE).remove(&id.to_be_bytes()[..]),
+            Change::Compacted(revision) => self.scheduled_compaction = Revision::new(revision),
+            Change::Auth { is_on, revision } => {
+                let pairs = self.pairs_mut(schema::AUTH);
+                pairs.insert(auth::ENABLED.to_vec(), vec![u8::from(is_on)]);
+                pairs.insert(auth::REVISION.to_vec(), revision.to_be_bytes().to_vec());
+                let is_complete = AUTH_BUCKETS.iter().all(|name| self.is_certain(name));
+                self.auth = match (is_on, is_complete) {
+                    (true, true) => AuthOutcome::On,
+                    (true, false) => AuthOutcome::OnIncomplete,
+                    (false, _) => AuthOutcome::Off,
+                };
+            }
+        }
     }
 
     /// A bbolt file with these buckets, an empty `key` bucket, and a finished compaction at
@@ -338,15 +371,19 @@ impl Buckets {
     }
 
     fn write(&self, compact: Option<Revision>, layout: Layout) -> Result<Vec<u8>, BulkError> {
-        let compact = compact.map(|revision| RecordKey::first_of(revision).to_bytes());
+        let encode = |revision| RecordKey::first_of(revision).to_bytes();
+        let compactions = [
+            (meta::SCHEDULED_COMPACTION, compact.max(self.scheduled_compaction).map(encode)),
+            (meta::FINISHED_COMPACTION, compact.map(encode)),
+        ];
         let names: BTreeSet<&[u8]> = self.buckets.keys().map(Vec::as_slice).chain(NAMES).collect();
         let mut writer = BulkWriter::new(Vec::new(), layout)?;
         for name in names {
             let mut pairs: BTreeMap<&[u8], &[u8]> = self.get(name).collect();
             if name == schema::META {
-                for key in [meta::SCHEDULED_COMPACTION, meta::FINISHED_COMPACTION] {
+                for (key, revision) in &compactions {
                     pairs.remove(key);
-                    pairs.extend(compact.as_deref().map(|value| (key, value)));
+                    pairs.extend(revision.as_deref().map(|value| (*key, value)));
                 }
             }
             let mut bucket = writer.bucket(name)?;
@@ -364,6 +401,7 @@ mod tests {
     use super::super::roots::tests::{Pairs, State, TestFile};
     use super::*;
     use crate::backend::Backend;
+    use crate::lease::Lease;
 
     /// The first page of the first bucket that is not inline.
     const FIRST_PAGE: u64 = 2;

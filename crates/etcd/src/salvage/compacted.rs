@@ -3,10 +3,10 @@
 //! Compaction has removed most records around such a gap, so its entries cannot be assigned to
 //! revisions, and are not replayed. The puts that survived on both sides still enclose them.
 
-use super::entries::Log;
 use super::input::SalvageError;
 use super::ranges::Position;
-use super::request::{Kind, Op, Request};
+use crate::replay::entries::Log;
+use crate::replay::request::{Kind, Op, Request};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 

@@ -3,6 +3,7 @@
 use super::input::SalvageError;
 use crate::backend::Alarm;
 use crate::membership::Member;
+use crate::replay::replayer::USER_ROLE;
 use crate::revision::RecordKey;
 use crate::schema::{self, auth, cluster, meta};
 use crate::version::Version;
@@ -225,9 +226,6 @@ fn is_role_field(field: Field<'_>) -> bool {
     }
 }
 
-/// The field of `authpb.User` that repeats for each role.
-const USER_ROLE: u32 = 3;
-
 /// `authpb.User`: the name, the password's hash, roles and options.
 fn is_user_field(field: Field<'_>) -> bool {
     match field.number {
@@ -236,10 +234,4 @@ fn is_user_field(field: Field<'_>) -> bool {
         4 => field.bytes().is_ok_and(|options| all_fields(options, |flag| flag.uint64().is_ok())),
         _ => false,
     }
-}
-
-/// Whether a value of `authUsers` grants `role`.
-pub(super) fn has_role(user: &[u8], role: &[u8]) -> bool {
-    Fields::of(user)
-        .any(|field| field == Ok(Field { number: USER_ROLE, value: Value::Bytes(role) }))
 }

@@ -1,9 +1,8 @@
 //! The inputs of a salvage, and its errors.
 
 use crate::error::Error;
-use crate::log::LogState;
-use crate::raft::Entry;
 use crate::records::{Records, RecordsFault};
+use crate::replay::UnreadableWal;
 use crate::restore::RebuildError;
 use crate::revision::Revision;
 use rekindle_bolt::ReadAt;
@@ -34,21 +33,6 @@ pub struct Input<'a> {
     pub checksum: Checksum,
     /// The records of an archive. Only a fill source can have them.
     pub records: Option<&'a dyn OpenRecords>,
-}
-
-/// Passes every readable entry of a WAL to a function, in the order of the files. A later entry
-/// replaces all earlier ones from its index on.
-pub type ReadEntries<'a> = &'a dyn Fn(&mut dyn FnMut(&Entry<'_>)) -> Result<(), RecordsFault>;
-
-/// The WAL of the member whose database is salvaged.
-#[derive(Clone, Copy)]
-pub struct Wal<'a> {
-    /// Reads the entries. It may be called several times.
-    pub entries: ReadEntries<'a>,
-    /// The raft state of the readable records.
-    pub state: &'a LogState,
-    /// Whether corruption hides entries after the readable ones.
-    pub is_corrupt: bool,
 }
 
 /// Why a salvage has no result.
@@ -87,8 +71,8 @@ pub enum SalvageError {
         index: usize,
     },
     /// The WAL cannot be read.
-    #[error("{0}")]
-    Wal(RecordsFault),
+    #[error(transparent)]
+    Wal(#[from] UnreadableWal),
     /// The output cannot be written.
     #[error(transparent)]
     Write(#[from] RebuildError),

@@ -8,7 +8,7 @@
 //! 3. `coverage` derives the missing and the filled ranges from the spans of the runs.
 //! 4. `merge` reads the runs in order, and `select` removes what compaction had removed.
 //! 5. `buckets` recovers the other buckets, and `age` decides whether they are as recent as the keys.
-//! 6. `replay` adds the simple entries of the WAL.
+//! 6. `replay` aligns the WAL with the records, and replays the entries that they lack.
 //! 7. `output` writes the records, and lists the keys that may differ from the original.
 
 mod age;
@@ -17,23 +17,20 @@ mod buckets;
 mod compacted;
 mod content;
 mod coverage;
-mod entries;
 mod history;
 mod input;
-mod keyspace;
 mod merge;
 mod output;
 mod ranges;
 mod replay;
 mod report;
-mod request;
 mod roots;
 mod run;
 mod select;
 mod survey;
 mod tree;
 
-pub use input::{Checksum, Input, OpenRecords, ReadEntries, SalvageError, Wal};
+pub use input::{Checksum, Input, OpenRecords, SalvageError};
 pub use report::{
     AuthOutcome, BucketReport, Corruption, Doubt, LISTED_KEYS_MAX, Origin, Report, Revisions,
     UncertainKey, WalReport,
@@ -41,6 +38,7 @@ pub use report::{
 
 use crate::ids::RaftIndex;
 use crate::kv::KeyValue;
+use crate::replay::Wal;
 use crate::restore::{self, RebuildError};
 use crate::revision::{RecordKey, Revision};
 use crate::status::read_record;
@@ -48,7 +46,7 @@ use buckets::Buckets;
 use compacted::CompactedPuts;
 use coverage::Coverage;
 use history::History;
-use merge::{File, Files, Merge};
+use merge::{File, Files, Merge, ValueState};
 use output::{Assessor, Output, Selected};
 use ranges::Position;
 use rekindle_bolt::{Db, Finished, Layout};
@@ -172,23 +170,28 @@ impl Plan<'_> {
         let input = ReplayInput {
             gaps: &gaps,
             compacted_gaps: &compacted_gaps,
-            has_compacted_loss: selection.has_uncertain || !compacted_gaps.is_empty(),
+            has_compacted_loss: selection.has_uncertain
+                || !selection.disputed.is_empty()
+                || !compacted_gaps.is_empty(),
             end: coverage.end,
             compact: bounds.compact,
             applied: self.history.applied,
             consistent_index: newest_root.and_then(|root| root.consistent_index),
             buckets: &self.buckets,
         };
-        let visit_records = |visit: &mut dyn FnMut(RecordKey, &KeyValue<'_>)| {
+        let visit_records = |visit: &mut dyn FnMut(RecordKey, &KeyValue<'_>, bool)| {
             let mut records = self.selected();
             while let Some((record, _)) = records.next()? {
                 let (key, kv) = read_record(record.pair).map_err(|_| SalvageError::Changed)?;
-                visit(key, &kv);
+                visit(key, &kv, record.value == ValueState::Corrupt);
             }
             Ok(())
         };
         let replay = replay::replay(wal, &input, &visit_records)?;
-        replay.leases.into_iter().for_each(|lease| self.buckets.add_lease(lease));
+        replay.changes.into_iter().for_each(|change| self.buckets.apply(change));
+        if replay.may_enable_auth && self.buckets.auth == AuthOutcome::Off {
+            self.buckets.auth = AuthOutcome::Unknown;
+        }
         self.history.is_end_certain =
             replay.confirms_end || (self.history.is_end_certain && !wal.is_corrupt);
         (self.suspects, self.wal) = (replay.suspects, Some(replay.report));
@@ -232,7 +235,7 @@ impl Plan<'_> {
         let high_water = pages.metas().first().map_or(0, |meta| meta.high_water.0);
         Report {
             revision: self.history.compact.unwrap_or_default().max(Revision::FIRST),
-            compact_revision: self.history.compact,
+            compact_revision: self.history.compact.max(self.buckets.scheduled_compaction),
             corruption: Corruption {
                 meta_pages: 2 - pages.metas().len(),
                 is_root_lost: roots.is_root_lost,

@@ -3,16 +3,18 @@
 use super::align::{Anchor, Evidence, VisitRecords, Walk};
 use super::buckets::Buckets;
 use super::compacted::{self, CompactedPuts};
-use super::entries::Log;
-use super::input::{SalvageError, Wal};
-use super::keyspace::{Keyspace, Record};
+use super::input::SalvageError;
 use super::ranges::Position;
-use super::report::{AuthOutcome, WalReport};
-use super::request::{KeySet, Kind, Request};
+use super::report::WalReport;
 use crate::ids::RaftIndex;
 use crate::kv::KeyValue;
-use crate::lease::Lease;
 use crate::membership::Member;
+use crate::replay::Wal;
+use crate::replay::entries::Log;
+use crate::replay::keyspace::{Keyspace, Record};
+use crate::replay::replayer::{Access, Change, Leases, Replayer};
+use crate::replay::request::{KeySet, Kind, Op, Request, Switch};
+use crate::replay::transaction::{Conditions, execute};
 use crate::schema;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,8 +23,6 @@ use std::ops::Range;
 const GAPS_MAX: usize = 1024;
 /// Maximum number of known revisions after the applied index that are matched with entries.
 const MATCHED_REVISIONS_MAX: i64 = 100_000;
-/// etcd refuses to grant a lease with a longer TTL.
-const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 
 /// What was recovered without the WAL.
 pub(super) struct ReplayInput<'a> {
@@ -46,8 +46,10 @@ pub(super) struct ReplayInput<'a> {
 #[derive(Default)]
 pub(super) struct Replay {
     pub ranges: Vec<ReplayedRange>,
-    /// Granted leases that the `lease` bucket lacks.
-    pub leases: Vec<Lease>,
+    /// The changes to the buckets other than `key`, in their order.
+    pub changes: Vec<Change>,
+    /// Whether an entry that was not applied may have enabled authentication.
+    pub may_enable_auth: bool,
     pub suspects: Vec<Suspects>,
     /// What may have been put in the compacted gaps. `report` does not count these entries.
     pub compacted_puts: CompactedPuts,
@@ -84,7 +86,7 @@ impl Suspects {
             }
             ops.extend(request.ops);
         }
-        Some(Self { until, keys: ops.into_iter().collect(), written, revoked })
+        Some(Self { until, keys: ops.iter().map(Op::span).collect(), written, revoked })
     }
 
     pub(super) fn contains(&self, kv: &KeyValue<'_>) -> bool {
@@ -102,9 +104,7 @@ struct Rules {
     committed: u64,
     /// The metadata buckets include the effects of the entries up to this index.
     consistent: u64,
-    has_alarm: bool,
-    /// The auth revision, if authentication is or may be on.
-    auth_revision: Option<u64>,
+    access: Access,
     /// The last loaded entry up to `consistent` that switched authentication or an alarm. The
     /// buckets do not show the state before that entry.
     last_switch: u64,
@@ -117,34 +117,29 @@ impl Rules {
         let consistent = consistent.unwrap_or_default();
         let members = buckets.get(schema::MEMBERS).map(|(_, json)| Member::parse_json(json));
         let voters = members.filter(|member| !member.as_ref().is_some_and(|m| m.is_learner));
-        let own = wal.state.metadata.map(|metadata| metadata.member);
-        let is_only_voter = own.is_some()
-            && voters.map(|member| member.map(|member| member.id)).eq([own])
-            && wal.state.conf_changes(consistent).next().is_none();
-        let committed = wal.state.hard_state.commit.max(consistent).0;
-        let stored = buckets.get(schema::AUTH).find(|(key, _)| *key == schema::auth::REVISION);
-        let stored = stored.and_then(|(_, value)| value.try_into().ok()).map(u64::from_be_bytes);
+        let voters: Vec<_> = voters.map(|member| member.map(|member| member.id)).collect();
         Self {
-            committed: if is_only_voter { u64::MAX } else { committed },
+            committed: wal.committed(consistent, &voters),
             consistent: consistent.0,
-            has_alarm: buckets.get(schema::ALARM).next().is_some(),
-            auth_revision: (buckets.auth != AuthOutcome::Off).then(|| stored.unwrap_or_default()),
+            access: buckets.access(),
             last_switch: 0,
         }
     }
 
-    /// Whether the request is committed, and neither an alarm nor a permission can have stopped it.
+    /// Whether the request is committed, and [`Self::access`] is not newer than the request.
+    fn covers(&self, request: &Request<'_>) -> bool {
+        request.index <= self.committed && request.index > self.last_switch
+    }
+
+    /// Whether no alarm, permission or missing lease can have stopped the request.
     fn admits(&self, request: &Request<'_>) -> bool {
-        request.index <= self.committed
-            && request.index > self.last_switch
-            && !self.has_alarm
-            && request.root_revision >= self.auth_revision
+        self.covers(request)
+            && self.access.admit(request).is_ok()
+            && request.puts().all(|(.., lease)| lease == 0)
     }
 
     fn must_run(&self, request: &Request<'_>) -> bool {
-        request.kind == Kind::Simple
-            && self.admits(request)
-            && request.puts().all(|(.., lease)| lease == 0)
+        request.kind == Kind::Simple && self.admits(request)
     }
 }
 
@@ -201,15 +196,15 @@ impl TailSearch {
     }
 }
 
-struct Replayer<'a> {
+struct WalSalvage<'a> {
     log: Log<'a>,
     /// The first entry of the cluster, if the WAL has it and the cluster started without data.
     origin: Option<Anchor>,
     rules: Rules,
     evidence: Evidence,
     keyspace: Keyspace,
-    /// Whether records before the current position are missing.
-    has_loss: bool,
+    /// The compact revision of the records, or 0.
+    compact: i64,
     result: Replay,
 }
 
@@ -221,40 +216,41 @@ pub(super) fn replay(
 ) -> Result<Replay, SalvageError> {
     let log = Log::open(*wal, input.applied.map(|(index, _)| index.0))?;
     let has_origin = log.run_end(1) > 1 && !wal.state.is_restored();
-    let mut this = Replayer {
+    let mut this = WalSalvage {
         log,
         origin: has_origin.then_some(Anchor { index: 1, revision: Position::START.revision }),
         rules: Rules::of(wal, input),
         evidence: Evidence::default(),
         keyspace: Keyspace::default(),
-        has_loss: input.has_compacted_loss,
+        compact: input.compact,
         result: Replay::default(),
     };
     let (windows, tail) = this.align(input, records)?;
-    let replayable = windows.iter().chain([&tail]).flat_map(|window| {
-        let requests = this.log.requests(this.usable(window));
-        requests.take_while(|request| request.kind == Kind::Simple || request.records_max == 0)
-    });
-    let tracked: KeySet = replayable.flat_map(|request| request.ops).collect();
+    let usable = windows.iter().chain([&tail]).map(|window| this.usable(window));
+    this.keyspace = Keyspace::of(usable.flat_map(|entries| this.log.requests(entries)));
+    if input.has_compacted_loss {
+        this.keyspace.lose(input.compact, None);
+    }
     let mut windows = windows.iter().peekable();
-    if !tracked.is_empty() {
-        this.keyspace = Keyspace::of(tracked);
-        records(&mut |key, kv| {
+    if this.keyspace.needs_records() {
+        records(&mut |key, kv, is_corrupt| {
             while let Some(window) = windows.next_if(|next| next.gap.end <= Position::from(key)) {
                 this.fill(window);
             }
-            this.keyspace.observe(key, kv);
+            this.keyspace.observe(key, kv, is_corrupt);
         })?;
     }
     windows.for_each(|window| this.fill(window));
-    this.has_loss |= input.gaps.len() > GAPS_MAX;
+    if let Some(last) = input.gaps.last().filter(|_| input.gaps.len() > GAPS_MAX) {
+        this.keyspace.lose(last.end.revision_before(), None);
+    }
     this.replay_tail(&tail, input);
     this.name_compacted(input, records)?;
     this.result.confirms_end &= !wal.is_corrupt;
     Ok(this.result)
 }
 
-impl Replayer<'_> {
+impl WalSalvage<'_> {
     /// Loads the entries of the gaps and of the tail, and finds where each of them starts.
     fn align(
         &mut self,
@@ -385,33 +381,52 @@ impl Replayer<'_> {
     fn fill(&mut self, window: &Window) {
         if let Some(draft) = self.reproduce(window) {
             for (key, value) in &draft.records {
-                self.keyspace.observe(*key, &KeyValue::parse(value).unwrap_or_default());
+                self.keyspace.observe(*key, &KeyValue::parse(value).unwrap_or_default(), false);
             }
             self.add_range(draft);
             return;
         }
-        self.has_loss = true;
+        let mut changed_keys = None;
         let usable = self.usable(window);
         if let Some(bound) = window.bound.filter(|end| window.start.is_some() && *end <= usable.end)
         {
             let lost = || self.log.requests(usable.start..bound).filter(|r| r.records_max > 0);
             lost().for_each(|request| self.result.report.count(request.index, request.name()));
-            self.result.suspects.extend(Suspects::of(lost(), window.gap.end));
+            let suspects = Suspects::of(lost(), window.gap.end);
+            let without_leases = suspects.as_ref().filter(|suspects| suspects.revoked.is_empty());
+            changed_keys = without_leases.map(|suspects| suspects.keys.clone());
+            self.result.suspects.extend(suspects);
         }
+        self.keyspace.lose(window.gap.end.revision_before(), changed_keys);
     }
 
     /// The records of a gap, if the entries yield exactly the missing revisions and then the next
-    /// known record. That also proves that etcd refused none of them.
+    /// known record. That also proves that etcd refused none of them, provided that no outcome
+    /// depends on an entry that it may have refused.
     fn reproduce(&mut self, window: &Window) -> Option<Draft> {
         let (end, mut draft) = (window.gap.end, Draft::new(&window.gap, window.start?.revision));
         self.keyspace.seek(draft.revision);
         for request in self.log.requests(self.usable(window)).filter(|r| r.records_max > 0) {
-            if request.kind != Kind::Simple {
+            let conditions = Conditions {
+                revision: draft.revision,
+                readable_from: self.compact,
+                has_lease: &|_| Some(true),
+            };
+            let made = match request.kind {
+                Kind::Simple | Kind::Complex(_) => {
+                    execute(&mut self.keyspace, &request, &conditions).ok()
+                }
+                Kind::Revoke(lease) => self.keyspace.revoke(lease, draft.revision).ok(),
+                _ => None,
+            };
+            let Some(made) = made else {
                 let is_next = end == Position::first_of(draft.revision)
                     && self.evidence.can_come_from(end.revision, &request);
                 return is_next.then_some(draft);
+            };
+            if !made.is_empty() && (window.is_ambiguous || !self.rules.admits(&request)) {
+                self.keyspace.assume_from(draft.revision);
             }
-            let made = self.keyspace.run(&request.ops, draft.revision)?;
             let is_last = draft.revision >= end.revision && !made.is_empty();
             if !draft.joins(&made, &self.evidence)
                 || (is_last && !self.evidence.has_edge(&made, end))
@@ -431,18 +446,22 @@ impl Replayer<'_> {
         let (unsaved, usable_end) = (self.first_unsaved(input), self.usable(tail).end);
         let first = tail.start.map_or(unsaved, |start| start.index);
         let draft = Draft::new(&tail.gap, tail.start.map_or(0, |start| start.revision));
-        let stored = input.buckets.get(schema::LEASE).filter_map(|(key, _)| key.try_into().ok());
+        let leases = self.leases_before(first, input.buckets);
         self.keyspace.seek(draft.revision);
         let mut applier = TailApplier {
             rules: &self.rules,
             evidence: &self.evidence,
-            keyspace: &mut self.keyspace,
-            has_loss: self.has_loss,
+            replayer: Replayer {
+                keyspace: &mut self.keyspace,
+                revision: draft.revision,
+                compact: input.compact,
+                leases,
+                access: self.rules.access,
+            },
             are_leases_complete: input.buckets.are_leases_complete,
             entries: first..usable_end,
             is_stopped: tail.start.is_none() || tail.is_ambiguous,
-            leases: stored.map(i64::from_be_bytes).chain([0]).collect(),
-            granted: &mut self.result.leases,
+            changes: &mut self.result.changes,
             draft,
         };
         let mut first_unapplied = None;
@@ -451,6 +470,7 @@ impl Replayer<'_> {
         for request in self.log.requests(first.min(unsaved)..u64::MAX) {
             if !applier.apply(&request) {
                 applier.is_stopped = true;
+                self.result.may_enable_auth |= request.kind == Kind::Switch(Switch::Auth(true));
                 first_unapplied.get_or_insert(request.index.max(first));
                 self.result.report.count(request.index, request.name());
             }
@@ -469,6 +489,27 @@ impl Replayer<'_> {
         }
     }
 
+    /// The leases before the entry `first`, or before the first entry that `buckets` lack.
+    fn leases_before(&self, first: u64, buckets: &Buckets) -> Leases {
+        let stored = buckets.get(schema::LEASE).filter_map(|(key, _)| key.try_into().ok());
+        let exists = buckets.is_certain(schema::LEASE).then_some(true);
+        let known = stored.map(|key| (i64::from_be_bytes(key), exists)).collect();
+        let mut leases = Leases { known, is_complete: buckets.are_leases_complete };
+        // The bucket does not show the state before a change that it includes.
+        let saved = first..self.rules.consistent.saturating_add(1);
+        if !saved.is_empty() && self.log.usable(saved.clone()) != saved {
+            return Leases::default();
+        }
+        for request in self.log.requests(saved) {
+            match request.kind {
+                Kind::Grant(lease) => leases.known.insert(lease.id, None),
+                Kind::Revoke(id) => leases.known.insert(id, None),
+                _ => None,
+            };
+        }
+        leases
+    }
+
     fn add_range(&mut self, draft: Draft) {
         self.result.report.applied += draft.applied;
         let span = draft.gap.start..draft.gap.end.min(Position::first_of(draft.revision));
@@ -483,18 +524,13 @@ impl Replayer<'_> {
 struct TailApplier<'a> {
     rules: &'a Rules,
     evidence: &'a Evidence,
-    keyspace: &'a mut Keyspace,
-    /// Whether records before the tail are missing.
-    has_loss: bool,
+    replayer: Replayer<'a>,
     are_leases_complete: bool,
     /// The loaded entries of the tail. The records of earlier entries are known.
     entries: Range<u64>,
     /// Whether the start of the tail or an earlier entry was uncertain.
     is_stopped: bool,
-    /// The leases that exist, and 0 for no lease.
-    leases: BTreeSet<i64>,
-    /// Receives the leases that the `lease` bucket lacks.
-    granted: &'a mut Vec<Lease>,
+    changes: &'a mut Vec<Change>,
     draft: Draft,
 }
 
@@ -503,45 +539,42 @@ impl TailApplier<'_> {
     fn apply(&mut self, request: &Request<'_>) -> bool {
         let is_in_buckets = request.index <= self.rules.consistent;
         let is_in_records = request.index < self.entries.start;
-        let is_certain =
-            !self.is_stopped && request.index < self.entries.end && self.rules.admits(request);
+        let is_next =
+            !self.is_stopped && request.index < self.entries.end && self.rules.covers(request);
         match request.kind {
-            Kind::Grant(lease) if self.leases.contains(&lease.id) && !self.is_stopped => true,
-            Kind::Grant(lease) if is_certain => {
-                self.grant(lease, is_in_buckets);
+            // A compaction that is left out loses nothing.
+            Kind::Compact(revision) => {
+                if is_in_records || !is_next || !self.replay(request) {
+                    self.replayer.compact = self.replayer.compact.max(revision);
+                }
                 true
             }
-            _ if request.records_max == 0 => is_in_buckets,
+            Kind::Grant(_) => (is_next && self.replay(request)) || is_in_buckets,
             Kind::Revoke(id) if is_in_records => {
-                self.leases.retain(|lease| *lease != id || id == 0);
+                let is_revoked = self.replayer.access.admit(request).is_ok();
+                self.replayer.leases.known.insert(id, is_revoked.then_some(false));
                 true
             }
-            _ if is_in_records => true,
-            Kind::Simple if is_certain => self.write(request),
-            _ => false,
+            _ if request.records_max == 0 && (is_in_buckets || is_in_records) => is_in_buckets,
+            _ => is_in_records || (is_next && self.replay(request)),
         }
     }
 
-    fn grant(&mut self, lease: Lease, is_in_buckets: bool) {
-        let is_new = lease.ttl_s <= LEASE_TTL_MAX_S && self.leases.insert(lease.id);
-        // If a complete bucket lacks a lease that was granted before, the lease was revoked.
-        if is_new && !(is_in_buckets && self.are_leases_complete) {
-            self.granted.push(lease);
-            self.draft.applied += 1;
-        }
-    }
-
-    /// Adds the records of a simple request. Returns `false` if they are not certain.
-    fn write(&mut self, request: &Request<'_>) -> bool {
-        if !request.puts().all(|(.., lease)| self.leases.contains(&lease)) {
+    /// Adds the effect of a request. Returns `false` if it is not certain.
+    fn replay(&mut self, request: &Request<'_>) -> bool {
+        let Ok(effect) = self.replayer.apply(request) else { return false };
+        if request.records_max > 0 && !self.draft.joins(&effect.records, self.evidence) {
             return false;
         }
-        let Some(made) = self.keyspace.run(&request.ops, self.draft.revision) else { return false };
-        // A delete that matches nothing may have matched a lost key.
-        if (made.is_empty() && self.has_loss) || !self.draft.joins(&made, self.evidence) {
-            return false;
-        }
-        self.draft.add(made);
+        let is_saved = request.index <= self.rules.consistent && self.are_leases_complete;
+        let change = effect.change.filter(|change| match change {
+            // After a loss, older key versions help to repair the data.
+            Change::Compacted(_) => !self.replayer.keyspace.has_loss(),
+            _ => !is_saved,
+        });
+        self.draft.applied += u64::from(change.is_some() && effect.records.is_empty());
+        self.changes.extend(change);
+        self.draft.add(effect.records);
         true
     }
 }

@@ -1,8 +1,10 @@
 use super::*;
 use crate::ids::RaftTerm;
+use crate::lease::Lease;
 use crate::log::LogState;
 use crate::raft::{Entry, EntryKind};
 use crate::revision::{RecordKey, Revision};
+use crate::salvage::AuthOutcome;
 use crate::wire;
 use std::cell::Cell;
 
@@ -40,8 +42,23 @@ fn txn(requests: &[Vec<u8>]) -> Vec<u8> {
     field(6, branch(2, requests))
 }
 
+/// A transaction that puts `key` if its mod revision is `revision`, as Kubernetes writes.
+fn update(key: &str, revision: u64, value: &str) -> Vec<u8> {
+    let compare = [int(2, 2), field(3, key), int(6, revision)].concat();
+    field(6, [field(1, compare), branch(2, &[put(key, value)])].concat())
+}
+
+/// A transaction whose condition holds: the version of the key `z` is below 9.
 fn conditional(success: &[Vec<u8>], failure: &[Vec<u8>]) -> Vec<u8> {
-    field(6, [field(1, ""), branch(2, success), branch(3, failure)].concat())
+    field(
+        6,
+        [
+            field(1, [int(1, 2), field(3, "z"), int(4, 9)].concat()),
+            branch(2, success),
+            branch(3, failure),
+        ]
+        .concat(),
+    )
 }
 
 fn at(revision: i64, sub: i64) -> Position {
@@ -104,9 +121,13 @@ impl Case {
             }
             Ok(())
         };
-        let records = |visit: &mut dyn FnMut(RecordKey, &KeyValue<'_>)| {
+        let records = |visit: &mut dyn FnMut(RecordKey, &KeyValue<'_>, bool)| {
             self.passes.set(self.passes.get() + 1);
-            self.known.iter().copied().map(record).for_each(|(key, kv)| visit(key, &kv));
+            self.known
+                .iter()
+                .copied()
+                .map(record)
+                .for_each(|(key, kv)| visit(key, &kv, kv.value == b"corrupt"));
             Ok(())
         };
         let last = self.known.last().map(|last| Position::from(record(last).0));
@@ -115,7 +136,7 @@ impl Case {
             compacted_gaps: &self.compacted_gaps,
             has_compacted_loss: self.has_compacted_loss,
             end: last.map_or(Position::START, Position::next),
-            compact: 0,
+            compact: if self.has_compacted_loss { 2 } else { 0 },
             applied: self.applied.map(|(index, revision)| (RaftIndex(index), revision)),
             consistent_index: self.consistent.map(RaftIndex),
             buckets: &self.buckets,
@@ -165,14 +186,13 @@ fn simple_requests_give_the_records_of_etcd() {
 
 #[test]
 fn other_requests_end_the_tail() {
-    let keeps_value = field(4, [field(1, "a"), int(5, 1)].concat());
+    let future_read = field(3, [field(1, "a"), int(4, 9)].concat());
     for (request, keys) in [
-        (conditional(&[put("a", "2")], &[txn(&[delete("c", "e")])]), "acdf"),
-        (keeps_value, "af"),
+        (conditional(&[put("a", "2"), future_read], &[txn(&[delete("c", "e")])]), "acdf"),
         (leased_put("e", 9), "ef"),
-        (field(9, int(1, 9)), "f"),
         (field(10, int(1, 1)), "f"),
         (field(1000, ""), "f"),
+        (field(1100, ""), "f"),
     ] {
         let case = Case::after_intact(&[put("b", "1"), request, put("f", "1")]);
         let result = case.check(&["3.0 b 1 3 1"], 2);
@@ -183,10 +203,42 @@ fn other_requests_end_the_tail() {
 }
 
 #[test]
+fn comparisons_select_the_branch() {
+    let requests = [update("a", 2, "2"), update("a", 2, "stale"), update("b", 0, "1")];
+    Case::after_intact(&requests).check(&["3.0 a 2 2 2", "4.0 b 1 4 1"], 0);
+}
+
+#[test]
+fn a_comparison_on_an_uncertain_key_ends_the_tail() {
+    let after_loss = |requests| Case { has_compacted_loss: true, ..Case::after_intact(requests) };
+    let (existing, absent) = ([update("a", 2, "2")], [update("b", 0, "1")]);
+    after_loss(&existing).check(&[], 1);
+    after_loss(&absent).check(&[], 1);
+    // A put settles the mod revision, but not the version.
+    let requests = [put("z", "1"), update("z", 3, "2"), conditional(&[put("b", "1")], &[])];
+    after_loss(&requests).check(&["3.0 z 1 3 1", "4.0 z 2 3 2"], 1);
+}
+
+#[test]
+fn a_corrupt_value_is_not_copied() {
+    let mut case = Case::after_intact(&[field(4, [field(1, "a"), int(5, 1)].concat())]);
+    case.check(&["3.0 a 1 2 2"], 0);
+    case.known = vec!["2.0 a corrupt 2 1"];
+    case.check(&[], 1);
+}
+
+#[test]
+fn a_gap_is_not_filled_if_a_comparison_depends_on_an_entry_that_may_have_failed() {
+    // Either entry may have written revision 3.
+    let requests = [put("a", "1"), leased_put("b", 9), update("b", 0, "1"), put("d", "1")];
+    Case::new(&requests, &["2.0 a 1 2 1", "4.0 d 1 4 1"]).gap(at(2, 1)..at(4, 0)).check(&[], 2);
+}
+
+#[test]
 fn a_granted_lease_is_added() {
     let grant = field(8, [int(1, 60), int(2, 9)].concat());
     let result = Case::after_intact(&[grant]).check(&[], 0);
-    assert_eq!(result.leases, [Lease { id: 9, ttl_s: 60 }]);
+    assert_eq!(result.changes, [Change::Granted(Lease { id: 9, ttl_s: 60 })]);
 }
 
 #[test]
@@ -266,10 +318,12 @@ fn a_gap_is_filled_only_if_it_fits() {
 }
 
 #[test]
-fn a_gap_of_conditional_transactions_names_its_keys() {
+fn a_gap_of_conditional_transactions_is_filled_or_names_its_keys() {
     let requests = ["a", "b", "c", "d", "e"].map(|key| conditional(&[put(key, "1")], &[]));
     let known = ["2.0 a 1 2 1", "5.0 d 1 5 1", "6.0 e 1 6 1"];
-    let result = Case::new(&requests, &known).gap(at(2, 1)..at(5, 0)).check(&[], 2);
+    let case = Case::new(&requests, &known).gap(at(2, 1)..at(5, 0));
+    case.check(&["3.0 b 1 3 1", "4.0 c 1 4 1"], 0);
+    let result = Case { has_compacted_loss: true, ..case }.check(&[], 2);
     let [suspects] = result.suspects.as_slice() else { panic!("expected one gap") };
     assert_eq!((suspects.until, suspected(suspects).as_str()), (at(5, 0), "bc"));
     assert_eq!(suspects.written_keys().collect::<Vec<_>>(), [b"b", b"c"]);

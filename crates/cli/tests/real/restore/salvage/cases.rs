@@ -116,7 +116,7 @@ fn wal_fills_the_last_leaf() {
 }
 
 #[test]
-fn wal_of_a_killed_member_is_applied_up_to_a_conditional_transaction() {
+fn wal_of_a_killed_member_is_applied() {
     let cluster = committing_every(VERSION, 10_000).durable().start();
     let member = cluster.member(0);
     Writer::new(&cluster, 1).put_each(0..20);
@@ -126,7 +126,6 @@ fn wal_of_a_killed_member_is_applied_up_to_a_conditional_transaction() {
     writer.put_each(15..25);
     writer.put_conditionally(3);
     writer.put_conditionally(30);
-    // The WAL records that an entry is committed only together with the next entry.
     writer.put_each(31..32);
     member.kill();
     drop(writer);
@@ -137,15 +136,8 @@ fn wal_of_a_killed_member_is_applied_up_to_a_conditional_transaction() {
 
     let mut case = Case::new(&killed, killed.db.bytes.clone(), Form::DataDir, "killed");
     let output = case.salvage(&[]);
-    assert!(case.has_loss());
-    assert!(case.report["wal"]["applied"].as_u64() >= Some(10));
-    assert!(case.report["wal"]["notApplied"].as_u64() >= Some(2));
-    for name in (0..=30).map(key) {
-        let is_conditional = [key(3), key(30)].contains(&name);
-        let bytes = name.as_bytes();
-        assert_eq!(case.doubt(bytes), is_conditional.then_some("changed-in-wal"), "{name}");
-        assert!(is_conditional || output.value(bytes) == truth.value(bytes), "{name}");
-    }
+    assert!(!case.has_loss());
+    assert_eq!(output.hash, truth.hash);
     case.boot(Restorer::Rekindle);
 }
 

@@ -8,6 +8,7 @@
 mod cases;
 mod damage;
 mod database;
+mod differential;
 mod layout;
 mod oracle;
 mod seeded;

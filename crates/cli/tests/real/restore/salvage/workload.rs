@@ -215,7 +215,7 @@ impl Writer {
             }
             self.runtime.block_on(self.client.lease_revoke(lease as i64)).unwrap();
         }
-        // The last leaves hold only unconditional puts, which can be replayed from the WAL.
+        // The last leaves hold only unconditional puts, which can be replayed after any loss.
         self.commit_each(100..124, 10);
         copies
     }
