@@ -15,6 +15,8 @@ use sha2::{Digest, Sha256};
 
 /// Maximum total size of the keys and values in a metadata bucket, in bytes.
 const METADATA_BUCKET_MAX: usize = 16 << 20;
+/// Maximum number of pages that bbolt uses for a file without data.
+const NEW_PAGES_MAX: u64 = 16;
 
 /// An etcd database that is open for reading.
 #[derive(Debug)]
@@ -138,8 +140,23 @@ impl<S: ReadAt> Backend<S> {
     /// Opens a bbolt file, and checks that it has etcd's `key` bucket.
     pub fn open(source: S) -> Result<Self, Error> {
         let backend = Self { db: Db::open(source)? };
-        backend.bucket(schema::KEY)?.ok_or(Error::NotEtcd)?;
-        Ok(backend)
+        match backend.bucket(schema::KEY)? {
+            Some(_) => Ok(backend),
+            None if backend.is_new()? => Err(Error::Empty),
+            None => Err(Error::NotEtcd),
+        }
+    }
+
+    /// Whether the file has never grown, and has no bucket but `meta`, which etcd creates first.
+    fn is_new(&self) -> Result<bool, Error> {
+        let root = self.db.root();
+        let mut scan = Scan::new(&self.db, &root);
+        while let Some(leaf) = scan.next_leaf()? {
+            if leaf.pairs().any(|pair| pair.key != schema::META) {
+                return Ok(false);
+            }
+        }
+        Ok(self.db.meta().high_water.0 <= NEW_PAGES_MAX)
     }
 
     /// The underlying bbolt file.

@@ -14,6 +14,9 @@ pub enum Error {
     /// The bbolt file has no `key` bucket, so it belongs to another program.
     #[error("not an etcd database: the bbolt file has no \"key\" bucket")]
     NotEtcd,
+    /// The file has no data at all. etcd leaves such a file if it fails to start without a database.
+    #[error("the database is empty: it has no keys, and no \"key\" bucket")]
+    Empty,
     /// A record is invalid.
     #[error(transparent)]
     Record(#[from] RecordDamage),
@@ -70,6 +73,14 @@ pub enum Error {
     /// The database has more records than the in-memory key index can number.
     #[error("the database has too many key versions (more than 2^40)")]
     TooManyRecords,
+}
+
+impl Error {
+    /// Whether the file has no bytes, or is a database without data.
+    #[must_use]
+    pub fn is_empty_database(&self) -> bool {
+        matches!(self, Self::Empty | Self::Bolt(bolt::Error::Empty))
+    }
 }
 
 /// An invalid record, which etcd could not read either.

@@ -179,6 +179,16 @@ pub(crate) enum ConfChangeKind {
     Update,
 }
 
+/// The data of an [`EntryKind::ConfChange`] entry that promotes a learner.
+#[must_use]
+pub fn promotion(learner: MemberId) -> Vec<u8> {
+    let context = serde_json::json!({"id": learner.0, "isPromote": true});
+    let mut out = Vec::new();
+    wire::put_uint64(&mut out, 3, learner.0);
+    wire::put_bytes(&mut out, 4, context.to_string().as_bytes());
+    out
+}
+
 impl ConfChange {
     /// Reads a raftpb.ConfChange, whose context is the member as JSON.
     pub(crate) fn parse(message: &[u8]) -> Option<Self> {

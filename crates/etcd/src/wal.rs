@@ -171,12 +171,14 @@ pub struct SegmentEnd {
 }
 
 impl SegmentEnd {
-    /// Encodes a hard state record to write at [`Self::offset`], for example to advance the commit
-    /// index. No other data may follow it in the segment.
+    /// Encodes records to write at [`Self::offset`], for example to advance the commit index. No
+    /// other data may follow them in the segment.
     #[must_use]
-    pub fn with_state(self, state: HardState) -> Vec<u8> {
+    pub fn with_records(self, records: &[Record<'_>]) -> Vec<u8> {
         let mut writer = SegmentWriter { out: Vec::new(), crc: Crc32c::resume(self.crc) };
-        writer.push(&Record::HardState(state));
+        for record in records {
+            writer.push(record);
+        }
         writer.into_bytes()
     }
 }
@@ -490,7 +492,7 @@ mod tests {
             }
             let state = HardState { term: RaftTerm(2), vote: 1, commit: RaftIndex(3) };
             let mut bytes = whole[..usize::try_from(reader.end().offset).unwrap()].to_vec();
-            bytes.extend(reader.end().with_state(state));
+            bytes.extend(reader.end().with_records(&[Record::HardState(state)]));
             assert_eq!(read(&bytes), (count + 1, None), "{left}");
         }
     }

@@ -345,8 +345,8 @@ impl StatusReport<'_> {
             beyond => {
                 line += &format!(
                     "\nwarning: {} WAL entries are not in the database and may include \
-                     acknowledged writes; etcd would apply them at startup, but a restore from \
-                     this directory would lose them",
+                     acknowledged writes; etcd applies them at startup, and `rekindle restore \
+                     --dry-run` shows how many a restore from this directory would apply",
                     group_digits(beyond)
                 );
             }

@@ -38,8 +38,8 @@ pub struct Unattended {
     )]
     pub within: Period,
     /// Path of an etcd binary with the same version as the cluster. Recovery runs this binary on a
-    /// copy of the surviving data. This applies the committed WAL entries that are not in the
-    /// database yet. The default is `etcd` in `PATH`.
+    /// copy of the surviving data if its WAL has entries that Rekindle cannot apply itself.
+    /// The default is `etcd` in `PATH`.
     pub etcd: Option<PathBuf>,
 }
 

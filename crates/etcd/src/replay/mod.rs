@@ -7,13 +7,16 @@
 //! 1. `entries` reads the entries that were not overwritten, and `request` decodes them.
 //! 2. `keyspace` holds the keys that the requests touch, and knows which of them are uncertain.
 //! 3. `transaction` evaluates a write, and `replayer` adds leases, compaction and authentication.
+//! 4. `database` continues an intact database. A salvage has its own way to find the first entry.
 
+mod database;
 pub(crate) mod entries;
 pub(crate) mod keyspace;
 pub(crate) mod replayer;
 pub(crate) mod request;
 pub(crate) mod transaction;
 
+pub use database::{Outcome, Replay, Stop};
 pub use entries::{ReadEntries, UnreadableWal, Wal};
 
 /// Why the outcome of an entry cannot be known.

@@ -7,6 +7,8 @@ use super::keyspace::{Keyspace, Record};
 use super::request::{Kind, Request, Switch};
 use super::transaction::{Conditions, execute};
 use crate::lease::Lease;
+use crate::revision::{RecordKey, Revision};
+use crate::schema::{self, auth, meta};
 use crate::wire::{Field, Fields, Value};
 use std::collections::BTreeMap;
 
@@ -80,6 +82,38 @@ pub(crate) enum Change {
         is_on: bool,
         revision: u64,
     },
+}
+
+/// The content of a bucket other than `key`.
+pub(crate) type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
+
+impl Change {
+    /// The name of the bucket that changes.
+    pub(crate) fn bucket(self) -> &'static [u8] {
+        match self {
+            Self::Granted(_) | Self::Revoked(_) => schema::LEASE,
+            Self::Compacted(_) => schema::META,
+            Self::Auth { .. } => schema::AUTH,
+        }
+    }
+
+    /// Edits the pairs of [`Self::bucket`]. A compaction is only scheduled: etcd runs it at start-up.
+    pub(crate) fn apply(self, pairs: &mut Pairs) {
+        match self {
+            Self::Granted(lease) => {
+                pairs.entry(lease.key().to_vec()).or_insert_with(|| lease.to_bytes());
+            }
+            Self::Revoked(id) => _ = pairs.remove(&id.to_be_bytes()[..]),
+            Self::Compacted(revision) => {
+                let value = Revision::new(revision).map(|at| RecordKey::first_of(at).to_bytes());
+                pairs.extend(value.map(|value| (meta::SCHEDULED_COMPACTION.to_vec(), value)));
+            }
+            Self::Auth { is_on, revision } => {
+                pairs.insert(auth::ENABLED.to_vec(), vec![u8::from(is_on)]);
+                pairs.insert(auth::REVISION.to_vec(), revision.to_be_bytes().to_vec());
+            }
+        }
+    }
 }
 
 /// A member's state between two entries.

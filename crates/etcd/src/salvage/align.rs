@@ -22,7 +22,7 @@ const NEAREST_PUTS: usize = 2;
 pub(super) type VisitRecords<'a> =
     &'a dyn Fn(&mut dyn FnMut(RecordKey, &KeyValue<'_>, bool)) -> Result<(), SalvageError>;
 
-fn digest(content: impl Hash) -> u64 {
+pub(super) fn digest(content: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);
     hasher.finish()

@@ -341,17 +341,11 @@ impl Buckets {
 
     /// Applies a replayed change.
     pub(super) fn apply(&mut self, change: Change) {
+        change.apply(self.pairs_mut(change.bucket()));
         match change {
-            Change::Granted(lease) => {
-                let leases = self.pairs_mut(schema::LEASE);
-                leases.entry(lease.key().to_vec()).or_insert_with(|| lease.to_bytes());
-            }
-            Change::Revoked(id) => _ = self.pairs_mut(schema::LEASE).remove(&id.to_be_bytes()[..]),
+            Change::Granted(_) | Change::Revoked(_) => {}
             Change::Compacted(revision) => self.scheduled_compaction = Revision::new(revision),
-            Change::Auth { is_on, revision } => {
-                let pairs = self.pairs_mut(schema::AUTH);
-                pairs.insert(auth::ENABLED.to_vec(), vec![u8::from(is_on)]);
-                pairs.insert(auth::REVISION.to_vec(), revision.to_be_bytes().to_vec());
+            Change::Auth { is_on, .. } => {
                 let is_complete = AUTH_BUCKETS.iter().all(|name| self.is_certain(name));
                 self.auth = match (is_on, is_complete) {
                     (true, true) => AuthOutcome::On,

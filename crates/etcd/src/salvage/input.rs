@@ -45,6 +45,9 @@ pub enum SalvageError {
     /// The source has pages, but none with etcd's data.
     #[error("nothing to salvage: the file has no readable page of an etcd database")]
     NothingFound,
+    /// Neither the source nor its WAL yields a key.
+    #[error("nothing to salvage: no key can be recovered")]
+    NoKeys,
     /// A page that was valid in one pass is invalid in the next.
     #[error("a database file changed, or became unreadable, during the salvage")]
     Changed,

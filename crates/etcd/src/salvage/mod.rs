@@ -8,8 +8,9 @@
 //! 3. `coverage` derives the missing and the filled ranges from the spans of the runs.
 //! 4. `merge` reads the runs in order, and `select` removes what compaction had removed.
 //! 5. `buckets` recovers the other buckets, and `age` decides whether they are as recent as the keys.
-//! 6. `replay` aligns the WAL with the records, and replays the entries that they lack.
-//! 7. `output` writes the records, and lists the keys that may differ from the original.
+//! 6. `values` compares the values with the WAL.
+//! 7. `replay` aligns the WAL with the records, and replays the entries that they lack.
+//! 8. `output` writes the records, and lists the keys that may differ from the original.
 
 mod age;
 mod align;
@@ -29,6 +30,7 @@ mod run;
 mod select;
 mod survey;
 mod tree;
+mod values;
 
 pub use input::{Checksum, Input, OpenRecords, SalvageError};
 pub use report::{
@@ -36,6 +38,7 @@ pub use report::{
     UncertainKey, WalReport,
 };
 
+use crate::backend::Backend;
 use crate::ids::RaftIndex;
 use crate::kv::KeyValue;
 use crate::replay::Wal;
@@ -46,7 +49,7 @@ use buckets::Buckets;
 use compacted::CompactedPuts;
 use coverage::Coverage;
 use history::History;
-use merge::{File, Files, Merge, ValueState};
+use merge::{File, Files, Merge, Merged, ValueState};
 use output::{Assessor, Output, Selected};
 use ranges::Position;
 use rekindle_bolt::{Db, Finished, Layout};
@@ -56,7 +59,9 @@ use select::{Bounds, Selection, select};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::ops::Range;
+use std::sync::LazyLock;
 use survey::Survey;
+use values::Findings;
 
 /// A salvage that is ready to be written.
 pub struct Plan<'a> {
@@ -64,6 +69,9 @@ pub struct Plan<'a> {
     history: History<'a>,
     analysis: Analysis,
     buckets: Buckets,
+    /// Whether the source had no data, so that everything comes from the WAL.
+    is_source_empty: bool,
+    findings: Findings,
     suspects: Vec<Suspects>,
     compacted_puts: CompactedPuts,
     wal: Option<WalReport>,
@@ -110,7 +118,8 @@ pub fn plan<'a>(
     fills: &[Input<'a>],
     wal: Option<Wal<'a>>,
 ) -> Result<Plan<'a>, SalvageError> {
-    let survey = Survey::of(source.file)?;
+    let is_source_empty = fills.is_empty() && is_empty(source.file);
+    let survey = Survey::of(if is_source_empty { &*NEW_DATABASE } else { source.file })?;
     if survey.index.leaves.is_empty() && survey.roots.list.is_empty() {
         return Err(SalvageError::NothingFound);
     }
@@ -137,12 +146,33 @@ pub fn plan<'a>(
         buckets.mark_outdated(&fill_buckets);
     }
     buckets.finish();
-    let (suspects, compacted_puts) = (Vec::new(), CompactedPuts::new());
-    let mut plan = Plan { files, history, analysis, buckets, suspects, compacted_puts, wal: None };
+    let mut plan = Plan {
+        files,
+        history,
+        analysis,
+        buckets,
+        is_source_empty,
+        findings: Findings::new(),
+        suspects: Vec::new(),
+        compacted_puts: CompactedPuts::new(),
+        wal: None,
+    };
     if let Some(wal) = wal {
+        let index = index.unwrap_or_default().0;
+        plan.findings = values::compare(&wal, index, &|visit| plan.visit_records(visit))?;
         plan.replay(&wal)?;
     }
     Ok(plan)
+}
+
+/// The database of a member that has not applied any entry.
+static NEW_DATABASE: LazyLock<Vec<u8>> =
+    LazyLock::new(|| Buckets::default().frame(None).unwrap_or_default());
+
+/// Whether `file` has no data, not even in pages that its tree does not reach.
+fn is_empty(file: &dyn rekindle_bolt::ReadAt) -> bool {
+    Backend::open(file).is_err_and(|error| error.is_empty_database())
+        && !Survey::of(file).is_ok_and(|survey| !survey.index.leaves.is_empty())
 }
 
 /// Recovers every bucket of `file` but `key`, as a database without keys.
@@ -158,7 +188,21 @@ pub fn recover_frame(file: &dyn rekindle_bolt::ReadAt) -> Result<Vec<u8>, Salvag
 
 impl Plan<'_> {
     fn selected(&self) -> Selected<'_> {
-        Selected::new(Merge::new(&self.files, &self.history.runs), &self.analysis.selection)
+        let merge = Merge::new(&self.files, &self.history.runs);
+        Selected::new(merge, &self.analysis.selection, &self.findings)
+    }
+
+    /// Passes each record of the output to `visit`, ascending.
+    fn visit_records(
+        &self,
+        visit: &mut dyn FnMut(&Merged<'_>, RecordKey, &KeyValue<'_>),
+    ) -> Result<(), SalvageError> {
+        let mut records = self.selected();
+        while let Some((record, _)) = records.next()? {
+            let (key, kv) = read_record(record.pair).map_err(|_| SalvageError::Changed)?;
+            visit(&record, key, &kv);
+        }
+        Ok(())
     }
 
     fn replay(&mut self, wal: &Wal<'_>) -> Result<(), SalvageError> {
@@ -180,12 +224,9 @@ impl Plan<'_> {
             buckets: &self.buckets,
         };
         let visit_records = |visit: &mut dyn FnMut(RecordKey, &KeyValue<'_>, bool)| {
-            let mut records = self.selected();
-            while let Some((record, _)) = records.next()? {
-                let (key, kv) = read_record(record.pair).map_err(|_| SalvageError::Changed)?;
-                visit(key, &kv, record.value == ValueState::Corrupt);
-            }
-            Ok(())
+            self.visit_records(&mut |record, key, kv| {
+                visit(key, kv, record.value == ValueState::Corrupt);
+            })
         };
         let replay = replay::replay(wal, &input, &visit_records)?;
         replay.changes.into_iter().for_each(|change| self.buckets.apply(change));
@@ -242,6 +283,7 @@ impl Plan<'_> {
                 tree_pages: self.history.holes,
                 truncated_pages: high_water.saturating_sub(pages.count()),
             },
+            is_source_empty: self.is_source_empty,
             filled: self.analysis.coverage.filled.clone(),
             missing: self.analysis.coverage.missing_revisions(),
             is_end_uncertain: !self.history.is_end_certain,
@@ -256,7 +298,7 @@ impl Plan<'_> {
     /// Writes the recovered database into `out`.
     ///
     /// # Errors
-    /// After an error, the output is incomplete and must be discarded.
+    /// After an error, the output must be discarded. [`SalvageError::NoKeys`] if it has no key.
     pub fn write<W: Write>(
         &self,
         layout: Layout,
@@ -294,6 +336,10 @@ impl Plan<'_> {
             error => error.into(),
         })?;
         let (records, unknown_leases) = (written.records, written.unknown_leases);
-        Ok((written.file, Report { records, unknown_leases, ..output.assessor.finish() }))
+        let report = Report { records, unknown_leases, ..output.assessor.finish() };
+        if report.keys == 0 {
+            return Err(SalvageError::NoKeys);
+        }
+        Ok((written.file, report))
     }
 }

@@ -7,6 +7,7 @@ use super::ranges::Position;
 use super::replay::Suspects;
 use super::report::{Doubt, LISTED_KEYS_MAX, Report, UncertainKey};
 use super::select::{Bounds, Selection};
+use super::values::Findings;
 use crate::kv::KeyValue;
 use crate::records::{Records, RecordsFault};
 use crate::revision::Revision;
@@ -20,13 +21,14 @@ const LISTED_BYTES_MAX: usize = 32 << 20;
 pub(super) struct Selected<'m> {
     merge: Merge<'m>,
     selection: &'m Selection,
+    findings: &'m Findings,
     /// The number of the next record of the merge.
     next: u64,
 }
 
 impl<'m> Selected<'m> {
-    pub(super) fn new(merge: Merge<'m>, selection: &'m Selection) -> Self {
-        Self { merge, selection, next: 0 }
+    pub(super) fn new(merge: Merge<'m>, selection: &'m Selection, findings: &'m Findings) -> Self {
+        Self { merge, selection, findings, next: 0 }
     }
 
     /// The next record, and whether it is the current version of its key.
@@ -36,7 +38,12 @@ impl<'m> Selected<'m> {
             self.next += 1;
             if self.selection.kept.contains(number) {
                 let is_current = self.selection.current.contains(number);
-                return Ok(self.merge.record().map(|record| (record, is_current)));
+                let Some(record) = self.merge.record() else { return Ok(None) };
+                let finding = self.findings.get(&record.position);
+                return Ok(Some((
+                    finding.map_or(record, |finding| finding.amend(record)),
+                    is_current,
+                )));
             }
         }
         Ok(None)
@@ -144,6 +151,7 @@ impl<'m> Assessor<'m> {
         if let Some(wal) = &mut self.report.wal {
             entries.into_iter().for_each(|(index, name)| wal.count(index, name));
         }
+        self.report.missing_keys = self.unseen.len() as u64;
         for key in std::mem::take(&mut self.unseen).into_keys() {
             self.list(key, None, Doubt::ChangedInWal);
         }

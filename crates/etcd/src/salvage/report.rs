@@ -20,6 +20,8 @@ pub struct Report {
     pub records: u64,
     /// What is wrong with the file's structure.
     pub corruption: Corruption,
+    /// Whether the source was a database without data.
+    pub is_source_empty: bool,
     /// The ranges that the tree did not have, and that were found elsewhere. Ascending.
     pub filled: Vec<(Revisions, Origin)>,
     /// The ranges in which changes are or may be missing. Ascending. At or below the compact
@@ -31,7 +33,10 @@ pub struct Report {
     pub uncertain_keys: Vec<UncertainKey>,
     /// Number of uncertain keys, listed or not.
     pub uncertain_counts: BTreeMap<Doubt, u64>,
-    /// Number of values that were replaced with the differing copy of a verified fill source.
+    /// Number of the keys with [`Doubt::ChangedInWal`] that the output lacks.
+    pub missing_keys: u64,
+    /// Number of values that were replaced with the differing copy of a verified fill source or of
+    /// the WAL.
     pub replaced_values: u64,
     /// Number of values that are stored in overflow pages, and that no checksum or second
     /// copy confirms. Corruption inside them cannot be detected.
@@ -105,7 +110,7 @@ pub enum Origin {
 /// Why a key may differ from the original. Ordered by how much attention it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Doubt {
-    /// A version of the key has a zeroed page, or two copies of it differ.
+    /// A version of the key has a zeroed page, or differs from another copy or from the WAL.
     CorruptValue,
     /// The key was found only in a freed page or an older source, at or below the compact revision.
     /// It may have been deleted or updated since.

@@ -93,7 +93,8 @@ fn open_source(context: &Context, options: &RestoreOptions) -> Result<Source, Fa
         point: Some(&options.point),
         auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
     };
-    Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)
+    Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)?
+        .with_wal_applied(context, options.spool.directory())
 }
 
 /// Checks that this host can read the source, and that the result is expected to fit the quota.

@@ -218,7 +218,7 @@ fn source_identity(source: &Source, backend: &Backend<&Source>) -> Sha256Digest 
             digest.update(&base.base.frame);
             digest.of_all()
         }
-        _ => backend.identity(),
+        _ => source.replayed.as_ref().map_or_else(|| backend.identity(), |wal| wal.identity),
     }
 }
 

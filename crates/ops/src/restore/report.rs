@@ -5,12 +5,13 @@ use super::history::CompactedSource;
 use super::quota::Quota;
 use super::separate_hosts::is_placeholder;
 use super::target::RestoreSettings;
-use crate::source::{MAX_CHANGE_SCAN_BYTES, Source, SourceKind, WalFault, salvage_command};
+use crate::source::{MAX_CHANGE_SCAN_BYTES, Source, SourceKind, WalFault};
 use crate::status::{alarm_name, compatibility_line};
 use crate::text;
 use crate::text::group_digits;
 use crate::time::format_time;
 use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
+use rekindle_etcd::replay::Outcome;
 use rekindle_etcd::restore::{AlarmFate, BumpRequest, LeaseFate, Plan, UNKNOWN_LEASE_S};
 use rekindle_etcd::{Changed, Facts, Revision};
 use rekindle_os::command::{ShellCommand, quote_for_display};
@@ -53,6 +54,9 @@ impl PlanFormatter<'_> {
             ("members", self.member_lines()),
             ("target", self.target_lines()),
         ];
+        if let Some(line) = self.wal_line() {
+            rows.insert(1, ("WAL", line));
+        }
         if let Some(reads) = &self.downloads {
             rows.insert(1, ("download", reads.clone()));
         }
@@ -153,6 +157,22 @@ impl PlanFormatter<'_> {
             _ => "",
         };
         format!("{}: {}{digest}", self.source.path.display(), self.source.describe())
+    }
+
+    /// Describes the entries of a data directory's WAL that the restore applies.
+    fn wal_line(&self) -> Option<String> {
+        let outcome = self.source.replayed.as_ref()?.outcome;
+        let uncommitted = match outcome.uncommitted {
+            0 => String::new(),
+            entries => format!(
+                ",\nincluding {} that the member had not yet seen committed",
+                group_digits(entries)
+            ),
+        };
+        let applied = group_digits(outcome.applied);
+        (outcome.applied > 0).then(|| {
+            format!("{applied} entries that the database lacks will be applied{uncommitted}")
+        })
     }
 
     fn revision_line(&self) -> String {
@@ -319,14 +339,13 @@ impl PlanFormatter<'_> {
         Some(newest).filter(|(_, seen)| *seen > self.plan.revision && !is_earlier())
     }
 
-    /// Warnings about writes that are in the source member's WAL but not in its database.
+    /// Warnings about writes in the source member's WAL that the restore cannot apply.
     fn wal_loss_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let SourceKind::DataDir(log) = &self.source.kind {
             let applied = self.facts.consistent_index.unwrap_or_default();
-            let beyond = log.state.beyond(applied);
             let fault = log.fault(applied);
-            let lost = "Writes that were only in the WAL will be lost";
+            let lost = "Writes that cannot be read from the WAL will be lost";
             warnings.extend(match &fault {
                 Some(fault @ WalFault::Missing) => Some(format!(
                     "{fault}. {lost}. If the WAL is in another directory, set --source-wal-dir"
@@ -334,17 +353,17 @@ impl PlanFormatter<'_> {
                 Some(fault) => Some(format!("{fault}. {lost}, even if they were committed")),
                 None => log.damage.as_ref().map(|torn| format!("{torn}. {lost}")),
             });
-            if beyond > 0 {
+            let outcome = self.source.replayed.as_ref().map(|wal| wal.outcome);
+            if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome
+            {
                 let start = match fault {
                     Some(_) => "",
-                    None => "To keep them, start etcd on that directory once, then stop it. ",
+                    None => ". To keep them, start etcd on that directory once, then stop it",
                 };
                 warnings.push(format!(
-                    "{} entries are in the member's WAL but not in its database. They will be \
-                     lost, and may include acknowledged writes. {start}If etcd cannot start, \
-                     `{}` applies the simple puts and deletes among them",
-                    group_digits(beyond),
-                    salvage_command(&self.source.path)
+                    "{} entries of the member's WAL cannot be applied: {stop}. They will be lost, \
+                     and may include acknowledged writes{start}",
+                    group_digits(not_applied)
                 ));
             }
         }

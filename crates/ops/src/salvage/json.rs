@@ -59,6 +59,7 @@ impl Summary {
             "endUncertain": report.is_end_uncertain,
             "endUncertainReasons": self.end_doubts,
             "uncertainKeyCounts": counts.collect::<Map<_, _>>(),
+            "missingKeys": report.missing_keys,
             "replacedValues": report.replaced_values,
             "uncheckedValues": report.unchecked_values,
             "checksumMismatch": report.has_unexplained_checksum,

@@ -15,16 +15,14 @@ use crate::error::Failure;
 use crate::error::suggest;
 use crate::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::restore::page_layout;
-use crate::source::{SourceKind, visit_wal};
+use crate::source::SourceKind;
 use clap::Args;
 use input::{Inputs, Reader};
 use output::Destination;
 use rekindle_datadir::Progress;
-use rekindle_etcd::raft::Entry;
+use rekindle_etcd::RecordsError;
 use rekindle_etcd::replay::Wal;
 use rekindle_etcd::salvage::{Checksum, Input, OpenRecords, Plan, Report, SalvageError, plan};
-use rekindle_etcd::wal::Record;
-use rekindle_etcd::{RecordsError, RecordsFault};
 use rekindle_os::advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_protocol::exit::Code;
@@ -72,7 +70,10 @@ pub fn salvage(
     destination.ensure_outside(inputs.local_paths())?;
     let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
     let run = Run { context, options, inputs: &inputs, progress, read: AtomicU64::new(0) };
-    let (report, checksum, end_doubts) = run.plan_and_write(&destination)?;
+    let (report, checksum, end_doubts) = match inputs.wal() {
+        Some(log) => log.with_entries(|wal| run.plan_and_write(Some(wal), &destination))?,
+        None => run.plan_and_write(None, &destination)?,
+    };
     let is_written = options.accept_loss || !report.has_loss();
     let summary = Summary {
         source: options.source.display().to_string(),
@@ -105,6 +106,7 @@ impl Run<'_> {
     /// [`Inputs::end_doubts`].
     fn plan_and_write(
         &self,
+        wal: Option<Wal<'_>>,
         destination: &Destination,
     ) -> Result<(Report, Checksum, Vec<String>), Failure> {
         let reader = |source| Reader { source, stop: &self.progress.stop, read: &self.read };
@@ -123,12 +125,6 @@ impl Run<'_> {
             let records = reader.is_archive().then_some(reader as &dyn OpenRecords);
             fills.push(Input { file: reader, checksum, records });
         }
-        let entries = |visit: &mut dyn FnMut(&Entry<'_>)| self.visit_entries(visit);
-        let wal = self.inputs.wal().map(|wal| Wal {
-            entries: &entries,
-            state: &wal.state,
-            is_corrupt: wal.corruption().is_some(),
-        });
         let plan_with =
             |checksum| plan(Input { file: &source, checksum, records: None }, &fills, wal);
         // Hashing takes as long as a restore, so the scan runs beside it and assumes a mismatch.
@@ -149,16 +145,6 @@ impl Run<'_> {
         let mut report = self.write(&plan, !end_doubts.is_empty(), destination)?;
         report.is_end_uncertain |= !end_doubts.is_empty();
         Ok((report, checksum, end_doubts))
-    }
-
-    fn visit_entries(&self, visit: &mut dyn FnMut(&Entry<'_>)) -> Result<(), RecordsFault> {
-        let Some(wal) = self.inputs.wal() else { return Ok(()) };
-        let read = visit_wal(&wal.directory, |record| {
-            if let Record::Entry(entry) = record {
-                visit(entry);
-            }
-        });
-        read.map(drop).map_err(|failure| failure.message.into())
     }
 
     /// Writes the snapshot, unless it has loss that was not accepted.
@@ -211,7 +197,7 @@ impl Run<'_> {
         let (message, fills) = (error.to_string(), &self.inputs.fills);
         let name = |index: usize| quote_for_display(&fills[index].path.to_string_lossy());
         match error {
-            SalvageError::Source(_) | SalvageError::NothingFound => {
+            SalvageError::Source(_) | SalvageError::NothingFound | SalvageError::NoKeys => {
                 let failure = Failure::new(Code::BadData, message).remedy(advice!(
                     "run ",
                     suggest::replace_member(),

@@ -58,7 +58,7 @@ fn text_names_the_loss_and_the_next_command() {
     for part in [
         "40 keys at revision 90",
         "revisions 30 to 39 from old.db",
-        "revision (20) are absent, and only the WAL can name them",
+        "revision (20) are missing, and only the WAL can name them",
         "by kind: 12 Pod, 1 Deployment\n  Deployment shop/web\n  a\\x0a\\x1b\\xff\n",
         "and 4 more (see -w json)",
         "index 7, a conditional transaction",
@@ -67,12 +67,31 @@ fn text_names_the_loss_and_the_next_command() {
     ] {
         assert!(text.contains(part), "{part} in {text}");
     }
+    assert!(text.starts_with("Salvaged 40 keys, but data is lost or uncertain.\n"), "{text}");
     assert_eq!(text.matches("verified").count(), 1);
     let command =
         "rekindle restore 'out file.db' --bump-revision 1000000000 --mark-compacted --local-etcd\n";
     assert!(text.ends_with(command), "{text}");
     let refused = Summary { output: None, ..summary(lossy_report()) };
     assert!(!refused.text().contains("rekindle restore"));
+}
+
+#[test]
+fn keys_that_the_output_lacks_are_called_missing() {
+    let doubt = Doubt::ChangedInWal;
+    let key = |key: &str, revision| UncertainKey { key: key.into(), revision, doubt };
+    let report = Report {
+        keys: 5,
+        uncertain_keys: vec![key("lost", None), key("old", Revision::new(3))],
+        uncertain_counts: [(doubt, 2)].into(),
+        missing_keys: 1,
+        ..Report::default()
+    };
+    let text = Summary { output: None, ..summary(report) }.text();
+    assert!(text.starts_with("Not salvaged: 5 keys can be recovered"), "{text}");
+    let section = |heading| text.split("\n\n").find(|part| part.starts_with(heading)).unwrap();
+    assert!(section("Missing").ends_with("1 key\n  lost"), "{text}");
+    assert!(section("May have been changed").ends_with("1 key\n  old"), "{text}");
 }
 
 #[test]

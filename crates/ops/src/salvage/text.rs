@@ -6,7 +6,9 @@ use crate::report::{Report, Tone};
 use crate::text::{group_digits, key_value_lines};
 use rekindle_browse::printable;
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
-use rekindle_etcd::salvage::{AuthOutcome, Checksum, Corruption, Doubt, Origin, Revisions};
+use rekindle_etcd::salvage::{
+    AuthOutcome, Checksum, Corruption, Doubt, Origin, Revisions, UncertainKey,
+};
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use serde::Serialize;
@@ -72,9 +74,10 @@ impl Report for Summary {
                 escape_controls(self.output.as_deref().unwrap_or("not written")).into_owned(),
             ),
         ];
-        let mut sections = vec![key_value_lines(&rows)];
+        let mut sections = vec![self.verdict(), key_value_lines(&rows)];
+        sections.extend(self.missing_keys());
         let doubts = report.uncertain_counts.iter();
-        sections.extend(doubts.map(|(doubt, total)| self.uncertain_keys(*doubt, *total)));
+        sections.extend(doubts.filter_map(|(doubt, total)| self.uncertain_keys(*doubt, *total)));
         sections.extend(auth_warning(report.auth).map(str::to_owned));
         sections.push(self.conclusion());
         sections.join("\n")
@@ -82,7 +85,24 @@ impl Report for Summary {
 }
 
 impl Summary {
+    fn verdict(&self) -> String {
+        let report = &self.report;
+        let keys = count(report.keys, "key");
+        let loss = match report.missing_keys {
+            0 => "data is lost or uncertain".to_owned(),
+            keys => format!("data is lost, and the WAL names {} as missing", count(keys, "key")),
+        };
+        match (&self.output, report.has_loss()) {
+            (Some(_), false) => format!("Salvaged {keys}. No loss was found.\n"),
+            (Some(_), true) => format!("Salvaged {keys}, but {loss}.\n"),
+            (None, _) => format!("Not salvaged: {keys} can be recovered, but {loss}.\n"),
+        }
+    }
+
     fn corruption(&self) -> String {
+        if self.report.is_source_empty {
+            return "none: the database is empty".into();
+        }
         let found = self.report.corruption;
         let lines = present([
             (self.checksum == Checksum::Invalid, "the snapshot's SHA-256 does not match".into()),
@@ -110,12 +130,12 @@ impl Summary {
                 report.missing.iter().any(is_compacted),
                 format!(
                     "keys that were last written in a missing range at or below the compact\n\
-                     revision ({compact}) are absent, and only the WAL can name them"
+                     revision ({compact}) are missing, and only the WAL can name them"
                 ),
             ),
             (
                 report.missing.iter().any(|range| Some(range.last) > report.compact_revision),
-                "keys that were created in a missing range may be absent".into(),
+                "keys that were created in a missing range may be missing too".into(),
             ),
             (
                 report.is_end_uncertain,
@@ -134,7 +154,10 @@ impl Summary {
         present([
             (
                 replaced > 0,
-                format!("{} replaced from a fill source", count(replaced, "corrupt value")),
+                format!(
+                    "{} replaced from a fill source or the WAL",
+                    count(replaced, "corrupt value")
+                ),
             ),
             (
                 report.has_unexplained_checksum,
@@ -201,7 +224,15 @@ impl Summary {
         }
     }
 
-    fn uncertain_keys(&self, doubt: Doubt, total: u64) -> String {
+    /// The section for the keys that the WAL names, and that the output lacks.
+    fn missing_keys(&self) -> Option<String> {
+        let keys = self.report.uncertain_keys.iter().filter(|key| key.revision.is_none());
+        let heading = "Missing, because the WAL entry that may have written them was not applied";
+        key_section(heading, self.report.missing_keys, keys)
+    }
+
+    /// The section for the keys of the output that have this doubt.
+    fn uncertain_keys(&self, doubt: Doubt, mut total: u64) -> Option<String> {
         let reason = match doubt {
             Doubt::CorruptValue => "Value may be corrupt",
             Doubt::MaybeDeleted => {
@@ -211,21 +242,10 @@ impl Summary {
             Doubt::MaybeOutdated => "May have been updated or deleted in a missing revision",
         };
         let keys = self.report.uncertain_keys.iter().filter(|key| key.doubt == doubt);
-        let keys: Vec<_> = keys.map(|uncertain| uncertain.key.as_slice()).collect();
-        let mut text = format!("{reason}: {}\n", count(total, "key"));
-        if let Some(kinds) = count_kinds(&keys) {
-            let is_cut = (keys.len() as u64) < total;
-            let scope = if is_cut {
-                format!(" (first {})", group_digits(keys.len()))
-            } else {
-                String::new()
-            };
-            text += &format!("  by kind{scope}: {kinds}\n");
+        if doubt == Doubt::ChangedInWal {
+            total = total.saturating_sub(self.report.missing_keys);
         }
-        for line in list(keys.into_iter().map(describe_key)).lines() {
-            text += &format!("  {line}\n");
-        }
-        text
+        key_section(reason, total, keys.filter(|key| key.revision.is_some()))
     }
 
     fn conclusion(&self) -> String {
@@ -271,6 +291,26 @@ impl Summary {
         }
         text
     }
+}
+
+/// A heading with the number of keys, their kinds and the first of them. `None` if `total` is 0.
+fn key_section<'a>(
+    heading: &str,
+    total: u64,
+    listed: impl Iterator<Item = &'a UncertainKey>,
+) -> Option<String> {
+    let keys: Vec<_> = listed.map(|uncertain| uncertain.key.as_slice()).collect();
+    let mut text = format!("{heading}: {}\n", count(total, "key"));
+    if let Some(kinds) = count_kinds(&keys) {
+        let is_cut = (keys.len() as u64) < total;
+        let scope =
+            if is_cut { format!(" (first {})", group_digits(keys.len())) } else { String::new() };
+        text += &format!("  by kind{scope}: {kinds}\n");
+    }
+    for line in list(keys.into_iter().map(describe_key)).lines() {
+        text += &format!("  {line}\n");
+    }
+    (total > 0).then_some(text)
 }
 
 fn auth_warning(auth: AuthOutcome) -> Option<&'static str> {

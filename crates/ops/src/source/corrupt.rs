@@ -3,7 +3,7 @@
 use super::{STDIN_PATH, Source, SourceKind};
 use crate::error::{Failure, FailureKind};
 use rekindle_bolt::salvage::Pages;
-use rekindle_etcd::Error;
+use rekindle_etcd::{Backend, Error};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
@@ -23,14 +23,19 @@ impl Source {
         !matches!(self.kind, SourceKind::Base(_)) && !self.path.starts_with(STDIN_PATH)
     }
 
+    /// Whether the file has no bytes, or is a database without data.
+    pub fn is_empty_database(&self) -> bool {
+        Backend::open(self).is_err_and(|error| error.is_empty_database())
+    }
+
     /// The failure for a database that cannot be opened.
     pub(super) fn open_failure(&self, error: Error) -> Failure {
-        use rekindle_bolt::Error::{Empty, NotBolt};
+        use rekindle_bolt::Error::NotBolt;
         let is_data_dir = matches!(self.kind, SourceKind::DataDir(_));
         // The rest of the database can be intact if only the meta pages are lost.
         let lost_meta_pages = matches!(error, Error::Bolt(NotBolt { .. }))
             && (is_data_dir || Pages::open(self).is_ok());
-        let is_lost = is_data_dir && matches!(error, Error::Bolt(Empty));
+        let is_lost = is_data_dir && error.is_empty_database();
         let failure = Failure::from(error).with_path(&self.path);
         if lost_meta_pages {
             failure.of_kind(FailureKind::CorruptDatabase).remedy("use another backup")
@@ -42,7 +47,7 @@ impl Source {
     }
 }
 
-/// The advice for a data directory whose db file is empty or missing.
+/// The advice for a data directory whose database is empty or missing.
 pub(super) fn lost_database_remedy(data_dir: &Path) -> Advice {
     let doctor = ShellCommand::rekindle("doctor")
         .flag("--data-dir", data_dir.display())

@@ -131,10 +131,7 @@ fn is_backup(name: &str, names: &BTreeSet<String>) -> bool {
 fn is_data_directory(path: &Path) -> bool {
     let Ok(database) = find_database(path) else { return false };
     let is_stub = |file| {
-        matches!(
-            Backend::open(file),
-            Err(Error::NotEtcd | Error::Bolt(rekindle_bolt::Error::Empty))
-        )
+        Backend::open(file).is_err_and(|error| error == Error::NotEtcd || error.is_empty_database())
     };
     !FileSource::open(&database).is_ok_and(is_stub)
 }

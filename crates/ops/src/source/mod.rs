@@ -22,6 +22,7 @@ use rekindle_etcd::digest::{self, DIGEST_BYTES, DigestFault, Sha256Digest, Snaps
 use rekindle_etcd::{Backend, Crc32c, HashKv, HashRequest, Revision};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
+use replay::ReplayedWal;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::FileTypeExt;
@@ -43,6 +44,7 @@ pub mod foreign;
 mod idle;
 mod length;
 pub mod point;
+mod replay;
 mod resolution;
 mod staleness;
 mod wal;
@@ -54,8 +56,8 @@ pub use bundle::split_entry;
 pub use corrupt::{SALVAGED_FILE, salvage_command};
 pub use length::LengthFault;
 pub use resolution::{ambiguity_failure, resolve_point};
+pub(crate) use wal::read_required_wal;
 pub use wal::{WalFault, WalSummary, newest_valid_snapshot, read_wal};
-pub(crate) use wal::{read_required_wal, visit_wal};
 
 /// The name of standard input in messages. Unlike `-`, it can be followed by `#ENTRY`.
 const STDIN_PATH: &str = "/dev/stdin";
@@ -75,6 +77,8 @@ pub struct Source {
     pub bundle_entry: Option<String>,
     /// The time that a distribution's backup states for itself.
     pub taken_at: Option<Moment>,
+    /// The entries of a data directory's WAL that have been applied, if that was requested.
+    pub(crate) replayed: Option<ReplayedWal>,
     /// The cached result of [`Self::length_fault`].
     length_fault: OnceLock<Option<LengthFault>>,
     /// Whether the source was read from a file without a trailing SHA-256.
@@ -313,6 +317,7 @@ impl Source {
             kind,
             bundle_entry: None,
             taken_at: None,
+            replayed: None,
             length_fault: OnceLock::new(),
             lacks_hash,
             bytes,

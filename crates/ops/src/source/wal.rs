@@ -1,6 +1,8 @@
 //! Reads a stopped member's write-ahead log, and finds its raft snapshots.
 
 use crate::error::Failure;
+use rekindle_etcd::raft::Entry;
+use rekindle_etcd::replay::Wal;
 use rekindle_etcd::wal::{
     Chain, Record, SegmentEnd, SegmentName, SegmentReader, WalDamage, WalReason,
 };
@@ -83,6 +85,19 @@ impl WalSummary {
         })
     }
 
+    /// Calls `work` with a WAL that reads its entries from the files.
+    pub(crate) fn with_entries<T>(&self, work: impl FnOnce(Wal<'_>) -> T) -> T {
+        let entries = |visit: &mut dyn FnMut(&Entry<'_>)| {
+            let read = visit_wal(&self.directory, |record| {
+                if let Record::Entry(entry) = record {
+                    visit(entry);
+                }
+            });
+            read.map(drop).map_err(|failure| failure.message.into())
+        };
+        work(Wal { entries: &entries, state: &self.state, is_corrupt: self.corruption().is_some() })
+    }
+
     /// The WAL's corruption, if any. A torn final write after a power failure does not count: it
     /// was never acknowledged, and etcd repairs it at startup.
     pub fn corruption(&self) -> Option<&WalDamage> {
@@ -102,10 +117,7 @@ pub fn read_wal(directory: &Path) -> Result<WalSummary, Failure> {
 }
 
 /// Passes each record before the first corrupt one to `visit`. The summary's state stays empty.
-pub(crate) fn visit_wal(
-    directory: &Path,
-    mut visit: impl FnMut(&Record<'_>),
-) -> Result<WalSummary, Failure> {
+fn visit_wal(directory: &Path, mut visit: impl FnMut(&Record<'_>)) -> Result<WalSummary, Failure> {
     let failure = |error: io::Error| Failure::io("reading", directory, &error);
     let mut segments = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(failure)? {

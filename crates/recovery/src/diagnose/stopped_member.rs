@@ -59,7 +59,7 @@ fn inspect(place: &Place) -> Result<Option<Corruption>, Failure> {
     let database = directory.join("db");
     let is_lost = database.metadata().map_or_else(
         |error| error.kind() == std::io::ErrorKind::NotFound,
-        |found| found.len() == 0,
+        |_| Source::open(&database, None).is_ok_and(|source| source.is_empty_database()),
     );
     if is_lost {
         return Ok(Some(Corruption::NoDatabase { can_rebuild: log.can_rebuild_database() }));

@@ -7,6 +7,7 @@ use crate::plan::recover::{MemberData, Voter};
 use crate::plan::replace::DataDirState;
 use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
 use rekindle_etcd::raft::Metadata;
+use rekindle_etcd::replay::Replay;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
 use rekindle_etcd::{Backend, Changed, KeyCount, RaftIndex, Revision, kind_of};
 use rekindle_ops::error::{Failure, FailureKind};
@@ -126,6 +127,33 @@ pub struct MemberDataReport {
     pub alternatives: Option<Vec<Vec<Voter>>>,
     /// Keys changed after the requested revision.
     pub newer: Option<NewerKeyCounts>,
+    /// What the host achieves without etcd on the entries that the database lacks. `None` if there
+    /// are none, or from an older binary, which cannot replay them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<ReplayReport>,
+}
+
+/// The result of replaying a member's WAL without etcd.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplayReport {
+    /// The revision after the replay.
+    pub revision: i64,
+    /// Number of entries that are not applied.
+    pub not_applied: u64,
+    /// Why the replay stops before the end of the WAL.
+    pub stop: Option<String>,
+}
+
+impl ReplayReport {
+    /// Replays the WAL of a data directory in memory. `None` if its database lacks no entry.
+    pub(crate) fn of(source: &Source) -> Result<Option<Self>, Failure> {
+        Ok(source.replay_wal()?.map(|Replay { outcome, .. }| Self {
+            revision: outcome.revision.get(),
+            not_applied: outcome.not_applied,
+            stop: outcome.stop.map(|stop| stop.to_string()),
+        }))
+    }
 }
 
 /// Counts of the keys that changed after a revision.
@@ -159,16 +187,28 @@ impl From<Changed> for NewerKeyCounts {
 }
 
 impl MemberDataReport {
+    /// The revision that a recovery from this data reaches without an etcd binary.
+    pub(crate) fn replayed_revision(&self) -> i64 {
+        self.replay.as_ref().map_or(self.revision, |replay| replay.revision)
+    }
+
+    /// The facts for a plan. Entries that the host can replay count as applied.
     pub(crate) fn to_facts(&self) -> MemberData {
+        let (applied_index, unapplied_entries) = match &self.replay {
+            Some(replay) => {
+                (self.last_index.saturating_sub(replay.not_applied), replay.not_applied)
+            }
+            None => (self.applied, self.beyond),
+        };
         MemberData {
             cluster: self.cluster,
             member: self.member,
             voters: self.members.iter().map(|voter| voter.id).collect(),
             pending_conf_changes: self.changes,
             last_entry: (self.last_term, self.last_index),
-            applied_index: self.applied,
-            unapplied_entries: self.beyond,
-            revision: self.revision,
+            applied_index,
+            unapplied_entries,
+            revision: self.replayed_revision(),
             is_intact: self.sound,
             fingerprints: self.prints.clone(),
             first_index: self.first,
@@ -276,6 +316,7 @@ fn inspect_source(
         members,
         alternatives: Some(alternatives),
         newer,
+        replay: if fault.is_none() { ReplayReport::of(&source)? } else { None },
     };
     Ok((data, fault))
 }

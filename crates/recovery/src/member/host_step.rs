@@ -66,7 +66,7 @@ pub enum HostStep {
     Send {
         #[arg(long)]
         id: String,
-        /// etcd binary that first applies the entries that are only in the WAL
+        /// etcd binary for the entries of the WAL that Rekindle cannot apply itself
         #[arg(long)]
         etcd: Option<PathBuf>,
         /// Timeout for applying the write-ahead log (WAL) entries to the database

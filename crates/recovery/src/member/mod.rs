@@ -16,14 +16,14 @@ pub mod steps;
 mod voters;
 pub mod wal_replay;
 
-pub use data_dir::{MemberDataReport, NewerKeyCounts};
+pub use data_dir::{MemberDataReport, NewerKeyCounts, ReplayReport};
 pub use host_step::{HostStep, StepRestore, run_step};
 pub use obstacles::Obstacle;
 pub use report::{Availability, HostReport};
 pub use started::MemberIdentity;
 pub use steps::{StagedSummary, StateAfterUndo};
 pub(crate) use voters::{VoterSets, VotersAt};
-pub use wal_replay::ReplayedCopy;
+pub use wal_replay::ReplayedDatabase;
 
 use crate::doctor::{FlagSource, check_flag_sources};
 use crate::host::{Flags, HostError, ServiceManager};

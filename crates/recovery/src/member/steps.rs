@@ -179,8 +179,8 @@ fn received_db_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("db")
 }
 
-/// Writes the database to `output` with a SHA-256 trailer, like a snapshot, so that the
-/// receiver can detect a bad transfer.
+/// Writes the database with the entries of its WAL to `output`. It has a SHA-256 trailer, like a
+/// snapshot, so that the receiver can detect a bad transfer.
 pub(super) fn send(
     context: &Context,
     local: &LocalMember,
@@ -191,15 +191,12 @@ pub(super) fn send(
 ) -> Result<(), Failure> {
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let (data, wal) = data_paths(local, &fence)?;
-    let replayed = etcd.map(|etcd| replay(context, &data, wal.as_deref(), etcd, ready_timeout));
-    let replayed = replayed.transpose()?;
-    let path = data.join("member/snap/db");
-    let path = if path.exists() { path } else { data.join("snap/db") };
-    let path = replayed.as_ref().map_or(path, |replayed| replayed.database.clone());
+    let database = replay(context, &data, wal.as_deref(), etcd, ready_timeout)?;
+    let path = &database.path;
     let mut file =
-        std::fs::File::open(&path).map_err(|error| Failure::io("opening", &path, &error))?;
+        std::fs::File::open(path).map_err(|error| Failure::io("opening", path, &error))?;
     let (mut digest, mut bytes) = (SnapshotDigest::new(), vec![0; TRANSFER_BYTES]);
-    let failed = |error| Failure::io("sending", &path, &error);
+    let failed = |error| Failure::io("sending", path, &error);
     loop {
         match file.read(&mut bytes).map_err(failed)? {
             0 => break,

@@ -1,17 +1,22 @@
-//! Applies the WAL entries that a database lacks, by starting etcd once on a copy of the data.
+//! Applies the WAL entries that a database lacks to a copy of it. If the replayer stops early, etcd is
+//! started once on a copy of the data.
 
 use super::data_dir::default_wal_directory;
-use rekindle_etcd::raft::HardState;
+use rekindle_etcd::raft::{Entry, EntryKind, HardState, promotion};
+use rekindle_etcd::replay::Replay;
+use rekindle_etcd::wal::Record;
+use rekindle_etcd::{MemberId, RaftIndex};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::source::read_wal;
+use rekindle_ops::source::{Source, SourceKind, find_database, read_wal};
 use rekindle_os::child::command_tied_to_parent;
 use rekindle_protocol::exit::Code;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{Seek, SeekFrom, Write};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -22,12 +27,13 @@ const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A temporary copy of a data directory whose database includes all WAL entries.
+/// A member's database with the entries of its WAL.
 #[derive(Debug)]
-pub struct ReplayedCopy {
-    _directory: TempDir,
-    /// Path of the copy's database.
-    pub database: PathBuf,
+pub struct ReplayedDatabase {
+    /// The temporary directory of a copy; `None` if the member's own database needs no change.
+    _directory: Option<TempDir>,
+    /// Path of the database.
+    pub path: PathBuf,
 }
 
 struct EtcdChild(Child);
@@ -39,18 +45,59 @@ impl Drop for EtcdChild {
     }
 }
 
-/// Copies `data` into a sibling directory, and runs `etcd` on the copy to apply the WAL.
+/// Applies the WAL of the data directory `data`, which stays unchanged. Without `etcd`, the entries
+/// that only etcd can apply are left out.
 pub fn replay(
     context: &Context,
     data: &Path,
     wal: Option<&Path>,
+    etcd: Option<&Path>,
+    ready_timeout: Duration,
+) -> Result<ReplayedDatabase, Failure> {
+    let source = Source::open(data, wal)?.with_read_ahead();
+    let replay = source.replay_wal()?;
+    let stops_early = replay.as_ref().is_some_and(|replay| replay.outcome.stop.is_some());
+    if let Some(etcd) = etcd.filter(|_| stops_early) {
+        return replay_with_etcd(context, &source, wal, etcd, ready_timeout);
+    }
+    let Some(replay) = replay.filter(Replay::has_changes) else {
+        return Ok(ReplayedDatabase { path: find_database(data)?, _directory: None });
+    };
+    let directory = temporary_directory(data)?;
+    let path = directory.path().join("db");
+    let file = File::create_new(&path).map_err(|error| Failure::io("creating", &path, &error))?;
+    source.write_replayed(&replay, &file, &path)?;
+    Ok(ReplayedDatabase { path, _directory: Some(directory) })
+}
+
+/// A private directory next to `data`. If that disk is read-only, it is in the system's directory.
+fn temporary_directory(data: &Path) -> Result<TempDir, Failure> {
+    let parent = data.parent().unwrap_or(Path::new("/"));
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("rekindle-replay-").permissions(Permissions::from_mode(0o700));
+    let created = builder.tempdir_in(parent).or_else(|error| builder.tempdir().or(Err(error)));
+    created.map_err(|error| Failure::io("creating a directory in", parent, &error))
+}
+
+/// The ID of the data directory's member, if it may be a learner.
+fn learner_id(source: &Source) -> Result<Option<MemberId>, Failure> {
+    let SourceKind::DataDir(log) = &source.kind else { return Ok(None) };
+    let backend = source.backend()?;
+    let applied = backend.facts()?.consistent_index.unwrap_or_default();
+    let members = backend.roster_with_log(&log.state, applied)?.members;
+    let is_voter = |id| members.iter().any(|member| member.id == id && !member.is_learner);
+    Ok(log.state.metadata.map(|metadata| metadata.member).filter(|id| !is_voter(*id)))
+}
+
+fn replay_with_etcd(
+    context: &Context,
+    source: &Source,
+    wal: Option<&Path>,
     etcd: &Path,
     ready_timeout: Duration,
-) -> Result<ReplayedCopy, Failure> {
-    let parent = data.parent().unwrap_or(Path::new("/"));
-    let directory = tempfile::Builder::new().prefix("rekindle-replay-").tempdir_in(parent);
-    let directory =
-        directory.map_err(|error| Failure::io("creating a directory in", parent, &error))?;
+) -> Result<ReplayedDatabase, Failure> {
+    let data = source.path.as_path();
+    let directory = temporary_directory(data)?;
     let member = if data.join("member").is_dir() { data.join("member") } else { data.to_owned() };
     let copy = directory.path().join("data");
     copy_files(&member.join("snap"), &copy.join("member/snap"))?;
@@ -58,17 +105,18 @@ pub fn replay(
         &wal.map_or_else(|| default_wal_directory(&member), Path::to_owned),
         &copy.join("member/wal"),
     )?;
-    commit_all(&copy.join("member/wal"))?;
+    commit_all(&copy.join("member/wal"), learner_id(source)?)?;
     let (mut child, client_port) = start(etcd, &copy, directory.path())?;
     let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
     wait_until_serving(context, &mut child, client_port, directory.path(), deadline)?;
     terminate(&mut child)?;
-    Ok(ReplayedCopy { database: copy.join("member/snap/db"), _directory: directory })
+    Ok(ReplayedDatabase { path: copy.join("member/snap/db"), _directory: Some(directory) })
 }
 
 /// Marks all WAL entries as committed. The cluster may have acknowledged entries that this member
-/// never saw committed, and `--force-new-cluster` would drop them.
-fn commit_all(directory: &Path) -> Result<(), Failure> {
+/// never saw committed, and `--force-new-cluster` would drop them. It also removes all other
+/// members, so a `learner` is promoted first.
+fn commit_all(directory: &Path, learner: Option<MemberId>) -> Result<(), Failure> {
     let log = read_wal(directory)?;
     let (Some((segment, end)), Some((term, last))) = (log.end, log.state.last_entry) else {
         return Ok(());
@@ -77,13 +125,18 @@ fn commit_all(directory: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let term = term.max(log.state.hard_state.term);
-    let state = HardState { term, commit: last, ..log.state.hard_state };
+    let commit = RaftIndex(last.0.saturating_add(u64::from(learner.is_some())));
+    let promotion = learner.map(promotion);
+    let entry =
+        |data| Record::Entry(Entry { kind: EntryKind::ConfChange, term, index: commit, data });
+    let mut records = Vec::from_iter(promotion.as_deref().map(entry));
+    records.push(Record::HardState(HardState { term, commit, ..log.state.hard_state }));
     let path = directory.join(segment.to_string());
     let write = || {
         let mut file = File::options().write(true).open(&path)?;
         file.set_len(end.offset)?;
         file.seek(SeekFrom::End(0))?;
-        file.write_all(&end.with_state(state))
+        file.write_all(&end.with_records(&records))
     };
     write().map_err(|error| Failure::io("writing", &path, &error))
 }
@@ -160,8 +213,8 @@ fn wait_until_serving(
                 ),
             )
             .remedy(
-                "add --etcd FILE with an etcd binary of the cluster's version. Without an \
-                     etcd binary, only the database can be restored, without the WAL entries",
+                "add --etcd FILE with an etcd binary of the cluster's version. If there is none, \
+                 remove etcd from PATH and add --allow-wal-loss",
             ));
         }
         if Instant::now() >= deadline {

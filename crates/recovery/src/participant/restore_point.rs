@@ -2,7 +2,7 @@
 
 use super::messages::{DiskSummary, LedgerContents, LedgerPoint};
 use super::remedies::advise;
-use crate::member::{LocalMember, data_dir, steps, wal_replay};
+use crate::member::{LocalMember, steps, wal_replay};
 use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, Position, Selector};
@@ -116,14 +116,8 @@ pub(super) fn publish(
     archive: &rekindle_config::Archive,
 ) -> Result<LedgerPoint, Failure> {
     let (data, wal) = steps::data_paths(local, &Fence::locate(&RealDisk, &local.paths, id)?)?;
-    let wal_only = data_dir::facts(&data, wal.as_deref(), None)?.0.beyond;
-    let replayed = etcd
-        .filter(|_| wal_only > 0)
-        .map(|etcd| wal_replay::replay(context, &data, wal.as_deref(), etcd, REPLAY_TIMEOUT));
-    let replayed = replayed.transpose()?;
-    let own = ["member/snap/db", "snap/db"].map(|name| data.join(name));
-    let own = own.into_iter().find(|path| path.exists()).unwrap_or_else(|| data.clone());
-    let source = Source::open(replayed.as_ref().map_or(&own, |copy| &copy.database), None)?;
+    let database = wal_replay::replay(context, &data, wal.as_deref(), etcd, REPLAY_TIMEOUT)?;
+    let source = Source::open(&database.path, None)?;
     let backend = source.backend()?;
     let archive =
         with_signing_key(context, open_configured(archive)?, &WriteKeyOptions::default())?;

@@ -144,11 +144,11 @@ pub struct DataOptions {
     #[arg(long, value_name = "SOURCE")]
     pub from: Option<String>,
     /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
-    /// used on a copy of the data, to apply committed writes that are only in the write-ahead log
-    /// (WAL) [default: etcd in that host's PATH]
+    /// started on a copy of the data if the write-ahead log (WAL) has entries that Rekindle cannot
+    /// apply itself [default: etcd in that host's PATH]
     #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
-    /// Continue if no etcd binary is available to apply the entries that are only in a WAL. These
+    /// Continue if a WAL has entries that only etcd can apply, and there is no etcd binary. These
     /// entries are lost, and may include acknowledged writes
     #[arg(long, alias = "allow-lost-log")]
     pub allow_wal_loss: bool,

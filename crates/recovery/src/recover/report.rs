@@ -179,7 +179,7 @@ impl RecoveryPlanText<'_> {
         text += "  any writes that the cluster committed but this member did not receive will be \
              lost\n";
         if let Some((backup, own)) = self.backup.zip(report.data.as_ref()) {
-            let lost = own.revision - backup.revision;
+            let lost = own.replayed_revision() - backup.revision;
             let _ = writeln!(
                 text,
                 "  restoring the backup instead would lose {lost} more revisions{}",
@@ -206,7 +206,8 @@ impl RecoveryPlanText<'_> {
                  restored from older data. Their data will be moved aside\n";
         } else {
             let newest = self.reports.iter().filter(|it| it.data.is_some());
-            let revision = |it: &&HostReport| it.data.as_ref().map_or(0, |data| data.revision);
+            let revision =
+                |it: &&HostReport| it.data.as_ref().map_or(0, |data| data.to_facts().revision);
             match newest.max_by_key(revision) {
                 None if self.reports.iter().any(|it| it.runs) => {
                     text += "  any writes after this backup will be lost. etcd is running, and its \
@@ -330,7 +331,7 @@ fn format_host_state(report: &HostReport) -> String {
             let facts = data.to_facts();
             format!(
                 "intact data of cluster {:x} up to revision {}, WAL up to index {}",
-                facts.cluster, data.revision, facts.last_entry.1
+                facts.cluster, facts.revision, facts.last_entry.1
             )
         }
         (false, Some(data)) => format!("data up to revision {}, but {fault}", data.revision),

@@ -5,7 +5,7 @@ use super::transport::Transport;
 use super::wal_only::UnappliedWal;
 use super::{Recovery, compaction, report};
 use crate::member::framing::parse_reply;
-use crate::member::{HostReport, HostStep, ReplayedCopy, StagedSummary, StepRestore, wal_replay};
+use crate::member::{HostReport, HostStep, StagedSummary, StepRestore};
 use rekindle_datadir::NewSnapshot;
 use rekindle_etcd::restore::{DEFAULT_BUMP, DEFAULT_QUOTA};
 use rekindle_ops::error::Failure;
@@ -64,7 +64,7 @@ impl Recovery<'_> {
         self.fence()?;
         self.roll_back_on_error(self.calls.check_interrupted())?;
         let replayed = self.roll_back_on_error(self.replay_source_wal(backup, unapplied))?;
-        let database = replayed.as_ref().map(|replayed| &*replayed.database);
+        let database = replayed.as_ref().map(|replayed| &*replayed.path);
         let file = exported.as_ref().map(NewSnapshot::part).or(database).or(backup.file.as_deref());
         if file.is_some() {
             let step = HostStep::Receive { id: self.id.clone() };
@@ -155,19 +155,6 @@ impl Recovery<'_> {
         let restore = compaction::host_restore_options(&self.options, reports, backup);
         let step = HostStep::Read { restore: StepRestore(Box::new(restore)) };
         self.run_on_all(|_, host| host.run(&step, None)).map(drop)
-    }
-
-    /// Applies the WAL of a data directory source on this host.
-    fn replay_source_wal(
-        &self,
-        backup: &RecoveryBackup,
-        unapplied: Option<&UnappliedWal>,
-    ) -> Result<Option<ReplayedCopy>, Failure> {
-        let etcd = unapplied.and_then(|unapplied| unapplied.etcd.as_ref());
-        let Some((directory, etcd)) = backup.directory.as_ref().zip(etcd) else { return Ok(None) };
-        let wal = directory.wal.as_deref();
-        wal_replay::replay(self.context, &directory.path, wal, etcd, self.options.ready_timeout)
-            .map(Some)
     }
 }
 

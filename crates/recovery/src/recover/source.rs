@@ -1,8 +1,8 @@
 //! The backup that a cluster can be recovered from.
 
 use super::RecoverOptions;
-use crate::member::VotersAt;
 use crate::member::restore_source::{exact_point, storage_for_restore};
+use crate::member::{ReplayReport, VotersAt};
 use crate::plan::recover;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Selector;
@@ -71,6 +71,9 @@ pub(super) struct SourceDataDir {
     pub wal: Option<PathBuf>,
     /// Number of WAL entries that are not in the database.
     pub unapplied_entries: u64,
+    /// What a replay without etcd achieves on them.
+    pub replay: Option<ReplayReport>,
+    pub is_wal_corrupt: bool,
 }
 
 /// Whether the options select a restore point other than the latest.
@@ -205,7 +208,11 @@ impl RecoveryBackup {
         }
         let beyond = log.state.beyond(facts.consistent_index.unwrap_or_default());
         let file = Some(find_database(&path)?);
-        let directory = Some(SourceDataDir { path, wal, unapplied_entries: beyond });
+        let replay = ReplayReport::of(&source)?;
+        let revision = replay.as_ref().map_or(revision, |replay| replay.revision);
+        let is_wal_corrupt = log.corruption().is_some();
+        let directory =
+            Some(SourceDataDir { path, wal, unapplied_entries: beyond, replay, is_wal_corrupt });
         // Giving a data directory always means that exactly this data should be restored.
         Ok(Self {
             is_explicit: true,

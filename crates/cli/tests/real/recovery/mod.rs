@@ -23,3 +23,4 @@ mod scene;
 mod starts;
 mod topology;
 mod unattended;
+mod wal;

@@ -215,43 +215,6 @@ fn unreadable_archive_fails_before_etcd_is_stopped() {
     assert!(told(&theirs).contains("do not intervene"), "{}", told(&theirs));
 }
 
-/// The member is killed right after a write. Its WAL has entries that the database lacks, and the
-/// last one is not marked as committed.
-#[test]
-fn replays_unapplied_wal_on_a_copy() {
-    let scene = Scene::new(3);
-    scene.hosts.take_down(0, Host::lose);
-    // Each write is on both disks before it is acknowledged.
-    scene.fill(0, 20);
-    scene.hosts.host(1).signal(Signal::KILL);
-    scene.hosts.host(2).lose();
-    cut_off_the_last_write(&scene.hosts.host(1).data_dir.join("member/wal"));
-    let planned = scene.run(&["--dry-run"]);
-    assert!(told(&planned).contains("they will be lost"), "{}", told(&planned));
-    let refused = scene.run(&[]);
-    assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    assert!(told(&refused).contains("--allow-wal-loss"), "{}", told(&refused));
-    let etcd = format!("--etcd={}", Version::LATEST.binary("etcd").display());
-    let text = exits(0, scene.recover(&[&etcd])).all();
-    assert!(text.contains("will apply them to a copy"), "{text}");
-    scene.hosts.wait_until_they_serve();
-    let found = scene.hosts.etcdctl_json(&["get", "--prefix", "/"]);
-    assert_eq!(found["count"], 20);
-    let left = fs::read_dir(scene.hosts.host(1).data_dir.parent().unwrap()).unwrap();
-    let left: Vec<_> = left.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
-    assert!(!left.iter().any(|name| name.contains("replay")), "{left:?}");
-}
-
-/// Simulates a write torn by a power failure: the frame has a length, but no data.
-fn cut_off_the_last_write(log: &Path) {
-    let segments = fs::read_dir(log).unwrap().map(|it| it.unwrap().path());
-    let segment = segments.filter(|it| it.extension().is_some_and(|it| it == "wal")).max().unwrap();
-    let mut bytes = fs::read(&segment).unwrap();
-    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap().next_multiple_of(8);
-    bytes[end..end + 8].copy_from_slice(&2048_u64.to_le_bytes());
-    fs::write(&segment, bytes).unwrap();
-}
-
 /// etcd restarted on empty disks is healthy but has no data, and must not become the source.
 #[test]
 fn never_recovers_from_cluster_started_empty() {

@@ -166,3 +166,13 @@ pub fn first_message(
 pub fn wait_for<T>(call: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(call)
 }
+
+/// The member's database as it is now.
+pub fn current_database(cluster: &Cluster) -> Vec<u8> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("snapshot.db");
+    cluster.etcdctl(["snapshot", "save", path.to_str().unwrap()]);
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes.truncate(bytes.len() - rekindle_etcd::digest::DIGEST_BYTES);
+    bytes
+}

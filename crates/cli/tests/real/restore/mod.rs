@@ -5,7 +5,7 @@
 
 mod archives;
 mod booted;
-mod command;
+pub(crate) mod command;
 mod deployments;
 mod directories;
 mod killed;

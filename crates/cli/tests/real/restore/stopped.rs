@@ -1,7 +1,7 @@
 //! A stopped member's data directory as a source, and a database copied out of one.
 
 use crate::harness::{done, failed};
-use crate::restore::booted::hashes;
+use crate::restore::booted::{current_database, hashes};
 use crate::restore::command::{database, restore_alone};
 use crate::restore::listing::listing;
 use rekindle_testkit::Version;
@@ -34,20 +34,26 @@ fn a_data_directory_is_a_source() {
 }
 
 #[test]
-fn warns_of_unapplied_wal_entries() {
-    let setup = Cluster::with(Version::LATEST).flag("--backend-batch-interval=1h");
-    let source = setup.start();
+fn applies_the_wal_and_warns_of_the_rest() {
+    let source = Cluster::start(Version::LATEST, Members(1));
+    let older = current_database(&source);
     for value in ["1", "2", "3"] {
         source.etcdctl(["put", "a", value]);
     }
+    source.etcdctl(["role", "add", "reader"]);
+    source.etcdctl(["put", "a", "4"]);
     source.member(0).kill();
+    std::fs::write(database(source.member(0).data_dir()), older).unwrap();
+    let before = listing(source.member(0).data_dir());
     let (plan, cluster) = restored(source.member(0).data_dir(), &[]);
-    let announced = "entries are in the member's WAL but not in its database. They will be lost";
-    assert!(plan.contains(announced), "{plan}");
-    assert_eq!(cluster.etcdctl(["get", "a"]), "");
-    // The source's own etcd applies these entries at startup.
+    for part in ["lacks will be applied", "is a change of users or roles", "They will be lost"] {
+        assert!(plan.contains(part), "{part} in {plan}");
+    }
+    assert_eq!(cluster.etcdctl(["get", "a", "--print-value-only"]), "3\n");
+    assert_eq!(listing(source.member(0).data_dir()), before);
+    // As the warning advises, the source's own etcd applies the rest at startup.
     source.member(0).start();
-    assert_eq!(source.etcdctl(["get", "a", "--print-value-only"]), "3\n");
+    assert_eq!(source.etcdctl(["get", "a", "--print-value-only"]), "4\n");
 }
 
 #[test]
@@ -84,5 +90,5 @@ fn reports_missing_external_wal() {
     };
     assert!(plan(&[]).contains("the member's WAL is missing"));
     let told = plan(&[&format!("--source-wal-dir={}", wal_dir.display())]);
-    assert!(told.contains("They will be lost") && !told.contains("WAL is missing"), "{told}");
+    assert!(told.contains("will be applied") && !told.contains("WAL is missing"), "{told}");
 }

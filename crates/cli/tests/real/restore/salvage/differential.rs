@@ -1,15 +1,18 @@
 //! Compares the replay of a WAL with etcd: an older database plus the WAL of a random workload must
-//! give the HashKV, the leases and the authentication of the server that ran the workload.
+//! give the HashKV, the leases and the authentication of the server that ran the workload. Both
+//! `salvage` and `restore` are compared.
 
 use super::database::{Database, read_buckets};
 use super::oracle::{Case, Form, Restorer};
 use super::workload::{Original, Random};
-use crate::restore::booted::hashes;
+use crate::harness::done;
+use crate::restore::booted::{current_database, hashes};
+use crate::restore::command::{database, only, restore_alone};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rekindle_etcd::{Revision, schema};
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Cluster, ROOT_PASSWORD, ROOT_USER};
+use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, Sites};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{Read, Write};
@@ -26,6 +29,9 @@ struct Workload {
     address: String,
     random: Random,
     revision: usize,
+    /// Whether puts may keep the value or the lease. etcd panics if the same transaction has deleted
+    /// the key, and does not refuse that if the range has no end. Such requests have no such range.
+    may_keep: bool,
 }
 
 impl Workload {
@@ -52,7 +58,7 @@ impl Workload {
     /// A key, a range that may be empty, or all keys from one on.
     fn keys(&mut self) -> Value {
         let end = match self.random.within(0..12) {
-            0 => STANDARD.encode([0]),
+            0 if !self.may_keep => STANDARD.encode([0]),
             1..3 => self.name(KEYS),
             _ => String::new(),
         };
@@ -63,8 +69,8 @@ impl Workload {
         let (key, value) = (self.name(KEYS), self.name(VALUES));
         let lease = self.random.within(1..LEASES + 1);
         match self.random.within(0..10) {
-            0 => json!({"key": key, "ignore_value": true}),
-            1 => json!({"key": key, "value": value, "ignore_lease": true}),
+            0 if self.may_keep => json!({"key": key, "ignore_value": true}),
+            1 if self.may_keep => json!({"key": key, "value": value, "ignore_lease": true}),
             2..5 => json!({"key": key, "value": value, "lease": lease}),
             _ => json!({"key": key, "value": value}),
         }
@@ -106,6 +112,7 @@ impl Workload {
     fn round(&mut self) {
         for _ in 0..REQUESTS_PER_ROUND {
             let lease = self.random.within(1..LEASES + 1);
+            self.may_keep = self.random.pick(&[true, false]);
             let (path, request) = match self.random.within(0..30) {
                 0..3 => ("lease/grant", json!({"ID": lease, "TTL": 36_000 + self.revision})),
                 3..5 => ("lease/revoke", json!({"ID": lease})),
@@ -125,16 +132,6 @@ impl Workload {
     }
 }
 
-/// The member's database as it is now.
-pub fn current_database(cluster: &Cluster) -> Vec<u8> {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("snapshot.db");
-    cluster.etcdctl(["snapshot", "save", path.to_str().unwrap()]);
-    let mut bytes = fs::read(path).unwrap();
-    bytes.truncate(bytes.len() - rekindle_etcd::digest::DIGEST_BYTES);
-    bytes
-}
-
 fn check_version(version: Version) {
     let seeds = std::env::var("REKINDLE_SALVAGE_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());
     let shift = Version::ALL.iter().position(|each| *each == version).unwrap() as u64;
@@ -147,7 +144,7 @@ fn check_seed(version: Version, seed: u64) {
     cluster.etcdctl(["user", "add", &root]);
     cluster.etcdctl(["user", "grant-role", ROOT_USER, "root"]);
     let address = cluster.member(0).client_address();
-    let mut workload = Workload { address, random: Random(seed), revision: 1 };
+    let mut workload = Workload { address, random: Random(seed), revision: 1, may_keep: false };
     let mut older = Vec::new();
     for _ in 0..3 {
         older.push(current_database(&cluster));
@@ -177,11 +174,20 @@ fn check_seed(version: Version, seed: u64) {
         let output = case.salvage(&[]);
         assert!(!case.has_loss());
         check(&output);
-        if round == 0 {
-            let restored = Cluster::with(version).on(case.restore(Restorer::Rekindle)).start();
-            assert_eq!(hashes(&restored, workload.revision as i64), [served]);
-            restored.etcdctl(["put", "written", "after the replay"]);
-        }
+
+        let sites = Sites::new(Members(1));
+        let plan = done(restore_alone(case.source(), &sites, &[]));
+        assert!(!plan.contains("will be lost"), "{plan}");
+        check(&Database::new(fs::read(database(only(&sites).data_dir())).unwrap()));
+        // etcd boots one result of each command.
+        let sites = match round {
+            0 => case.restore(Restorer::Rekindle),
+            1 => sites,
+            _ => continue,
+        };
+        let restored = Cluster::with(version).on(sites).start();
+        assert_eq!(hashes(&restored, workload.revision as i64), [served]);
+        restored.etcdctl(["put", "written", "after the replay"]);
     }
 }
 

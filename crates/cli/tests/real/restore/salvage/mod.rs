@@ -12,4 +12,5 @@ mod differential;
 mod layout;
 mod oracle;
 mod seeded;
+mod wal;
 mod workload;

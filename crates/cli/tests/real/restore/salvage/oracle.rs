@@ -58,6 +58,10 @@ impl<'a> Case<'a> {
         Self { original, description, damaged, directory, source, report: Value::Null }
     }
 
+    pub fn source(&self) -> &Path {
+        &self.source
+    }
+
     pub fn output(&self) -> PathBuf {
         self.directory.path().join("salvaged.db")
     }
