@@ -11,6 +11,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STDERR_BYTES_MAX: u64 = 4096;
 /// Size limit of a command's output, in bytes. A unit's command line and environment must fit.
 const STDOUT_BYTES_MAX: u64 = 4 << 20;
+/// Size limit of a file that is read as a script, in bytes.
+const SCRIPT_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs a user's shell command, with `settings` as `ETCD_*` variables.
 pub(super) fn run_shell(
@@ -24,6 +26,22 @@ pub(super) fn run_shell(
         command.env(env_var_name(flag), value);
     }
     run(command, text, timeout).map(drop)
+}
+
+/// Whether a shell command, or a script that it names, gives etcd this flag without reading its
+/// variable. etcd exits if it gets both.
+pub(crate) fn passes_flag(text: &str, flag: &str) -> bool {
+    let is_script = |path: &&str| {
+        std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() <= SCRIPT_BYTES_MAX)
+    };
+    let paths = text.split_whitespace().map(|word| word.trim_matches(['\'', '"', ';']));
+    let scripts = paths.filter(is_script).filter_map(|path| std::fs::read_to_string(path).ok());
+    let texts: Vec<_> = scripts.chain([text.to_owned()]).collect();
+    let has_word = |word: String| {
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_';
+        texts.iter().flat_map(|text| text.split(is_separator)).any(|found| found == word)
+    };
+    has_word(format!("--{flag}")) && !has_word(env_var_name(flag))
 }
 
 /// Runs a command and returns its standard output. `text` names the command in errors.
@@ -74,6 +92,20 @@ fn read_captured(file: &mut std::fs::File, limit: u64) -> std::io::Result<String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_the_flags_that_a_start_script_passes_itself() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        let passed = |text: &str| {
+            std::fs::write(&script, text).unwrap();
+            let command = format!("sh '{}'", script.path().display());
+            ["initial-cluster", "initial-cluster-state"].map(|flag| passes_flag(&command, flag))
+        };
+        assert_eq!(passed("etcd --initial-cluster-state=existing &"), [false, true]);
+        let moved = "list=$ETCD_INITIAL_CLUSTER; env -i etcd --initial-cluster $list &";
+        assert_eq!(passed(moved), [false, false]);
+        assert!(passes_flag("etcd --initial-cluster a=http://a:2380 &", "initial-cluster"));
+    }
 
     #[test]
     fn command_gets_settings_and_reports_failure() {

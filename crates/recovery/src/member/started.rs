@@ -5,7 +5,7 @@
 //! a cluster even gets the old cluster ID that way, so the member ID and the data directory are checked too.
 
 use super::{LocalMember, data_dir};
-use crate::host::{ServiceManager, StartSettings, forces_new_cluster};
+use crate::host::{ServiceManager, StartSettings, forces_new_cluster, passes_flag};
 use rekindle_client::{AtPeerUrl, Timeouts, TlsFiles, at_peer_url};
 use rekindle_etcd::InitialCluster;
 use rekindle_etcd::raft::Metadata;
@@ -51,12 +51,17 @@ impl LocalMember {
     }
 
     /// The part of `settings` that etcd gets when it starts with data. A unit gets none, because etcd
-    /// then ignores them. A manifest keeps them, and so stays true to the cluster.
-    pub(crate) fn settings_with_data(&self, settings: StartSettings) -> StartSettings {
-        match self.host {
-            ServiceManager::Systemd { .. } => StartSettings::new(),
-            ServiceManager::StaticPod { .. } | ServiceManager::Command { .. } => settings,
+    /// then ignores them. A manifest keeps them, and so stays true to the cluster. A start command gets
+    /// those that it does not pass as flags, as that of a member that once joined often does.
+    pub(crate) fn settings_with_data(&self, mut settings: StartSettings) -> StartSettings {
+        match &self.host {
+            ServiceManager::Systemd { .. } => settings.clear(),
+            ServiceManager::Command { start, .. } => {
+                settings.retain(|flag, _| !passes_flag(start, flag))
+            }
+            ServiceManager::StaticPod { .. } => {}
         }
+        settings
     }
 
     /// Refuses if etcd could not be started on restored data. Returns the changes to its manifest.

@@ -83,7 +83,7 @@ impl Recovery<'_> {
         }
         let is_newer = |backup: &&RecoveryBackup| {
             let mut data = reports.iter().filter_map(|report| report.data.as_ref());
-            data.any(|data| data.revision > backup.revision)
+            data.any(|data| data.replayed_revision() > backup.revision)
         };
         if let Some(older) = opened(&backup).filter(is_newer) {
             // The plan counts the keys that the backup lacks.

@@ -4,6 +4,7 @@ use crate::harness::{done, exits, rekindle};
 use crate::recovery::harness::member;
 use crate::recovery::scene::Scene;
 use crate::restore::command::database;
+use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use rekindle_testkit::{Version, poll_again};
 use rustix::process::Signal;
@@ -144,6 +145,12 @@ fn recover_from_learner(before: &[&str], flags: &[&str]) -> String {
     cut_power(learner);
     fs::write(database(&learner.data_dir), older).unwrap();
     voter.lose();
+    // A member that has joined a cluster often keeps this flag. etcd exits if it also gets the variable.
+    let edit =
+        |path: &Path, old, new| program(path, &fs::read_to_string(path).unwrap().replace(old, new));
+    let start = Path::new(&learner.start);
+    edit(start, "/run ", "/run --initial-cluster-state=existing ");
+    edit(&start.with_file_name("run"), " --name ", " \"$@\" --name ");
 
     let mut recover = rekindle(["recover", "--yes", "--exclude-member", &voter.name]);
     recover.args(member(&scene.hosts, learner)).args(flags);
