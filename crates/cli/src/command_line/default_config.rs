@@ -47,7 +47,11 @@ pub(super) fn insert(invocation: &mut Invocation) -> Option<String> {
 fn insert_from(invocation: &mut Invocation, paths: &[&str], env: EnvLookup<'_>) -> Option<String> {
     let needed =
         if invocation.positionals.is_empty() { Trait::DescribesHost } else { Trait::ReadsBackup };
-    if !Row::of(&invocation.command).has(needed)
+    // The hosts that `recover` is given may belong to any cluster.
+    let recovers_own = invocation.command == "recover"
+        && invocation.positionals.is_empty()
+        && (invocation.has_flag("all-members") || !invocation.has_flag("host"));
+    if !(recovers_own || Row::of(&invocation.command).has(needed))
         || OVERRIDING_FLAGS.iter().any(|flag| invocation.has_flag(flag))
         || env(LOCAL_ETCD_VAR).is_some_and(|which| which == "none")
     {
@@ -129,6 +133,9 @@ mod tests {
             (&[OPERATOR], "put-back @10m -n shop", Some("one")),
             (&[OPERATOR], "recover /f/20260101-120000.db", Some("files")),
             (&[OPERATOR], "recover /elsewhere@latest", None),
+            (&[SYSTEM], "recover", Some("own")),
+            (&[SYSTEM], "recover --all-members --host h", Some("own")),
+            (&[SYSTEM], "recover --host h", None),
             (&[OPERATOR], "doctor --endpoints http://127.0.0.1:1", None),
             (&[OPERATOR], "save /b/one", None),
         ] {

@@ -51,7 +51,7 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("operator discovery"),
     Row::new("operator restore-job"),
     Row::listed("restore", RESTORE, "Restore a backup into new data directories").archive(Only),
-    Row::listed("recover", RESTORE, "Recover a cluster that has lost its quorum")
+    Row::listed("recover", RESTORE, "Recover a cluster that has lost members or data")
         .archive(IfBackupIsChosen)
         .traits(&[ReadsBackup]),
     Row::listed("replace", RESTORE, "Replace this host's failed member"),

@@ -7,19 +7,20 @@ use rekindle_recovery::recover::{RecoverOptions, recover};
 
 /// Recover the whole cluster from its members' data or from a backup, with the least data loss
 ///
-/// Inspects every host and the backup, shows what would be lost, and asks for confirmation. If a
-/// quorum of members has intact data, they are only restarted. The command also asks before it
-/// stops a running etcd to inspect its data. With ARCHIVE@POINT or an equivalent flag, that point
-/// is restored whatever data the hosts have.
+/// Finds the members' hosts, inspects them and the backup, shows one plan, and asks for
+/// confirmation. With --all-members, the plan starts or replaces members if a quorum has intact
+/// data. Otherwise it restores the newest member's data, the backup, or salvaged data. The command
+/// also asks before it stops a running etcd to inspect its data. With ARCHIVE@POINT or an
+/// equivalent flag, that point is restored whatever data the hosts have.
 ///
-/// Every etcd is then stopped and its data directory is fenced. Each member is restored next to its
+/// For a restore, every etcd is stopped and its data directory is fenced. Each member is restored next to its
 /// old data, moved into place and started. The command waits until all members are healthy and
 /// report the HashKV of the restored data. Static pods of kube-apiserver, kube-controller-manager
 /// and kube-scheduler are stopped with etcd, and started again at the end. Old data is moved aside,
 /// never deleted.
 ///
-/// A failure before the first member is moved into place is rolled back. After that, run the same
-/// command with --resume ID to continue, or with --resume ID --rollback to return to the old data.
+/// A failure before the first member is moved into place is rolled back. After that, use
+/// --resume ID to continue, or --resume ID --rollback to return to the old data.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RecoverArgs {
     #[command(flatten)]

@@ -321,6 +321,9 @@ impl<'a> Recovery<'a> {
 
     fn fence(&self) -> Result<(), Failure> {
         self.has_begun.store(true, Ordering::Relaxed);
+        if self.stopped_to_inspect.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let step = HostStep::Fence { id: self.id.clone() };
         let fence = |_: usize, host: &Transport| host.run(&step, None);
         self.roll_back_on_error(

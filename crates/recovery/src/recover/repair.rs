@@ -130,7 +130,7 @@ impl Recovery<'_> {
             format!("--serves-within={}ms", ready_timeout.as_millis()),
             (if dry_run { "--dry-run" } else { "--yes" }).to_owned(),
         ];
-        let printed = host.run_command("replace", &args)?;
+        let printed = host.run_command("replace", &args, !dry_run)?;
         for line in String::from_utf8_lossy(&printed).lines().filter(|_| dry_run) {
             self.context.print(&format!("  {}: {}\n", host.name(), escape_controls(line)))?;
         }

@@ -1,7 +1,7 @@
 //! Connects to a host, and finds the command that runs Rekindle for its member.
 
 use super::options::{DEFAULT_REMOTE_COMMAND, HostOptions};
-use super::transport::{Route, Transport};
+use super::transport::{Route, Transport, is_program_missing};
 use crate::advice::flags::config_flags;
 use crate::host::ServiceManager;
 use crate::member::{HostReport, HostStep, LocalMember, MemberOptions};
@@ -18,6 +18,8 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+/// The name of the binary in the PATH of other hosts.
+const PROGRAM: &str = "rekindle";
 /// With these options, OpenSSH ends a connection whose host has been silent for a minute.
 const KEEP_ALIVE: [&str; 4] = ["-o", "ServerAliveInterval=15", "-o", "ServerAliveCountMax=4"];
 
@@ -73,12 +75,17 @@ impl Routes {
         if ssh.is_empty() {
             return Err(Failure::usage("--ssh must not be empty"));
         }
+        let mut commands = remote_commands(context, hosts, local, PROGRAM);
+        if hosts.remote_command == DEFAULT_REMOTE_COMMAND {
+            // The binary may be outside the PATH of a login, as on a node of the operator.
+            commands.extend(remote_commands(context, hosts, local, &program.to_string_lossy()));
+        }
         Ok(Self {
             context: context.clone(),
             local: Route::Local { program, args, env },
             ssh,
             guarded_ssh: OnceLock::new(),
-            commands: remote_commands(context, hosts, local),
+            commands,
             connect_timeout: Duration::from_secs(15),
         })
     }
@@ -91,13 +98,13 @@ impl Routes {
         look: &HostStep,
         is_expected: impl Fn(&HostReport) -> bool,
     ) -> Result<(Transport, HostReport), Failure> {
-        let mut reason = Failure::new(Code::Failed, format!("{target}: no command to run"));
+        let mut reason = None;
         for (route, skipped_on) in self.candidates(target) {
             let host = Transport::new(&self.context, route);
             match host.look(look) {
                 Ok(report) if is_expected(&report) => return Ok((host, report)),
                 Ok(other) => {
-                    reason = Failure::new(
+                    reason = Some(Failure::new(
                         Code::NotFound,
                         format!(
                             "{}: the host has another member ({} at {})",
@@ -105,13 +112,16 @@ impl Routes {
                             other.name,
                             other.peer_urls.join(",")
                         ),
-                    );
+                    ));
                 }
-                Err(failure) if skipped_on.contains(&failure.code) => reason = failure,
+                Err(failure) if is_program_missing(&failure) => {
+                    reason.get_or_insert(failure);
+                }
+                Err(failure) if skipped_on.contains(&failure.code) => reason = Some(failure),
                 Err(failure) => return Err(failure),
             }
         }
-        Err(reason)
+        Err(reason.unwrap_or_else(|| Failure::new(Code::Failed, format!("{target}: no command"))))
     }
 
     fn candidates(&self, target: &str) -> Vec<(Route, &'static [Code])> {
@@ -135,7 +145,10 @@ fn remote_commands(
     context: &Context,
     hosts: &HostOptions,
     local: LocalSettings<'_>,
+    program: &str,
 ) -> Vec<RemoteCommand> {
+    let program = ShellCommand::new(program);
+    let bare = program.to_string();
     let forwarded = local.forwarded_etcd.map(|which| format!("--local-etcd={which}"));
     let command = |program: &str, flag: Option<&String>, skipped_on| RemoteCommand {
         program: program.to_owned(),
@@ -149,10 +162,14 @@ fn remote_commands(
     let config = config_flags(context);
     if (hosts.all_members || hosts.targets.is_empty()) && !config.is_empty() {
         // The file may describe other clusters on that host.
-        let same = ShellCommand::new("rekindle").args(config).to_string();
+        let same = program.args(config).to_string();
         commands.push(command(&same, forwarded.as_ref(), &[Code::NotFound, Code::Usage]));
     }
-    commands.push(command(DEFAULT_REMOTE_COMMAND, forwarded.as_ref(), &[Code::NotFound]));
+    commands.push(command(
+        &DEFAULT_REMOTE_COMMAND.replacen(PROGRAM, &bare, 1),
+        forwarded.as_ref(),
+        &[Code::NotFound],
+    ));
     // A search does not find a stopped etcd in every unit, and finds several on some hosts.
     let same_place = local.resolved.and_then(|member| match &member.host {
         ServiceManager::Systemd { unit } => Some(format!("--unit={unit}")),
@@ -163,9 +180,9 @@ fn remote_commands(
     });
     if same_place.is_some() && forwarded.is_none() {
         let any = &[Code::NotFound, Code::Usage, Code::Failed, Code::Refused];
-        commands.push(command("rekindle", same_place.as_ref(), any));
+        commands.push(command(&bare, same_place.as_ref(), any));
     }
-    commands.push(command("rekindle", forwarded.as_ref(), &[]));
+    commands.push(command(&bare, forwarded.as_ref(), &[]));
     commands
 }
 
@@ -209,7 +226,8 @@ mod tests {
             resolved: None,
             forwarded_etcd: None,
         };
-        let commands = remote_commands(&RecordingUi::with_context(Answer::No).1, &hosts, local);
+        let commands =
+            remote_commands(&RecordingUi::with_context(Answer::No).1, &hosts, local, PROGRAM);
         commands.into_iter().map(|command| command.program).collect()
     }
 

@@ -127,14 +127,16 @@ impl Transport {
         self.execute(step, stdin, read_all)
     }
 
-    /// Runs another command than `on-host`, and returns its standard output.
+    /// Runs another command than `on-host`, and returns its standard output. If `is_shown`, its
+    /// standard error is forwarded.
     pub(super) fn run_command(
         &self,
         subcommand: &str,
         args: &[String],
+        is_shown: bool,
     ) -> Result<Vec<u8>, Failure> {
         let args: Vec<_> = args.iter().map(OsString::from).collect();
-        self.spawn(self.command(subcommand, &args), Stdio::null(), true, read_all)
+        self.spawn(self.command(subcommand, &args), Stdio::null(), is_shown, read_all)
     }
 
     /// Runs a step, and passes its standard output to `read`.
@@ -263,9 +265,11 @@ impl Transport {
         match (&self.route, status.code()) {
             // Exit code 255 means that ssh itself failed.
             (Route::Ssh { .. }, Some(255)) => Err(self.unreachable(&why)),
-            (Route::Ssh { .. }, Some(127)) => Err(self.failure(why).remedy(
-                "install rekindle in that host's PATH, or give its path with --remote-command",
-            )),
+            (Route::Ssh { .. }, Some(127)) => {
+                Err(self.failure(why).of_kind(FailureKind::NotFound).remedy(
+                    "install rekindle in that host's PATH, or give its path with --remote-command",
+                ))
+            }
             _ => Err(self.failure(why)),
         }
     }
@@ -304,6 +308,12 @@ impl Transport {
             }
         })
     }
+}
+
+/// Whether the remote shell did not find the program. A step's own failures of this kind have the
+/// matching exit code.
+pub(super) fn is_program_missing(failure: &Failure) -> bool {
+    (failure.code, failure.kind) == (Code::Failed, FailureKind::NotFound)
 }
 
 fn read_all(mut stdout: ChildStdout) -> std::io::Result<Vec<u8>> {

@@ -193,7 +193,7 @@ fn a_key_from_a_pipe_reaches_the_local_steps() {
     scene.has(5);
 }
 
-/// A host that cannot read the archive must fail before any etcd is stopped.
+/// A host with a released binary reads the archive itself. If it cannot, it must fail before any etcd is stopped.
 #[test]
 fn unreadable_archive_fails_before_etcd_is_stopped() {
     let scene = Scene::new(1);
@@ -203,7 +203,11 @@ fn unreadable_archive_fails_before_etcd_is_stopped() {
     done(rekindle(["save", &sealed, "--endpoints", &scene.hosts.endpoints()]));
     // The private key is missing on the host.
     let moved = format!("mv {identity} {identity}.moved; exec /bin/sh -c \"$1\"");
-    scene.instead("m0", "read", &moved);
+    let released = "/bin/sh -c \"$1\" | sed 's/\"frames\":true/\"frames\":false/'";
+    scene.script(
+        "lie",
+        &format!("case \"$1\" in *' on-host read '*) {moved};; *) {released};; esac"),
+    );
     let with_identity = format!("--identity={identity}");
     let words = [&*with_identity, "--from=backup", "--allow-healthy-cluster", &sealed];
     let refused = scene.run(&words);
