@@ -49,6 +49,19 @@ impl Report for Summary {
     }
 
     fn text(&self) -> String {
+        let output = escape_controls(self.output.as_deref().unwrap_or("not written"));
+        format!("{}\n{}", self.sections(&output), self.conclusion())
+    }
+}
+
+impl Summary {
+    /// The report without the output file and the advice, for a caller that restores the result.
+    #[must_use]
+    pub fn findings(&self) -> String {
+        self.sections("")
+    }
+
+    fn sections(&self, output: &str) -> String {
         let report = &self.report;
         let filled = report.filled.iter();
         let filled = filled
@@ -69,22 +82,16 @@ impl Report for Summary {
                 "authentication",
                 if report.auth == AuthOutcome::On { "on".into() } else { String::new() },
             ),
-            (
-                "output",
-                escape_controls(self.output.as_deref().unwrap_or("not written")).into_owned(),
-            ),
+            ("output", output.to_owned()),
         ];
         let mut sections = vec![self.verdict(), key_value_lines(&rows)];
         sections.extend(self.missing_keys());
         let doubts = report.uncertain_counts.iter();
         sections.extend(doubts.filter_map(|(doubt, total)| self.uncertain_keys(*doubt, *total)));
         sections.extend(auth_warning(report.auth).map(str::to_owned));
-        sections.push(self.conclusion());
         sections.join("\n")
     }
-}
 
-impl Summary {
     fn verdict(&self) -> String {
         let report = &self.report;
         let keys = count(report.keys, "key");

@@ -6,7 +6,6 @@ use rekindle_datadir::{Fence, RealDisk};
 use rekindle_ops::access::spool::Spool;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::report::Report;
 use rekindle_ops::salvage::{SalvageOptions, salvage};
 use std::io::{BufReader, Write};
 
@@ -32,7 +31,7 @@ pub(super) fn send(
     let options =
         SalvageOptions { source, wal_dir, output: file.clone(), accept_loss, ..Default::default() };
     let (summary, status) = salvage(context, &options)?;
-    context.info(summary.text().trim_end());
+    context.info(summary.findings().trim_end());
     status?;
     let failed = |error| Failure::io("sending", &file, &error);
     let snapshot = std::fs::File::open(&file).map_err(failed)?;

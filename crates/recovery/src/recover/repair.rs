@@ -3,9 +3,9 @@
 use super::survey::Survey;
 use super::{Recovery, finish};
 use crate::health::ObservedCluster;
-use crate::member::{HostReport, HostStep, MemberDataReport};
+use crate::member::{HostReport, HostStep, MemberDataReport, Obstacle};
 use crate::plan::recover::{MemberRepair, choose_repair};
-use crate::replace::{ReplaceOptions, replace};
+use crate::replace::{ReplaceOptions, can_take_over, replace};
 use rekindle_ops::error::Failure;
 use rekindle_os::text::escape_controls;
 use std::fmt::Write;
@@ -146,14 +146,14 @@ impl Recovery<'_> {
         let mut reports = reports.to_vec();
         for (at, report) in reports.iter_mut().enumerate() {
             if repairs.contains(&(at, MemberRepair::Replace)) {
-                report.fenced_by.take_if(|id| crate::replace::can_take_over(id));
+                report.fenced_by.take_if(|id| can_take_over(id));
             }
         }
         self.ensure_no_foreign_fence(&reports)?;
         let changed = repairs
             .iter()
             .flat_map(|(at, repair)| reports[*at].obstacles_if(*repair == MemberRepair::Replace));
-        crate::member::Obstacle::ensure_none_blocks(changed)
+        Obstacle::ensure_none_blocks(changed)
     }
 
     fn repair_plan(

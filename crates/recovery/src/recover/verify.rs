@@ -1,6 +1,6 @@
 //! Verifies that every member reports the HashKV of the restored data.
 
-use super::Recovery;
+use super::{Recovery, in_parallel};
 use crate::health::{ObservedCluster, ObservedMember};
 use crate::member::StagedSummary;
 use rekindle_client::Member;
@@ -25,20 +25,21 @@ impl Recovery<'_> {
     ) -> Result<HashVerification, Failure> {
         let listed = observed.members.iter().flat_map(|it| it.client_urls.iter().cloned());
         let client = self.client.with_more(listed)?;
-        let mut verification = HashVerification { verified: 0, unverified: Vec::new() };
-        for member in &observed.members {
+        let results = in_parallel(&observed.members, |_, member| {
             let best = member.best_probe();
             let is_probed = |it: &&Member| {
                 best.is_some_and(|probe| it.endpoint().to_string() == probe.endpoint)
             };
-            let found =
-                match (best.map(|probe| &probe.read), client.members().iter().find(is_probed)) {
-                    // The member may hang, and waiting for it again would delay the whole recovery.
-                    (Some(Err(why)), _) => Err(why.clone()),
-                    (_, Some(target)) => self.verify_member_hash(staged, member, target)?,
-                    (_, None) => Err("the member advertises no client URL".to_owned()),
-                };
-            match found {
+            match (best.map(|probe| &probe.read), client.members().iter().find(is_probed)) {
+                // The member may hang, and waiting for it again would delay the whole recovery.
+                (Some(Err(why)), _) => Ok(Err(why.clone())),
+                (_, Some(target)) => self.verify_member_hash(staged, member, target),
+                (_, None) => Ok(Err("the member advertises no client URL".to_owned())),
+            }
+        });
+        let mut verification = HashVerification { verified: 0, unverified: Vec::new() };
+        for (member, found) in observed.members.iter().zip(results) {
+            match found? {
                 Ok(()) => verification.verified += 1,
                 Err(why) => verification
                     .unverified
