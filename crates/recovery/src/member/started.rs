@@ -57,7 +57,7 @@ impl LocalMember {
         match &self.host {
             ServiceManager::Systemd { .. } => settings.clear(),
             ServiceManager::Command { start, .. } => {
-                settings.retain(|flag, _| !passes_flag(start, flag))
+                settings.retain(|flag, _| !passes_flag(start, flag));
             }
             ServiceManager::StaticPod { .. } => {}
         }

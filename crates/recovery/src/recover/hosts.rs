@@ -8,6 +8,7 @@ use super::source::RecoveryBackup;
 use super::transport::Transport;
 use super::{Recovery, host_facts, in_parallel};
 use crate::advice::flags::PeerList;
+use crate::health::ObservedMember;
 use crate::member::{HostReport, HostStep, LocalMember, MemberOptions, data_dir, recorded_peers};
 use crate::plan::recover::{Voter, can_form_quorum, omitted_voters};
 use rekindle_ops::context::Context;
@@ -238,7 +239,7 @@ impl Recovery<'_> {
         let (observed, _) = self.observe()?;
         let listed = voters_of_cluster(&observed);
         // A single member may have started empty, as a cluster of its own.
-        if listed.len() > 1 && observed.members.iter().any(|member| member.is_serving()) {
+        if listed.len() > 1 && observed.members.iter().any(ObservedMember::is_serving) {
             return Ok(Roster { voters: listed, is_from_backup: false });
         }
         let statuses = observed.members.iter().filter_map(|member| member.status());
