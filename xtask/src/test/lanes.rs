@@ -109,6 +109,10 @@ fn real(filters: &[String]) -> Result<Count> {
     // These tests mostly wait for servers, so one thread per core would leave the cores idle.
     let threads = 2 * available_parallelism().map_or(2, NonZero::get);
     cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
+    if let Err(reason) = partitions::machine_is_fit() {
+        eprintln!("skipped the tests with a real sshd: {reason:#}");
+        cargo.args(["--skip", "recovery::over_ssh::"]);
+    }
     count_tests(cargo, Shown::ByLine)
 }
 

@@ -12,6 +12,7 @@ mod learners;
 mod lies;
 mod one_command;
 mod outcomes;
+mod over_ssh;
 mod owners;
 mod preconditions;
 mod reconfigure;

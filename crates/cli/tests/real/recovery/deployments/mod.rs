@@ -2,5 +2,5 @@
 //! distribution. `cargo xtask systemd` covers the rows that need systemd.
 
 mod distributions;
-mod host;
+pub mod host;
 mod kubeadm;
