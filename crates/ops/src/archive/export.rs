@@ -9,7 +9,9 @@ use crate::options::{
     PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
 };
 use crate::report::{Field, Output, Report};
-use crate::restore::{CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump};
+use crate::restore::{
+    CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump, wal_loss_warnings,
+};
 use crate::save::{ensure_replaceable, missing_directories};
 use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::text::{self, group_digits};
@@ -84,7 +86,8 @@ pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure
         auth_policy: accepted.unwrap_or(AuthPolicy::Warn),
     };
     let path = store.source_path(Some(&options.source))?;
-    let source = Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)?;
+    let source = Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)?
+        .with_wal_applied(context, access.spool)?;
     let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
     // The export gets a new SHA-256, which would hide any corruption of the source.
     match source.kind {
@@ -95,6 +98,9 @@ pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure
     }
     let keep = KeepHistory::from_flags(options.compact, None);
     let facts = source.backend()?.facts()?;
+    for warning in wal_loss_warnings(&source, &facts) {
+        context.warn(warning);
+    }
     let bump = plan_bump(context, request, &source, facts.revision())?;
     let compact_revision = match bump {
         Some(bump) => Some(bump.to),

@@ -41,6 +41,7 @@ use rekindle_etcd::restore::SourceFacts;
 use rekindle_os::command::ShellCommand;
 use report::PlanFormatter;
 pub use report::format_key_sample;
+pub(crate) use report::wal_loss_warnings;
 pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
 use target::{RestoreSettings, TargetDirectories};

@@ -293,7 +293,7 @@ impl PlanFormatter<'_> {
                     .into(),
             );
         }
-        warnings.extend(self.wal_loss_warnings());
+        warnings.extend(wal_loss_warnings(self.source, self.facts));
         warnings.extend(self.host_warnings.iter().cloned());
         warnings
     }
@@ -338,37 +338,36 @@ impl PlanFormatter<'_> {
         let is_earlier = || matches!(&self.source.kind, SourceKind::Base(base) if base.describe_later_changes().is_some());
         Some(newest).filter(|(_, seen)| *seen > self.plan.revision && !is_earlier())
     }
+}
 
-    /// Warnings about writes in the source member's WAL that the restore cannot apply.
-    fn wal_loss_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if let SourceKind::DataDir(log) = &self.source.kind {
-            let applied = self.facts.consistent_index.unwrap_or_default();
-            let fault = log.fault(applied);
-            let lost = "Writes that cannot be read from the WAL will be lost";
-            warnings.extend(match &fault {
-                Some(fault @ WalFault::Missing) => Some(format!(
-                    "{fault}. {lost}. If the WAL is in another directory, set --source-wal-dir"
-                )),
-                Some(fault) => Some(format!("{fault}. {lost}, even if they were committed")),
-                None => log.damage.as_ref().map(|torn| format!("{torn}. {lost}")),
-            });
-            let outcome = self.source.replayed.as_ref().map(|wal| wal.outcome);
-            if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome
-            {
-                let start = match fault {
-                    Some(_) => "",
-                    None => ". To keep them, start etcd on that directory once, then stop it",
-                };
-                warnings.push(format!(
-                    "{} entries of the member's WAL cannot be applied: {stop}. They will be lost, \
+/// Warnings about writes in the source member's WAL that cannot be applied.
+pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let SourceKind::DataDir(log) = &source.kind {
+        let applied = facts.consistent_index.unwrap_or_default();
+        let fault = log.fault(applied);
+        let lost = "Writes that cannot be read from the WAL will be lost";
+        warnings.extend(match &fault {
+            Some(fault @ WalFault::Missing) => Some(format!(
+                "{fault}. {lost}. If the WAL is in another directory, set --source-wal-dir"
+            )),
+            Some(fault) => Some(format!("{fault}. {lost}, even if they were committed")),
+            None => log.damage.as_ref().map(|torn| format!("{torn}. {lost}")),
+        });
+        let outcome = source.replayed.as_ref().map(|wal| wal.outcome);
+        if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome {
+            let start = match fault {
+                Some(_) => "",
+                None => ". To keep them, start etcd on that directory once, then stop it",
+            };
+            warnings.push(format!(
+                "{} entries of the member's WAL cannot be applied: {stop}. They will be lost, \
                      and may include acknowledged writes{start}",
-                    group_digits(not_applied)
-                ));
-            }
+                group_digits(not_applied)
+            ));
         }
-        warnings
     }
+    warnings
 }
 
 /// Formats the first [`MAX_KEYS_SHOWN`] keys and the number of remaining ones.

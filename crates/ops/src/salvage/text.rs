@@ -286,15 +286,14 @@ impl Summary {
             command = command.flag("--bump-revision", BUMP).arg("--mark-compacted");
         }
         text += &format!("Restore on the member's host:\n  {}\n", command.arg("--local-etcd"));
-        // `doctor` prints a restore command only for a directory on which etcd cannot start.
+        // `doctor` advises a recovery only for a directory on which etcd cannot start.
         let is_corrupt = self.report.corruption != Corruption::default();
         if self.is_data_dir && (is_corrupt || !self.end_doubts.is_empty()) {
             let doctor = ShellCommand::rekindle("doctor")
                 .flag("--data-dir", &self.source)
                 .optional_flag("--wal-dir", self.wal_dir.as_ref());
-            text += &format!(
-                "For the steps to restore in place, with the member's settings:\n  {doctor}\n"
-            );
+            text +=
+                &format!("For the command that recovers the whole cluster in place:\n  {doctor}\n");
         }
         text
     }

@@ -113,6 +113,7 @@ fn the_k3s_procedure_accepts_any_source() {
     let mut host = Host::new(Version::V3_6);
     let config = install_rancher_server(&host, "k3s");
     host.start("etcd", &[format!("--config-file={config}")]);
+    host.etcdctl(LOCAL, &["snapshot", "save", "/var/lib/older.db"]);
     host.etcdctl(LOCAL, &["put", "/registry/saved", "in-the-backup"]);
     host.paste(
         "rekindle save plain.db; gzip -k plain.db
@@ -123,6 +124,7 @@ fn the_k3s_procedure_accepts_any_source() {
     host.wait_until_etcd_has_exited();
     host.paste(&format!(
         "cp -a {DATA_DIR} copy; cp copy/member/snap/db bare.db
+         head -c -32 older.db > copy/member/snap/db # The key is only in the copy's WAL.
          dd if=/dev/zero of={DATA_DIR}/member/snap/db bs=8192 count=1 conv=notrunc"
     ));
     let advice = told(&host.rekindle(10, &["doctor", "--timeout=1s"]));
