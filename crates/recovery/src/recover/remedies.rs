@@ -189,7 +189,7 @@ impl Recovery<'_> {
                 remedy,
                 format!(". Only the WAL of {name} may be corrupt: "),
                 host.locate(doctor.purpose(Action::Doctor.purpose())),
-                " on its host shows how to restore from its database"
+                " on its host shows what is damaged"
             );
         }
         if let Some((host, HostReport { name, data_dir, .. })) =

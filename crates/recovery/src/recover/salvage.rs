@@ -57,8 +57,20 @@ impl Recovery<'_> {
                 if self.options.hosts.all_members && !backup.is_explicit =>
             {
                 corrupt.retain(|at| revision(at).is_none_or(|own| own >= backup.revision));
-                let (whole, _) = self.salvage_without_loss(reports, &corrupt)?;
-                Ok(whole.filter(|salvaged| salvaged.revision > backup.revision))
+                let salvaged = if self.options.data.accept_loss {
+                    self.salvage_any(reports, &corrupt)?
+                } else {
+                    let (whole, lossy) = self.salvage_without_loss(reports, &corrupt)?;
+                    if let Some(at) = lossy.filter(|_| whole.is_none()) {
+                        self.context.warn(format!(
+                            "the corrupt data of {} may be newer than the backup. To salvage it \
+                             with the loss reported above, add --accept-loss",
+                            reports[at].name
+                        ));
+                    }
+                    whole
+                };
+                Ok(salvaged.filter(|salvaged| salvaged.revision > backup.revision))
             }
             _ => Ok(None),
         }
