@@ -25,7 +25,7 @@ pub(super) fn check_other_hosts(
     let peers: PeerList =
         voters.clone().map(|member| (member.name.clone(), member.peer_urls.clone())).collect();
     let is_healthy = voters.clone().any(ObservedMember::is_serving)
-        && voters.clone().all(|member| member.is_serving() || member.is_unasked());
+        && voters.clone().all(|member| member.is_serving() || member.is_state_unknown());
     if peers.len() < 2 || !is_healthy {
         return Vec::new();
     }

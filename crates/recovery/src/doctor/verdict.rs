@@ -60,7 +60,7 @@ pub(crate) fn conclude(
     };
     for finding in findings {
         // An endpoint that is not in the member list probably belongs to a member that is down.
-        if member_down(finding, observed).is_some_and(|member| !member.is_unasked())
+        if member_down(finding, observed).is_some_and(|member| !member.is_state_unknown())
             || is_outage(finding, observed)
         {
             finding.remedy = cause.remedy.clone();
@@ -137,12 +137,12 @@ fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String 
     let quorum = total / 2 + 1;
     let serving = count(ObservedMember::is_serving);
     let down = count(ObservedMember::is_down);
-    let unasked = match count(ObservedMember::is_unasked) {
+    let unknown = match count(ObservedMember::is_state_unknown) {
         0 => String::new(),
         number => format!(", and {number} could not be asked"),
     };
     if serving > 0 {
-        format!("{serving} of {total} voting members are available{unasked} (quorum: {quorum})")
+        format!("{serving} of {total} voting members are available{unknown} (quorum: {quorum})")
     } else if observed.members.iter().any(ObservedMember::is_serving) {
         "the cluster is available, but its members are unknown".to_owned()
     } else if total == 0 && is_only_member {
@@ -150,9 +150,9 @@ fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String 
     } else if total == 0 || observed.may_serve_undetected() {
         "the members could not be asked, so the state of the cluster is unknown".to_owned()
     } else if total - down < quorum {
-        format!("the quorum is lost, because {down} of {total} voting members are down{unasked}")
+        format!("the quorum is lost, because {down} of {total} voting members are down{unknown}")
     } else {
-        format!("no member that responds has a quorum; {down} of {total} are down{unasked}")
+        format!("no member that responds has a quorum; {down} of {total} are down{unknown}")
     }
 }
 

@@ -214,7 +214,7 @@ impl ObservedMember {
     /// Whether the member could not be asked, so that its silence does not mean that it is down:
     /// no endpoint leads to it, or it rejects this client.
     #[must_use]
-    pub(crate) fn is_unasked(&self) -> bool {
+    pub(crate) fn is_state_unknown(&self) -> bool {
         !self.has_responded()
             && (self.is_unchecked || self.probes.iter().any(|probe| probe.is_rejected))
     }
@@ -222,7 +222,7 @@ impl ObservedMember {
     /// Whether the member is listed, was asked, and did not respond.
     #[must_use]
     pub(crate) fn is_down(&self) -> bool {
-        self.is_listed() && !self.has_responded() && !self.is_unasked()
+        self.is_listed() && !self.has_responded() && !self.is_state_unknown()
     }
 
     /// The member's name, else its ID, else its endpoint.

@@ -44,13 +44,13 @@ impl Recovery<'_> {
         let mut observed = self.wait_until_serving(reports, &expected)?;
         // On the other hosts etcd was not started, so its clients stay stopped.
         self.start_clients(&started)?;
-        self.remove_record();
         if self.options.hosts.all_members {
             let lost: Vec<_> = (0..reports.len()).filter(|at| !started.contains(at)).collect();
             self.replace_members(&lost, &observed)?;
             expected.extend(lost);
             observed = self.wait_until_serving(reports, &expected)?;
         }
+        self.remove_record();
         self.accept(&observed, began.elapsed())
     }
 
@@ -104,12 +104,15 @@ impl Recovery<'_> {
             health.serving,
             health.voters
         ))?;
-        self.ensure_unasked_serve(observed)
+        self.ensure_unsurveyed_serve(observed)
     }
 
     /// Fails if a member whose host could not be asked is not serving requests.
-    pub(super) fn ensure_unasked_serve(&self, observed: &ObservedCluster) -> Result<(), Failure> {
-        for host in &self.unasked {
+    pub(super) fn ensure_unsurveyed_serve(
+        &self,
+        observed: &ObservedCluster,
+    ) -> Result<(), Failure> {
+        for host in &self.unsurveyed {
             let member = host.member.as_ref().and_then(|it| member_at(observed, &it.peer_urls));
             if member.is_some_and(|member| !member.is_serving() && !member.is_unchecked) {
                 let message = format!(

@@ -23,13 +23,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A host that could not be asked. Its etcd may be running, and its data may be the newest.
 #[derive(Clone, Debug)]
-pub(super) struct UnaskedHost {
+pub(super) struct UnsurveyedHost {
     /// The host's member. `None` for a host that the user named.
     pub member: Option<Voter>,
     pub failure: Failure,
 }
 
-impl UnaskedHost {
+impl UnsurveyedHost {
     /// A line that names the member and the reason.
     pub(super) fn describe(&self) -> String {
         let member = self.member.as_ref().map(|voter| format!(" of {}", voter.label()));
@@ -128,7 +128,7 @@ impl Recovery<'_> {
                     if self.options.interrupted.rollback
                         && failure.kind == FailureKind::HostUnreachable =>
                 {
-                    self.unasked.push(UnaskedHost { member: None, failure });
+                    self.unsurveyed.push(UnsurveyedHost { member: None, failure });
                 }
                 Err(failure) => return Err(failure),
             }
@@ -166,7 +166,7 @@ impl Recovery<'_> {
         backup: Option<&RecoveryBackup>,
     ) -> Result<(), Failure> {
         let named = reports.len();
-        self.unasked.retain(|host| host.member.is_none());
+        self.unsurveyed.retain(|host| host.member.is_none());
         let mut tried: Vec<Voter> = Vec::new();
         let voters = loop {
             let Roster { voters, is_from_backup } = self.roster(reports, backup)?;
@@ -195,14 +195,15 @@ impl Recovery<'_> {
                         reports.push(report);
                     }
                     Err(failure) => {
-                        self.unasked.push(UnaskedHost { member: Some(voter.clone()), failure });
+                        self.unsurveyed
+                            .push(UnsurveyedHost { member: Some(voter.clone()), failure });
                     }
                 }
             }
             tried.extend(missing);
         };
         // An outdated list may have led to members that were removed since.
-        self.unasked.retain(|host| {
+        self.unsurveyed.retain(|host| {
             let is_listed = |member: &Voter| {
                 voters.iter().any(|voter| voter == member || voter.has_any_url(&member.peer_urls))
             };

@@ -38,7 +38,7 @@ use crate::participant;
 use crate::plan::recover::{HostFacts, RecoverySource, Voter, startable_hosts};
 use crate::remedy::do_not_intervene;
 pub(crate) use hosts::probe_hosts;
-use hosts::{UnaskedHost, forwarded_etcd};
+use hosts::{UnsurveyedHost, forwarded_etcd};
 pub use options::{
     DataOptions, HostOptions, InterruptedOptions, LostMemberOptions, OfflineOptions, RecoverOptions,
 };
@@ -141,7 +141,7 @@ struct Recovery<'a> {
     routes: Routes,
     /// The hosts that take part.
     hosts: Vec<Transport>,
-    unasked: Vec<UnaskedHost>,
+    unsurveyed: Vec<UnsurveyedHost>,
     /// Whether the cluster served requests before the first run of this recovery.
     was_serving: AtomicBool,
     calls: CallRunner,
@@ -218,7 +218,7 @@ impl<'a> Recovery<'a> {
             local,
             routes,
             hosts: Vec::new(),
-            unasked: Vec::new(),
+            unsurveyed: Vec::new(),
             was_serving: AtomicBool::new(false),
             calls: context.calls()?,
             client,

@@ -1,6 +1,6 @@
 //! Chooses the source of a recovery, and describes the plan.
 
-use super::hosts::UnaskedHost;
+use super::hosts::UnsurveyedHost;
 use super::source::RecoveryBackup;
 use super::survey::Survey;
 use super::{Recovery, host_facts, report};
@@ -22,7 +22,6 @@ impl Recovery<'_> {
     pub(super) fn plan(&self, survey: &mut Survey) -> Result<RecoverySource, Failure> {
         if let Some(salvaged) = self.salvage_if_best(survey)? {
             survey.backup = Ok(Some(salvaged));
-            survey.delivery = Ok(());
         }
         if let (Err(failure), true) = (&survey.backup, self.is_backup_chosen(None)) {
             return Err(failure.clone());
@@ -35,9 +34,8 @@ impl Recovery<'_> {
                 (self.omitted_voters(reports, backup), self.settings_changes(reports)?)
             }
         };
-        let mut warnings: Vec<_> = self.unasked.iter().map(UnaskedHost::describe).collect();
-        let unopened = survey.unopened_backup();
-        warnings.extend(unopened.map(|it| format!("the backup cannot be opened: {}", it.message)));
+        let mut warnings: Vec<_> = self.unsurveyed.iter().map(UnsurveyedHost::describe).collect();
+        warnings.extend(survey.unread.iter().map(|failure| failure.message.clone()));
         let facts = host_facts(reports);
         let plan = report::RecoveryPlanText {
             id: &self.id,

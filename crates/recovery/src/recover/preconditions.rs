@@ -3,10 +3,11 @@
 //! The list is checked twice: before running members are stopped to inspect their data, and again
 //! for the source that is then chosen.
 
+use super::remedies::Choice;
 use super::source::selects_point;
 use super::survey::Survey;
 use super::{Recovery, compaction};
-use crate::member::Obstacle;
+use crate::member::{HostReport, Obstacle};
 use crate::plan::recover::RecoverySource;
 use crate::remedy::{Action, Host};
 use rekindle_ops::error::Failure;
@@ -22,7 +23,7 @@ struct Proposal<'a> {
 
 type Precondition = fn(&Proposal<'_>) -> Result<(), Failure>;
 
-const PRECONDITIONS: [Precondition; 11] = [
+const PRECONDITIONS: [Precondition; 10] = [
     no_other_operation_is_unfinished,
     settings_match_etcd,
     etcd_can_be_restarted,
@@ -30,8 +31,7 @@ const PRECONDITIONS: [Precondition; 11] = [
     cluster_is_not_serving,
     every_host_was_asked,
     no_other_quorum_remains,
-    backup_was_considered,
-    journals_were_delivered,
+    no_source_may_be_newer,
     wal_is_not_lost,
     backup_is_restorable,
 ];
@@ -120,11 +120,11 @@ fn cluster_is_not_serving(it: &Proposal<'_>) -> Result<(), Failure> {
 
 /// A restore would drop the member of such a host. A start needs a quorum without it.
 fn every_host_was_asked(it: &Proposal<'_>) -> Result<(), Failure> {
-    let Recovery { unasked, hosts, .. } = it.recovery;
-    if unasked.is_empty() || !(it.restores() || unasked.len() >= hosts.len()) {
+    let Recovery { unsurveyed, hosts, .. } = it.recovery;
+    if unsurveyed.is_empty() || !(it.restores() || unsurveyed.len() >= hosts.len()) {
         return Ok(());
     }
-    Err(it.recovery.unasked_failure())
+    Err(it.recovery.unsurveyed_failure())
 }
 
 fn no_other_quorum_remains(it: &Proposal<'_>) -> Result<(), Failure> {
@@ -139,37 +139,48 @@ fn no_other_quorum_remains(it: &Proposal<'_>) -> Result<(), Failure> {
     }
 }
 
-/// A backup that cannot be opened may be newer than the members' data.
-fn backup_was_considered(it: &Proposal<'_>) -> Result<(), Failure> {
-    let (Some(failure), Some(RecoverySource::Host(at))) = (it.survey.unopened_backup(), it.source)
-    else {
-        return Ok(());
+/// A restore loses what only an unread source has, so the user must then choose the source exactly.
+fn no_source_may_be_newer(it: &Proposal<'_>) -> Result<(), Failure> {
+    let Recovery { context, options, .. } = it.recovery;
+    let Survey { reports, unread, .. } = it.survey;
+    let mut reasons: Vec<_> = unread.iter().map(|failure| failure.message.clone()).collect();
+    let (is_chosen, choice) = match (it.source, it.survey.backup()) {
+        (Some(RecoverySource::Host(at)), _) => {
+            if options.hosts.all_members {
+                reasons.extend(newer_corrupt_data(reports, &reports[at]));
+            }
+            (options.data.from.is_some(), Choice::Member(&reports[at].name))
+        }
+        (Some(RecoverySource::BackupFacts), Some(backup)) if backup.is_salvaged => {
+            (options.data.accept_loss, Choice::Salvage)
+        }
+        (Some(RecoverySource::BackupFacts), Some(backup)) => {
+            (selects_point(context, options)?, Choice::Backup(backup))
+        }
+        _ => return Ok(()),
     };
-    if it.recovery.options.data.from.is_some() || it.survey.restored_from().is_some() {
+    if reasons.is_empty() || is_chosen || it.survey.restored_from().is_some() {
         return Ok(());
     }
-    Err(it.recovery.unopened_backup_failure(failure, &it.survey.reports[at].name))
+    let fix = unread.iter().find_map(|failure| failure.remedy.clone());
+    Err(it.recovery.newer_source_failure(&reasons, fix, choice))
 }
 
-fn journals_were_delivered(it: &Proposal<'_>) -> Result<(), Failure> {
-    let Recovery { context, options, .. } = it.recovery;
-    let (Err(failure), Some(backup)) = (&it.survey.delivery, it.survey.backup()) else {
-        return Ok(());
+/// A sentence for each member whose corrupt data is ahead of the data of `source`.
+fn newer_corrupt_data(reports: &[HostReport], source: &HostReport) -> Vec<String> {
+    let describe = |report: &HostReport| {
+        let (own, best) = report.data.as_ref().zip(source.data.as_ref())?;
+        let is_same_cluster = own.to_facts().cluster == best.to_facts().cluster;
+        (report.fault.is_some() && is_same_cluster && own.revision > best.replayed_revision()).then(
+            || {
+                format!(
+                    "the corrupt data of {} reaches revision {}, and a salvage of it may lose less",
+                    report.name, own.revision
+                )
+            },
+        )
     };
-    let is_latest =
-        it.source == Some(RecoverySource::BackupFacts) && !selects_point(context, options)?;
-    if !is_latest {
-        return Ok(());
-    }
-    let message = format!(
-        "acknowledged writes could be lost, because a journal was not uploaded: {}",
-        failure.message
-    );
-    Err(Failure::refused(message).remedy(format!(
-        "fix the upload and run the command again. To restore without these writes, add \
-         --to-revision {}",
-        backup.revision
-    )))
+    reports.iter().filter_map(describe).collect()
 }
 
 fn wal_is_not_lost(it: &Proposal<'_>) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! The failures of a recovery that suggest another command.
 
-use super::hosts::UnaskedHost;
+use super::hosts::UnsurveyedHost;
+use super::source::RecoveryBackup;
 use super::{RecoverOptions, Recovery};
 use crate::advice::flags::flag;
 use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
@@ -19,6 +20,14 @@ use rekindle_os::advice::Advice;
 use rekindle_os::command::{Input, ShellCommand, quote_for_display};
 use rekindle_protocol::health::Finding;
 use rekindle_protocol::suggestion::Suggestion;
+
+/// The source of a planned restore.
+#[derive(Clone, Copy)]
+pub(super) enum Choice<'a> {
+    Member(&'a str),
+    Salvage,
+    Backup(&'a RecoveryBackup),
+}
 
 /// Completes a remedy with the connection flags of a recovery.
 pub(super) fn advise(context: &Context, options: &RecoverOptions, remedy: &Remedy) -> Advice {
@@ -224,9 +233,9 @@ impl Recovery<'_> {
     }
 
     /// The refusal to continue without the hosts that could not be asked.
-    pub(super) fn unasked_failure(&self) -> Failure {
-        let reasons: Vec<_> = self.unasked.iter().map(UnaskedHost::describe).collect();
-        let members = self.unasked.iter().filter_map(|host| host.member.as_ref());
+    pub(super) fn unsurveyed_failure(&self) -> Failure {
+        let reasons: Vec<_> = self.unsurveyed.iter().map(UnsurveyedHost::describe).collect();
+        let members = self.unsurveyed.iter().filter_map(|host| host.member.as_ref());
         let mut names: Vec<_> = members.map(Voter::label).collect();
         names.sort_unstable();
         let flags =
@@ -245,18 +254,32 @@ impl Recovery<'_> {
         .remedy(Advice::from(text).describing([without.purpose("recover without these members")]))
     }
 
-    /// The refusal to restore the data of `member` while the backup cannot be opened.
-    pub(super) fn unopened_backup_failure(&self, failure: &Failure, member: &str) -> Failure {
-        let from = self.same_hosts().args(self.options.policy_flags()).arg(flag("from", member));
-        let fix = failure.remedy.clone().unwrap_or_else(|| "make the backup readable".into());
+    /// The refusal to restore `choice` while another source may be newer.
+    pub(super) fn newer_source_failure(
+        &self,
+        reasons: &[String],
+        fix: Option<Advice>,
+        choice: Choice<'_>,
+    ) -> Failure {
+        let command = self.same_hosts().args(self.options.policy_flags());
+        let command = match choice {
+            Choice::Member(name) => command.arg(flag("from", name)),
+            Choice::Salvage => self.same_command().arg("--accept-loss"),
+            Choice::Backup(backup) => {
+                let sources = backup.restore.source.iter().map(|source| source.display());
+                sources
+                    .fold(command, ShellCommand::location)
+                    .args(backup.restore.point.suggested_flags())
+            }
+        };
         Failure::refused(format!(
-            "cannot determine the newest source, because the backup cannot be opened: {}",
-            failure.message
+            "acknowledged writes could be lost, because another source may be newer\n{}",
+            reasons.join("\n")
         ))
         .remedy(advice!(
-            fix,
-            format!(". To restore the data of {member} without a comparison, run "),
-            from.purpose(Action::RecoverMember.purpose())
+            fix.unwrap_or_else(|| "recover that data first".into()),
+            ". To restore without it, run ",
+            command.purpose("recover the cluster from the source in the plan")
         ))
     }
 

@@ -33,7 +33,7 @@ impl Recovery<'_> {
         let (observed, _) = self.observe()?;
         let is_missing = |report: &HostReport| finish::is_missing(&observed, report);
         if observed.revision().is_none() || !survey.reports.iter().any(is_missing) {
-            return self.ensure_unasked_serve(&observed).map(|()| false);
+            return self.ensure_unsurveyed_serve(&observed).map(|()| false);
         }
         let reports = self.inspect_hosts(None, true)?;
         let facts = |report: &HostReport| report.data.as_ref().map(MemberDataReport::to_facts);
@@ -181,7 +181,7 @@ impl Recovery<'_> {
             let (name, host) = (escape_controls(&report.name), self.hosts[*at].name());
             let _ = writeln!(text, "  {name} ({host}, {}): {action}", report.data_dir.display());
         }
-        for host in &self.unasked {
+        for host in &self.unsurveyed {
             let _ = writeln!(text, "  warning: {}", host.describe());
         }
         text

@@ -82,8 +82,8 @@ impl Recovery<'_> {
         reports: &[HostReport],
         corrupt: &[usize],
     ) -> Result<Option<RecoveryBackup>, Failure> {
-        if !self.unasked.is_empty() && !corrupt.is_empty() {
-            return Err(self.unasked_failure());
+        if !self.unsurveyed.is_empty() && !corrupt.is_empty() {
+            return Err(self.unsurveyed_failure());
         }
         match self.salvage_without_loss(reports, corrupt)? {
             (None, Some(at)) if self.options.data.accept_loss => {

@@ -15,8 +15,8 @@ pub(super) struct Survey {
     pub reports: Vec<HostReport>,
     /// The backup, if one was given or configured.
     pub backup: Result<Option<RecoveryBackup>, Failure>,
-    /// Whether the hosts' journals have reached the archive.
-    pub delivery: Result<(), Failure>,
+    /// Why an archive or a journal that may have newer data was not read.
+    pub unread: Vec<Failure>,
     /// The revision at which the cluster serves requests, if it does.
     pub serving: Result<Option<i64>, Failure>,
 }
@@ -27,10 +27,9 @@ impl Survey {
         self.backup.as_ref().ok()?.as_ref()
     }
 
-    /// The failure to open a backup that may have data. An archive without a base backup has none.
+    /// The failure to open a backup that may have data.
     pub(super) fn unopened_backup(&self) -> Option<&Failure> {
-        let is_empty = |it: &Failure| it.kind == FailureKind::NotFound && it.path.is_none();
-        self.backup.as_ref().err().filter(|failure| !is_empty(failure))
+        self.backup.as_ref().err().filter(|failure| !is_empty_archive(failure))
     }
 
     /// The label of the source that an interrupted run has already restored on some host.
@@ -61,11 +60,12 @@ impl Recovery<'_> {
     pub(super) fn survey(&mut self, mut reports: Vec<HostReport>) -> Result<Survey, Failure> {
         report::ensure_distinct(&reports)?;
         let has_nothing = reports.iter().all(|report| !report.runs && report.data.is_none());
-        let mut backup = self.find_backup(has_nothing)?;
+        let mut unread = Vec::new();
+        let mut backup = self.find_backup(has_nothing, &mut unread)?;
         if !self.options.hosts.all_members && self.implies_all_members(&reports, opened(&backup))? {
             self.options.hosts.all_members = true;
             if matches!(backup, Ok(None)) {
-                backup = self.find_backup(has_nothing)?;
+                backup = self.find_backup(has_nothing, &mut unread)?;
             }
         }
         // Once data is restored, the hosts in the record are final.
@@ -76,10 +76,10 @@ impl Recovery<'_> {
             report::ensure_distinct(&reports)?;
         }
         self.is_activated.fetch_or(reports.iter().any(|report| report.opened), Ordering::Relaxed);
-        let mut delivery = Ok(());
         if self.needs_delivery(&reports, opened(&backup)) {
-            delivery = self.deliver_journals(&reports);
-            backup = self.find_backup(has_nothing)?;
+            let delivery = self.deliver_journals(&reports);
+            backup = self.find_backup(has_nothing, &mut unread)?;
+            unread.extend(delivery.err().map(|it| with_subject("a journal was not uploaded", it)));
         }
         let is_newer = |backup: &&RecoveryBackup| {
             let mut data = reports.iter().filter_map(|report| report.data.as_ref());
@@ -93,42 +93,56 @@ impl Recovery<'_> {
         if let Err(failure @ Failure { code: Code::Interrupted, .. }) = serving {
             return Err(failure);
         }
-        Ok(Survey { reports, backup, delivery, serving })
+        Ok(Survey { reports, backup, unread, serving })
     }
 
     /// Opens the backup. The inner failure is kept in the survey, because members can be started,
-    /// replaced and salvaged without a backup.
+    /// replaced and salvaged without a backup. `unread` is set to the archives that were not opened.
     fn find_backup(
         &self,
         has_nothing: bool,
+        unread: &mut Vec<Failure>,
     ) -> Result<Result<Option<RecoveryBackup>, Failure>, Failure> {
         let options = &self.options;
+        let mut failures = Vec::new();
         let is_named = options.source.is_some() || options.store.storage_provider.is_some();
         let found = if is_named {
             let path = options.store.source_path(options.source.as_deref())?;
             RecoveryBackup::open(self.context, options, path).map(Some)
         } else if options.data.from.is_none() && (has_nothing || options.hosts.all_members) {
-            self.open_configured_archives()
+            self.open_configured_archives(&mut failures)
         } else {
             Ok(None)
         };
-        let Err(failure) = &found else { return Ok(found) };
-        // An ambiguous archive can mean that the members were started empty.
-        let is_fatal = failure.code == Code::Interrupted
-            || failure.kind == FailureKind::Ambiguous
-            || (is_named && !options.hosts.all_members)
-            || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
-            || selects_point(self.context, options)?;
-        if is_fatal { found.map(Ok) } else { Ok(found) }
+        failures.extend(found.as_ref().err().filter(|_| is_named).cloned());
+        unread.clear();
+        for failure in failures {
+            // An ambiguous archive can mean that the members were started empty.
+            let is_fatal = failure.code == Code::Interrupted
+                || failure.kind == FailureKind::Ambiguous
+                || (is_named && !options.hosts.all_members)
+                || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
+                || selects_point(self.context, options)?;
+            if is_fatal {
+                return Err(failure);
+            }
+            if !is_empty_archive(&failure) {
+                unread.push(with_subject("a backup cannot be opened", failure));
+            }
+        }
+        Ok(found)
     }
 
-    /// The newest restore point in the configuration's archives.
-    fn open_configured_archives(&self) -> Result<Option<RecoveryBackup>, Failure> {
+    /// The newest restore point in the configuration's archives. Adds each error to `failures`.
+    fn open_configured_archives(
+        &self,
+        failures: &mut Vec<Failure>,
+    ) -> Result<Option<RecoveryBackup>, Failure> {
         let archives = self.context.cluster().map_or(&[][..], |cluster| &cluster.archives);
         if archives.len() > 1 && !self.options.hosts.all_members {
             return Ok(None);
         }
-        let (mut newest, mut failures) = (None::<RecoveryBackup>, Vec::new());
+        let mut newest = None::<RecoveryBackup>;
         for archive in archives {
             match RecoveryBackup::open(self.context, &self.options, archive.place.clone().into()) {
                 Ok(backup) if newest.as_ref().is_none_or(|it| it.revision < backup.revision) => {
@@ -138,13 +152,9 @@ impl Recovery<'_> {
                 Err(failure) => failures.push(failure),
             }
         }
-        match failures.into_iter().next() {
-            Some(failure) if newest.is_none() => Err(failure),
-            Some(failure) => {
-                self.context.warn(format!("another archive may be newer: {}", failure.message));
-                Ok(newest)
-            }
-            None => Ok(newest),
+        match (newest, failures.iter().min_by_key(|failure| is_empty_archive(failure))) {
+            (None, Some(failure)) => Err(failure.clone()),
+            (newest, _) => Ok(newest),
         }
     }
 
@@ -193,6 +203,15 @@ impl Recovery<'_> {
         let step = self.look_step(backup, allow_running);
         self.run_on_all(|_, host| host.look(&step))
     }
+}
+
+/// Whether the failure only says that an archive has no base backup.
+fn is_empty_archive(failure: &Failure) -> bool {
+    failure.kind == FailureKind::NotFound && failure.path.is_none()
+}
+
+fn with_subject(subject: &str, failure: Failure) -> Failure {
+    Failure { message: format!("{subject}: {}", failure.message), ..failure }
 }
 
 fn opened(backup: &Result<Option<RecoveryBackup>, Failure>) -> Option<&RecoveryBackup> {

@@ -16,7 +16,7 @@ impl Recovery<'_> {
     pub(super) fn undo(&self, reports: &[HostReport]) -> Result<(), Failure> {
         let id = &self.id;
         // The hosts that the user named took part, and may run the recovered cluster.
-        let named = || self.unasked.iter().filter(|host| host.member.is_none());
+        let named = || self.unsurveyed.iter().filter(|host| host.member.is_none());
         let unreachable = named().next().map(|host| host.failure.clone());
         let left = named().count();
         if let Some(failure) =
@@ -84,7 +84,7 @@ impl Recovery<'_> {
             let _ =
                 writeln!(text, "  {} ({}): {first}{then}", report.name, report.data_dir.display());
         }
-        for host in &self.unasked {
+        for host in &self.unsurveyed {
             let _ = writeln!(text, "  warning: {}", host.describe());
         }
         text
@@ -97,7 +97,7 @@ impl Recovery<'_> {
         self.report_on_all("rolled back", |_, host| host.run(&undo, None))?;
         self.has_begun.store(false, Ordering::Relaxed);
         let was_serving = self.was_serving.load(Ordering::Relaxed);
-        if self.unasked.iter().all(|host| host.member.is_some()) {
+        if self.unsurveyed.iter().all(|host| host.member.is_some()) {
             self.remove_record();
         }
         if !was_serving || self.calls.check_interrupted().is_err() {

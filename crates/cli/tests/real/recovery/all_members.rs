@@ -159,3 +159,62 @@ fn the_configuration_sets_the_revision_bump() {
     done(recover(&scene, &[]));
     assert_eq!(scene.hosts.etcdctl_json(&["get", "/0"])["header"]["revision"], 1006);
 }
+
+/// Asserts a refusal for `reason`, in a dry run too, and then runs the command that it advises.
+#[track_caller]
+fn refuses_until_chosen(scene: &Scene, reason: &str, flag: &str) {
+    exits(4, recover(scene, &["--all-members", "--dry-run"]));
+    let text = exits(4, recover(scene, &["--all-members"])).all();
+    assert!(text.contains("another source may be newer") && text.contains(reason), "{text}");
+    done(pasted(&format!("{} --yes", advised(&text, flag)), scene.path("").as_ref()));
+}
+
+#[test]
+fn an_archive_that_cannot_be_opened_may_be_newer() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    scene.save();
+    let (sealed, identity) = (scene.path("sealed"), scene.path("identity"));
+    done(rekindle(["archive", "init", &sealed, "--generate-keys", &identity]));
+    scene.fill(5, 7);
+    done(rekindle(["save", &sealed, "--endpoints", &scene.hosts.endpoints()]));
+    let config = fs::read_to_string(scene.path("m0.yaml")).unwrap();
+    let both = format!("archives: [{{name: other, place: {sealed}}}, ");
+    fs::write(scene.path("m0.yaml"), config.replace("archives: [", &both)).unwrap();
+    scene.hosts.host(0).lose();
+    refuses_until_chosen(&scene, "a backup cannot be opened", "--to-revision");
+    scene.has(5);
+}
+
+#[test]
+fn a_journal_that_is_not_uploaded_may_be_newer_than_a_survivor() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    scene.save();
+    scene.fill(5, 7);
+    scene.has(7);
+    scene.hosts.iter().for_each(Host::end);
+    scene.hosts.iter().skip(1).for_each(Host::lose);
+    let claim = "/bin/sh -c \"$1\" | sed 's/\"hasJournal\":false/\"hasJournal\":true/'";
+    let steps = format!("*' on-host deliver'*) exit 1;; *' on-host look '*) {claim};;");
+    scene.script("lie", &format!("case \"$1\" in {steps} *) exec /bin/sh -c \"$1\";; esac"));
+    let text = exits(4, recover(&scene, &[])).all();
+    assert!(text.contains("a journal was not uploaded"), "{text}");
+    done(pasted(&format!("{} --yes", advised(&text, "--from")), scene.path("").as_ref()));
+    scene.has(7);
+}
+
+#[test]
+fn corrupt_data_may_be_newer_than_a_survivor() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    scene.has(5);
+    scene.hosts.take_down(0, Host::end);
+    scene.fill(5, 9);
+    scene.hosts.iter().skip(1).for_each(Host::end);
+    let corrupt =
+        r#"s/"sound":true/"sound":false/; s/"fault":null/"fault":"the database is corrupt"/"#;
+    scene.lie("m", "look", corrupt);
+    refuses_until_chosen(&scene, "the corrupt data of m1", "--from");
+    scene.has(5);
+}

@@ -411,11 +411,11 @@ fn killed_recovery_resumes() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
-    for lines in [1, 4, 7, 9] {
+    for lines in [1, 4, 7, 10, 12] {
         scene.hosts.iter().for_each(Host::lose);
         let id = format!("--id=r{lines}");
         let words = [&*id, &scene.path("archive")];
-        if lines == 9 {
+        if lines == 12 {
             let (code, said) = interrupted_after(scene.recover(&words), lines);
             assert_eq!(code, Some(130), "{said}");
             assert!(
@@ -424,7 +424,7 @@ fn killed_recovery_resumes() {
                 ),
                 "{said}"
             );
-            assert!(said.contains("--resume r9"), "{said}");
+            assert!(said.contains("--resume r12"), "{said}");
         } else {
             assert!(killed_after(scene.recover(&words), lines), "it has ended before line {lines}");
         }
