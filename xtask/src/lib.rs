@@ -7,11 +7,11 @@
 pub mod background;
 mod book;
 pub mod checkout;
+pub mod disasters;
 pub mod etcd;
 pub mod interrupt;
 pub mod lanes;
 pub mod packages;
-pub mod partitions;
 mod quickstart;
 mod test;
 pub mod tidy;
@@ -37,7 +37,7 @@ struct Command {
 const COMMANDS: &[Command] = &[
     quickstart::COMMAND,
     test::COMMAND,
-    partitions::COMMAND,
+    disasters::COMMAND,
     book::COMMAND,
     tools::COMMAND,
     tidy::COMMAND,

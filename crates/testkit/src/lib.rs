@@ -11,7 +11,7 @@ pub mod doubles;
 pub mod etcd;
 pub mod fault_store;
 pub mod http_mock;
-pub mod network;
+pub mod node;
 pub mod oracle;
 mod ports;
 pub mod proxy;

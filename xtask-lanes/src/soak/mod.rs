@@ -14,7 +14,6 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result};
 use lexopt::{Arg, Parser, ValueExt};
 use xtask::interrupt::Interrupt;
-use xtask::partitions::Nights;
 use xtask::{checkout, tools};
 
 use crate::Command;
@@ -32,7 +31,6 @@ Usage: cargo xtask soak
        cargo xtask soak --salvage N
        cargo xtask soak --oracles
        cargo xtask soak --agent
-       cargo xtask soak --nights N
 
 Without options, runs --worlds 100000, --orders 1500, --capture 1000, --salvage 3, --oracles and --minutes 10
 in that order.
@@ -64,9 +62,7 @@ bbolt's on 10,000 corrupted files. `cargo xtask test` runs a sample of both.
 
 --agent: measures the resource use of an idle agent. Measures lag and memory with 20 clusters in one agent, of which
 one is frozen and one has a full disk. Runs two agents for five minutes with 50 kills, a full disk, certificate
-rotation, and object storage that is unreachable half of the time.
-
---nights: runs N automatic recovery scenarios of `cargo xtask partitions`, ten clusters at a time.",
+rotation, and object storage that is unreachable half of the time.",
     run,
 };
 
@@ -81,7 +77,7 @@ const INTERLEAVED: &[&str] = &["--test", "archive", "--", "interleaved::", "hist
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     let (mut minutes, mut seed, mut orders, mut agent) = (None, None, None, false);
-    let (mut worlds, mut revisions, mut nights, mut salvage) = (None, None, None, None);
+    let (mut worlds, mut revisions, mut salvage) = (None, None, None);
     let mut oracles = false;
     while let Some(arg) = args.next()? {
         match arg {
@@ -93,7 +89,6 @@ fn run(mut args: Parser) -> Result<ExitCode> {
             Arg::Long("salvage") => salvage = Some(args.value()?.parse()?),
             Arg::Long("oracles") => oracles = true,
             Arg::Long("agent") => agent = true,
-            Arg::Long("nights") => nights = Some(args.value()?.parse()?),
             other => return Err(other.unexpected().into()),
         }
     }
@@ -114,9 +109,6 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     }
     if agent {
         return agents();
-    }
-    if let Some(runs) = nights {
-        return Nights { runs, members: 3, seed: seed.unwrap_or(0), at_once: 10 }.run();
     }
     if minutes.or(seed).is_none()
         && (tries(100_000, SIMULATED)? != ExitCode::SUCCESS

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader};
 use std::num::NonZero;
-use std::ops::Range;
 use std::panic::resume_unwind;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
@@ -13,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use super::libtest::{self, Count};
-use crate::{checkout, packages, partitions, tools};
+use crate::{checkout, disasters, packages, tools};
 
 /// One lane. `run` receives the test filters from the command line.
 pub struct Lane {
@@ -36,7 +35,7 @@ pub const LANES: &[Lane] = &[
     lane("unit", 260, unit),
     lane("doc", 40, doc),
     lane("real", 800, real),
-    Lane { requires: partitions::machine_is_fit, ..lane("nights", 120, nights) },
+    Lane { requires: disasters::machine_is_fit, ..lane("seeds", 180, seeds) },
 ];
 
 fn setup(_: &[String]) -> Result<Count> {
@@ -109,32 +108,20 @@ fn real(filters: &[String]) -> Result<Count> {
     // These tests mostly wait for servers, so one thread per core would leave the cores idle.
     let threads = 2 * available_parallelism().map_or(2, NonZero::get);
     cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
-    if let Err(reason) = partitions::machine_is_fit() {
+    if let Err(reason) = disasters::machine_is_fit() {
         eprintln!("skipped the tests with a real sshd: {reason:#}");
         cargo.args(["--skip", "recovery::over_ssh::"]);
     }
     count_tests(cargo, Shown::ByLine)
 }
 
-/// The seeds of the nights lane. Each range runs on a cluster of its own. Together they have every
-/// kind of fault, and from none to all of the disks are lost.
-const NIGHTS: [Range<u64>; 5] = [
-    // An isolated host loses its disk while agents are killed. Then two hosts lose theirs.
-    5..7,
-    // Two disks are lost during a partition, while the storage is frozen.
-    15..16,
-    // All disks are lost, and two agents are killed.
-    19..20,
-    // A quorum of disks survives a partition that outlasts the agents' delay.
-    21..22,
-    // No disk is lost: an isolated member stops while the storage is frozen.
-    24..25,
-];
+/// The seeds of the disaster test that every run includes.
+const SEEDS: [&str; 1] = ["1"];
 
-/// Tests automatic recovery with one network namespace per host.
-fn nights(_: &[String]) -> Result<Count> {
-    if partitions::nights_pass(3, &NIGHTS, &|| checkout::build_workspace("rekindle"))? {
-        Ok(Count { passed: NIGHTS.iter().map(|seeds| seeds.end - seeds.start).sum(), failed: 0 })
+fn seeds(_: &[String]) -> Result<Count> {
+    let rekindle = checkout::build_workspace("rekindle")?;
+    if disasters::pass(&rekindle, &["--only", &SEEDS.join(",")])? {
+        Ok(Count { passed: SEEDS.len() as u64, failed: 0 })
     } else {
         Ok(Count { passed: 0, failed: 1 })
     }

@@ -30,7 +30,7 @@ Lanes, in this order. A lane that exceeds its time budget prints a warning:
   unit    260 s  tests of libraries, binaries and tests/*.rs; includes tidy
   doc      40 s  examples in documentation
   real    800 s  tests/real*.rs: the integration tests that run real servers and tools
-  nights  120 s  6 automatic recovery runs of `cargo xtask partitions`; skipped without root and network namespaces
+  seeds   180 s  a few fixed seeds of `cargo xtask disasters`; skipped without root and network namespaces
 
 With a FILTER, runs the setup, unit and real lanes, and only the tests whose names contain it.
 The last line is `N passed, N failed`.",
@@ -181,7 +181,7 @@ unit      101.0 s    100 s  40 passed, warning: over budget
     #[test]
     fn a_lane_that_the_machine_cannot_run_is_reported_as_skipped() {
         let lane = Lane {
-            name: "nights",
+            name: "seeds",
             budget: Duration::from_secs(100),
             requires: || bail!("it requires root"),
             run: |_| Ok(Count { passed: 6, failed: 0 }),
@@ -190,7 +190,7 @@ unit      101.0 s    100 s  40 passed, warning: over budget
             &[Report { took: Duration::ZERO, ..run_lane(&lane, &[]) }],
             "
 lane         took   budget  result
-nights      0.0 s    100 s  skipped: it requires root
+seeds       0.0 s    100 s  skipped: it requires root
 0 passed, 0 failed",
         );
     }
@@ -205,7 +205,7 @@ nights      0.0 s    100 s  skipped: it requires root
 
     #[test]
     fn lanes_are_chosen_by_name_or_by_what_a_filter_can_select() {
-        check_lanes(&[], false, &["setup", "fmt", "clippy", "unit", "doc", "real", "nights"]);
+        check_lanes(&[], false, &["setup", "fmt", "clippy", "unit", "doc", "real", "seeds"]);
         check_lanes(&[], true, &["setup", "unit", "real"]);
         check_lanes(&["real", "fmt"], true, &["fmt", "real"]);
         assert!(choose(&["slow".to_owned()], false).is_err());

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 use super::{Members, START_DEADLINE, scratch};
 use crate::certs::CertFiles;
 use crate::content::program;
-use crate::network::Network;
 use crate::poll_again;
 use crate::ports::HeldPort;
 use crate::tools::Version;
@@ -57,23 +56,21 @@ struct Run<'a> {
     etcd: PathBuf,
     supervised: bool,
     certificates: Option<&'a Certificates>,
-    network: Option<&'a Network>,
     flags: &'a [String],
 }
 
 /// The description of a cluster of [`Hosts`]. [`HostsSetup::start`] starts it.
 #[derive(Debug)]
-pub struct HostsSetup<'a> {
+pub struct HostsSetup {
     version: Version,
     members: Members,
     supervised: bool,
     through_learners: bool,
     certificates: Option<Certificates>,
-    network: Option<&'a Network>,
     flags: Vec<String>,
 }
 
-impl HostsSetup<'_> {
+impl HostsSetup {
     /// Restarts a member whenever it ends, until its stop script runs.
     #[must_use]
     pub fn supervised(self) -> Self {
@@ -100,10 +97,10 @@ impl HostsSetup<'_> {
     /// If a member does not become healthy in time.
     #[must_use]
     pub fn start(self) -> Hosts {
-        let Self { version, members, supervised, certificates, network, .. } = self;
+        let Self { version, members, supervised, certificates, .. } = self;
         let directory = scratch("rekindle-hosts-");
         let (etcd, flags) = (version.binary("etcd"), &self.flags);
-        let run = Run { etcd, supervised, certificates: certificates.as_ref(), network, flags };
+        let run = Run { etcd, supervised, certificates: certificates.as_ref(), flags };
         let hosts = (0..members.0).map(|number| Host::new(directory.path(), number, &run));
         let hosts = hosts.collect();
         let cluster = Hosts { version, hosts, certificates, _directory: directory };
@@ -147,10 +144,10 @@ impl Hosts {
     /// If a member does not become healthy in time.
     #[must_use]
     pub fn start(version: Version, members: Members, supervised: bool) -> Self {
-        Self::start_with(version, members, supervised, None, None)
+        Self::start_with(version, members, supervised, None)
     }
 
-    /// Like [`Self::start`], optionally with mutual TLS and with a network namespace for each host.
+    /// Like [`Self::start`], optionally with mutual TLS.
     ///
     /// # Panics
     ///
@@ -161,21 +158,19 @@ impl Hosts {
         members: Members,
         supervised: bool,
         certificates: Option<Certificates>,
-        network: Option<&Network>,
     ) -> Self {
-        HostsSetup { supervised, certificates, network, ..Self::with(version, members) }.start()
+        HostsSetup { supervised, certificates, ..Self::with(version, members) }.start()
     }
 
     /// Begins the description of a cluster: unsupervised members that start together, over plain HTTP.
     #[must_use]
-    pub fn with(version: Version, members: Members) -> HostsSetup<'static> {
+    pub fn with(version: Version, members: Members) -> HostsSetup {
         HostsSetup {
             version,
             members,
             supervised: false,
             through_learners: false,
             certificates: None,
-            network: None,
             flags: Vec::new(),
         }
     }
@@ -429,13 +424,9 @@ impl Host {
         fs::create_dir(&directory).unwrap();
         let scheme = if run.certificates.is_some() { "https" } else { "http" };
         let (client, peer) = (HeldPort::new(), HeldPort::new());
-        let (address, client_port, peer_port) = match run.network {
-            Some(network) => (network.address(number), 2379, 2380),
-            None => ("127.0.0.1".to_owned(), client.number(), peer.number()),
-        };
         let this = Self {
-            client_url: format!("{scheme}://{address}:{client_port}"),
-            peer_url: format!("{scheme}://{address}:{peer_port}"),
+            client_url: format!("{scheme}://127.0.0.1:{}", client.number()),
+            peer_url: format!("{scheme}://127.0.0.1:{}", peer.number()),
             data_dir: directory.join("data"),
             start: directory.join("start").display().to_string(),
             stop: directory.join("stop").display().to_string(),
@@ -443,13 +434,13 @@ impl Host {
             name,
         };
         drop((client, peer));
-        this.write_scripts(run, run.network.map(|network| network.on(number)));
+        this.write_scripts(run);
         this
     }
 
-    fn write_scripts(&self, run: &Run<'_>, on: Option<String>) {
+    fn write_scripts(&self, run: &Run<'_>) {
         let Self { name, client_url, peer_url, data_dir, directory, .. } = self;
-        let etcd = format!("{} {}", on.unwrap_or_default(), run.etcd.display());
+        let etcd = run.etcd.display();
         let (data, at) = (data_dir.display(), directory.display());
         // The long batch interval keeps the database well behind the WAL, so that a killed member
         // shows the lag.
@@ -567,31 +558,6 @@ impl Host {
         assert!(told > 0, "{} does not run", self.name);
     }
 
-    /// Delays every `fsync` and `fdatasync` of the member by `each`, until the returned guard is
-    /// dropped. Requires strace.
-    ///
-    /// # Panics
-    ///
-    /// If the member is not running.
-    #[must_use]
-    pub fn slow_disk(&self, each: Duration) -> SlowDisk {
-        let pid = self.pids().pop().expect("it runs").as_raw_nonzero().to_string();
-        let syncs = "fsync,fdatasync";
-        let inject = format!("inject={syncs}:delay_exit={}", each.as_micros());
-        let mut strace = Command::new("strace");
-        strace.args([
-            "-f",
-            "-qq",
-            "-o",
-            "/dev/null",
-            "-e",
-            &format!("trace={syncs}"),
-            "-e",
-            &inject,
-        ]);
-        SlowDisk(strace.args(["-p", &pid]).stdin(Stdio::null()).spawn().expect("strace runs"))
-    }
-
     /// Writes a key over HTTP and returns the status line of the response.
     fn put(&self, key: &str, value: &str) -> io::Result<String> {
         let body =
@@ -618,18 +584,6 @@ impl Host {
         let log = fs::read_to_string(self.directory.join("log")).unwrap_or_default();
         let lines: Vec<_> = log.lines().collect();
         format!("--- {}\n{}", self.name, lines[lines.len().saturating_sub(8)..].join("\n"))
-    }
-}
-
-/// The strace process that delays a host's disk syncs.
-#[derive(Debug)]
-pub struct SlowDisk(Child);
-
-impl Drop for SlowDisk {
-    fn drop(&mut self) {
-        // SIGTERM makes strace detach from etcd before it exits.
-        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-        let _ = self.0.wait();
     }
 }
 

@@ -30,7 +30,7 @@ use crate::certs::{Ca, CertFiles, Leaf};
 use member::{Launch, StartFailure};
 
 pub use ctl::etcdutl;
-pub use hosts::{Certificates, Host, Hosts, HostsSetup, SlowDisk};
+pub use hosts::{Certificates, Host, Hosts, HostsSetup};
 pub use member::Member;
 pub use sites::{Site, Sites};
 

@@ -21,7 +21,7 @@ impl Scene {
     }
 
     fn with(certificates: Option<Certificates>) -> Self {
-        let hosts = Hosts::start_with(Version::LATEST, Members(3), false, certificates, None);
+        let hosts = Hosts::start_with(Version::LATEST, Members(3), false, certificates);
         let scene = Self { hosts, directory: tempfile::tempdir().unwrap() };
         done(rekindle(["archive", "init", &scene.archive(), "--unencrypted"]));
         scene

@@ -21,7 +21,7 @@ impl Scene {
 
     pub fn with(members: usize, certificates: Option<Certificates>) -> Self {
         let hosts =
-            Hosts::start_with(Version::LATEST, Members(members), true, certificates.clone(), None);
+            Hosts::start_with(Version::LATEST, Members(members), true, certificates.clone());
         Self::of(hosts, certificates)
     }
 

@@ -2,6 +2,7 @@
 
 use crate::harness::{BINARY, DEADLINE, told};
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
+pub use rekindle_testkit::node::manifest;
 use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::fs;
@@ -236,24 +237,6 @@ pub fn etcd_flags(
         flags.push(format!("--{side}key-file={server}.key"));
     }
     flags
-}
-
-/// A static pod manifest with one container. Each mount is a host path and a container path.
-pub fn manifest(name: &str, command: &[String], mounts: &[(&str, &str)]) -> String {
-    let mut text = format!(
-        "apiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\n  namespace: kube-system\nspec:\n  \
-         hostNetwork: true\n  containers:\n  - name: {name}\n    command:\n"
-    );
-    text.extend(command.iter().map(|word| format!("    - {word}\n")));
-    text += "    volumeMounts:\n";
-    for (number, (_, inside)) in mounts.iter().enumerate() {
-        text += &format!("    - {{name: v{number}, mountPath: {inside}}}\n");
-    }
-    text += "  volumes:\n";
-    for (number, (outside, _)) in mounts.iter().enumerate() {
-        text += &format!("  - {{name: v{number}, hostPath: {{path: {outside}}}}}\n");
-    }
-    text
 }
 
 /// The manifest of an API server that uses these etcd servers. `client` is the stem of its

@@ -5,15 +5,13 @@ mod node;
 use crate::harness::{Logged, done, exits, told};
 use node::{Bootstrap, GREETING, Node, cluster};
 use rekindle_testkit::content::program;
+use rekindle_testkit::node::AS_SERVICE_USER;
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
 use std::process::Stdio;
 
 const ARCHIVE: &str = "/var/backups/etcd";
-/// The agent with the user and the capability of the unit that `init` writes.
-const AGENT: &str = "exec setpriv --reuid=rekindle --regid=rekindle --clear-groups \
-                     --inh-caps=+dac_read_search --ambient-caps=+dac_read_search rekindle agent";
 /// Stand-in for systemctl. It starts nothing, and shows only the settings of the agent's unit.
 const SYSTEMCTL: &str = r#"unit=/etc/systemd/system/rekindle.service
 case "$*" in
@@ -36,7 +34,7 @@ fn init(node: &Node) {
 
 /// Starts the agent, and waits until the change log has a new key `/log`.
 fn start_agent(node: &Node) -> Logged {
-    let mut agent = Logged::start(node.shell(AGENT));
+    let mut agent = Logged::start(node.shell(&format!("exec {AS_SERVICE_USER} rekindle agent")));
     agent.wait_for_all(&["continuous backup started", "saved base backup"]);
     node.etcdctl("put /log 1");
     node.wait_for(&format!(
@@ -112,7 +110,7 @@ fn the_command_from_doctor_recovers_a_cluster_that_restarted_empty() {
     let nodes = cluster(Bootstrap::Static);
     init(&nodes[0]);
     nodes.iter().for_each(Node::lose_disk);
-    nodes.iter().for_each(Node::end_back_off);
+    nodes.iter().for_each(|node| node.end_back_off());
     nodes.iter().for_each(Node::wait_until_healthy);
 
     follow_doctor(&nodes[0]);

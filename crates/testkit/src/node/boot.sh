@@ -1,16 +1,18 @@
 #!/bin/sh
-# Process 1 of a node. Arguments: the node's root directory, its name, and the paths of rekindle, etcd and etcdctl.
+# Process 1 of a node. Arguments: the node's root directory, its name, and pairs of a path outside and its place inside.
 set -eu
 cd "$1"
 hostname "$2"
+shift 2
 ip link set lo up
+rm -rf run
 mkdir -p run/sshd tmp usr/local/bin var/backups var/home var/lib/pod var/log var/tmp
 chmod 1777 tmp var/tmp
-touch usr/local/bin/rekindle var/lib/pod/etcd var/lib/pod/etcdctl
-mount --bind "$3" usr/local/bin/rekindle
-# As on a kubeadm host, etcd and etcdctl are not in PATH.
-mount --bind "$4" var/lib/pod/etcd
-mount --bind "$5" var/lib/pod/etcdctl
+while [ $# -gt 0 ]; do
+    [ -d "$1" ] || touch ".$2"
+    mount --bind "$1" ".$2"
+    shift 2
+done
 for directory in etc run tmp usr/local var; do
     mount --no-canonicalize --no-mtab --rbind "./$directory" "/$directory"
 done

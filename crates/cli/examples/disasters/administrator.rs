@@ -1,0 +1,390 @@
+//! An administrator who knows nothing about Rekindle, and does what it suggests.
+
+use crate::choices::{Interference, Power};
+use crate::disaster::Episode;
+use crate::invariants::{Invariant, Violation};
+use crate::setup::{IDENTITY, configure_password};
+use crate::terminal::{self, Ending, PID_FILE, PROMPT};
+use crate::world::{CONFIG, log, poll};
+use crate::writer::Writer;
+use rekindle_protocol::suggestion::{Argument, Suggestion};
+use rekindle_testkit::node::describe;
+use serde_json::Value;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// How long the administrator waits for other advice, before repeating a command or giving up.
+const SECOND_THOUGHT: Duration = Duration::from_secs(25);
+/// How long a host stays off after it has lost power during a command.
+const REBOOT_TIME: Duration = Duration::from_secs(5);
+/// The flags with which a command states that the named hosts are gone for good.
+const STATEMENTS: [&str; 2] = ["--exclude-member", "--declare-dead"];
+
+#[derive(Debug, PartialEq)]
+pub enum Outcome {
+    Healthy,
+    /// Rekindle has said that no copy of the data is left.
+    NoCopy,
+    /// The advice leads no further, for this reason.
+    Stuck(String),
+}
+
+/// What the administrator has agreed to, which limits the data that can be expected.
+#[derive(Debug, Default)]
+pub struct Decisions {
+    pub has_accepted_loss: bool,
+    pub has_rolled_back: bool,
+    /// Whether the administrator still wants the data of an earlier time.
+    pub goes_back: bool,
+    /// Whether a recovery succeeded while some copies were unreachable.
+    pub has_recovered_during_outage: bool,
+    /// The revision that the last restore named, and when it began.
+    pub restored: Option<(i64, Instant)>,
+}
+
+/// A command, and the host on which it runs.
+type Step = (usize, Vec<String>);
+
+pub struct Administrator<'a> {
+    episode: &'a Episode<'a>,
+    /// The host of a second administrator.
+    seat: Option<usize>,
+    /// The interference that is still to come, and the number of lines until then.
+    interference: Option<(Interference, usize)>,
+    last_step: Option<Step>,
+    pub decisions: Decisions,
+}
+
+impl<'a> Administrator<'a> {
+    pub fn new(episode: &'a Episode<'a>) -> Self {
+        let decisions = Decisions { goes_back: episode.disaster.goes_back, ..Decisions::default() };
+        Self {
+            episode,
+            seat: None,
+            interference: episode.disaster.interference,
+            last_step: None,
+            decisions,
+        }
+    }
+
+    /// Runs at most `limit` suggested commands. The count restarts after an interference.
+    pub fn follow(&mut self, limit: usize) -> Result<Outcome, Violation> {
+        let (mut next, mut count) = (None, 0);
+        loop {
+            let Some(host) = self.seat.or_else(|| self.episode.workplace()) else {
+                return Ok(Outcome::Stuck("all hosts are off".to_owned()));
+            };
+            self.recall_password();
+            let step = match next.take().map_or_else(|| self.consult_doctor(host), Ok) {
+                Ok(step) => step,
+                Err(Outcome::Healthy)
+                    if self.decisions.goes_back && self.decisions.restored.is_none() =>
+                {
+                    self.wish(host)
+                }
+                Err(outcome) => return Ok(outcome),
+            };
+            if count == limit {
+                return Ok(Outcome::Stuck(format!("{limit} commands were not enough")));
+            }
+            let was_pending = self.interference.is_some();
+            let ending = self.execute(&step)?;
+            let interference = self
+                .episode
+                .disaster
+                .interference
+                .filter(|_| was_pending && self.interference.is_none());
+            count = if interference.is_some() { 0 } else { count + 1 };
+            if ending.kind == "NothingToRecover" {
+                return Ok(Outcome::NoCopy);
+            }
+            next = match interference {
+                Some((Interference::Rollback, _)) => self.roll_back(step.0, &ending),
+                _ => self.first_usable(step.0, &ending.suggestions, &step.1),
+            };
+            // A person who wants an earlier time does not settle for the latest.
+            if next.is_none()
+                && self.decisions.goes_back
+                && self.decisions.restored.is_none()
+                && count == 1
+                && ending.code == Some(0)
+            {
+                next = Some(self.wish(step.0));
+            }
+            self.last_step = Some(step);
+        }
+    }
+
+    /// The command from the manual that returns to an earlier time.
+    fn wish(&self, host: usize) -> Step {
+        let world = self.episode.world;
+        let write = world.history().write(self.episode.wish.unwrap()).clone();
+        let point = format!("{}@{:016x}:{}", world.archive(), write.cluster, write.revision);
+        (
+            host,
+            ["rekindle", "recover", &point, "--all-members", "--config", CONFIG]
+                .map(str::to_owned)
+                .into(),
+        )
+    }
+
+    /// The command from the manual that rolls back the recovery whose ID was printed.
+    fn roll_back(&mut self, host: usize, ending: &Ending) -> Option<Step> {
+        let mut words = ending.output.split([' ', '(', ')', '`', '\n']);
+        let id = words.find(|word| word.starts_with("recover-2"))?;
+        self.decisions =
+            Decisions { has_rolled_back: true, goes_back: false, restored: None, ..self.decisions };
+        Some((
+            host,
+            ["rekindle", "recover", "--resume", id, "--rollback"].map(str::to_owned).into(),
+        ))
+    }
+
+    /// Configures the old password if a restore has put it back.
+    fn recall_password(&self) {
+        let world = self.episode.world;
+        for host in world.running().into_iter().filter(|_| world.deployment.has_auth) {
+            let mut writer = Writer::new(world, host);
+            if writer.applied().is_ok() && writer.password != world.password.load(Ordering::SeqCst)
+            {
+                log("the administrator configures the password that the cluster accepts");
+                return configure_password(world, writer.password);
+            }
+        }
+    }
+
+    /// The first suggestion of `doctor`. It waits a while if that is none, or the last command.
+    fn consult_doctor(&self, host: usize) -> Result<Step, Outcome> {
+        let mut repeated = None;
+        let consulted = poll(SECOND_THOUGHT, || {
+            repeated = None;
+            let output =
+                self.episode.world.node(host).shell("rekindle doctor -w json").output().unwrap();
+            let report: Value =
+                serde_json::from_slice(&output.stdout).map_err(|_| describe(&output))?;
+            let verdict = report["verdict"].as_str().unwrap_or_default();
+            log(format!("m{host}$ rekindle doctor: {verdict}"));
+            if output.status.success() {
+                let is_whole = poll(SECOND_THOUGHT / 5, || self.episode.check_serving());
+                return is_whole
+                    .map(|()| None)
+                    .map_err(|why| format!("doctor finds no problem, but {why}"));
+            }
+            let suggestions: Vec<Suggestion> =
+                serde_json::from_value(report["suggestions"].clone()).unwrap();
+            let step = self.first_usable(host, &suggestions, &[]);
+            if step.is_some() && step != self.last_step {
+                return Ok(step);
+            }
+            repeated = step;
+            Err(format!("doctor has no usable suggestion: {verdict} {}", report["remedy"]))
+        });
+        match (consulted, repeated) {
+            (Ok(Some(step)), _) | (Err(_), Some(step)) => Ok(step),
+            (Ok(None), _) => Err(Outcome::Healthy),
+            (Err(why), None) => Err(Outcome::Stuck(why)),
+        }
+    }
+
+    /// The first suggestion whose host is on, whose inputs are known and whose statements are true.
+    fn first_usable(
+        &self,
+        here: usize,
+        suggestions: &[Suggestion],
+        failed: &[String],
+    ) -> Option<Step> {
+        let world = self.episode.world;
+        suggestions.iter().find_map(|suggestion| {
+            let host = match &suggestion.host {
+                Some(host) => self.host_named(&host.text())?,
+                None => here,
+            };
+            let words = suggestion.argv.iter().map(|argument| match argument {
+                Argument::Literal(word) => Some(vec![word.clone()]),
+                Argument::Input { input, .. } if input == "COMMAND" => Some(failed.to_vec()),
+                Argument::Input { input, prefix, suffix, .. } => {
+                    Some(vec![format!("{prefix}{}{suffix}", self.answer(input)?)])
+                }
+            });
+            let argv = words.collect::<Option<Vec<_>>>()?.concat();
+            (world.running().contains(&host) && self.is_true(&argv)).then_some((host, argv))
+        })
+    }
+
+    /// The value of an input that a person knows.
+    fn answer(&self, input: &str) -> Option<String> {
+        let world = self.episode.world;
+        match input {
+            "ARCHIVE" | "BACKUP" => world.deployment.has_archive().then(|| world.archive()),
+            "IDENTITY-FILE" => Some(IDENTITY.to_owned()),
+            "TEXT" => Some("the host is gone".to_owned()),
+            _ => self.host_named(input.strip_prefix("HOST-OF-")?).map(|host| world.address(host)),
+        }
+    }
+
+    /// The host with this name, or with the present or former address in `text`.
+    fn host_named(&self, text: &str) -> Option<usize> {
+        (0..self.episode.world.hosts.len()).find(|host| {
+            let has_address = |has_moved| text.contains(&crate::network::address(*host, has_moved));
+            text == format!("m{host}") || has_address(false) || has_address(true)
+        })
+    }
+
+    /// Whether every host that the command gives up is gone for good.
+    fn is_true(&self, argv: &[String]) -> bool {
+        let words: Vec<_> = argv.iter().flat_map(|word| word.splitn(2, '=')).collect();
+        let statements = words.windows(2).filter(|pair| STATEMENTS.contains(&pair[0]));
+        let is_gone = |host: usize| self.episode.disaster.hosts[host].power == Power::Gone;
+        statements
+            .flat_map(|pair| pair[1].split(','))
+            .all(|name| self.host_named(name).is_some_and(is_gone))
+    }
+
+    /// Runs a command, and checks that it is valid and agrees with its dry run.
+    fn execute(&mut self, (host, argv): &Step) -> Result<Ending, Violation> {
+        let world = self.episode.world;
+        let has_plan =
+            ["recover", "replace"].iter().any(|it| argv.get(1).is_some_and(|word| word == it));
+        let dry_run = [&argv[..], &["--dry-run".to_owned()]].concat();
+        let passes_dry_run = || terminal::run(world, *host, &dry_run, |_| {}).code == Some(0);
+        let has_passed = has_plan
+            && self.episode.disaster.has_dry_runs
+            && self.seat.is_none()
+            && passes_dry_run();
+        let (began, was_pending) = (Instant::now(), self.interference.is_some());
+        let ending = self.run_with_interference(*host, argv)?;
+        let is_undisturbed = was_pending == self.interference.is_some();
+        if ending.code == Some(2) && argv[0] == "rekindle" {
+            return Err(Invariant::Usable.broken(format!("`{}` is a usage error", argv.join(" "))));
+        }
+        if ending.code == Some(4) && has_passed && is_undisturbed && passes_dry_run() {
+            return Err(Invariant::Usable
+                .broken(format!("`{}` is refused, but its dry run passes", argv.join(" "))));
+        }
+        self.record(argv, &ending, began);
+        Ok(ending)
+    }
+
+    fn record(&mut self, argv: &[String], ending: &Ending, began: Instant) {
+        let has = |flag: &str| argv.iter().any(|word| word == flag);
+        if has("--accept-loss") {
+            self.decisions.has_accepted_loss = true;
+        }
+        if has("--rollback") && ending.code == Some(0) {
+            // A rollback returns to a history that was left, on purpose.
+            let _ = poll(SECOND_THOUGHT / 5, || self.episode.check_serving());
+            self.episode.world.history().forks.clear();
+            self.decisions.restored = None;
+        }
+        let repaired_at = *self.episode.repaired_at.lock().unwrap();
+        if ending.output.contains(PROMPT) && repaired_at.is_none_or(|at| began < at) {
+            self.decisions.has_recovered_during_outage |= ending.output.contains("Recovered in");
+        }
+        let result = ending
+            .output
+            .lines()
+            .find(|line| line.starts_with("restored") && line.contains("HashKV"));
+        let revision =
+            result.and_then(|line| line.split("revision ").nth(1)?.split(',').next()?.parse().ok());
+        let is_wanted = !self.decisions.goes_back
+            || ending.output.contains(&format!("revision {}", self.wished_revision()));
+        if let Some(revision) = revision.filter(|_| is_wanted) {
+            self.decisions.restored = Some((revision, began));
+        }
+    }
+
+    fn wished_revision(&self) -> i64 {
+        self.episode.wish.map_or(0, |wish| self.episode.world.history().write(wish).revision)
+    }
+
+    fn run_with_interference(&mut self, host: usize, argv: &[String]) -> Result<Ending, Violation> {
+        let episode = self.episode;
+        std::thread::scope(|threads| {
+            let (mut is_confirmed, mut disturber) = (false, None);
+            let ending = terminal::run(episode.world, host, argv, |line| {
+                is_confirmed |= line.contains(PROMPT);
+                match &mut self.interference {
+                    Some((kind, 0)) if is_confirmed => {
+                        let kind = *kind;
+                        self.interference = None;
+                        disturber = Some(threads.spawn(move || interfere(episode, kind, host)));
+                    }
+                    Some((_, lines)) if is_confirmed => *lines -= 1,
+                    _ => {}
+                }
+            });
+            // The decision to roll back can also come after a recovery has ended.
+            self.interference.take_if(|(kind, _)| is_confirmed && *kind == Interference::Rollback);
+            if let Some(other) =
+                disturber.map(|thread| thread.join().unwrap()).transpose()?.flatten()
+            {
+                self.decisions.has_accepted_loss |= other.has_accepted_loss;
+                self.decisions.has_recovered_during_outage |= other.has_recovered_during_outage;
+            }
+            Ok(ending)
+        })
+    }
+}
+
+/// Disturbs the command that runs on `host`. Returns the decisions of a second administrator.
+fn interfere(
+    episode: &Episode<'_>,
+    kind: Interference,
+    host: usize,
+) -> Result<Option<Decisions>, Violation> {
+    let world = episode.world;
+    log(format!("interference: {kind:?}"));
+    let pick =
+        |hosts: Vec<usize>| hosts.get(episode.disaster.spot / 60 % hosts.len().max(1)).copied();
+    match kind {
+        Interference::Killed => {
+            _ = world.node(host).run(&format!("kill -KILL $(cat {PID_FILE}) || :"))
+        }
+        Interference::Rollback => {
+            _ = world.node(host).run(&format!("kill -INT $(cat {PID_FILE}) || :"))
+        }
+        Interference::SshCut => {
+            let kill = r#"for process in /proc/[0-9]*; do
+                if read -r name <$process/comm && [ "$name" = ssh ]; then kill -KILL ${process#/proc/} && exit; fi
+            done; exit 1"#;
+            let cut = || {
+                world
+                    .node(host)
+                    .shell(kill)
+                    .output()
+                    .unwrap()
+                    .status
+                    .success()
+                    .then_some(())
+                    .ok_or(())
+            };
+            let _ = poll(REBOOT_TIME, cut);
+        }
+        Interference::PowerLoss => {
+            let victim = pick(world.running()).unwrap();
+            log(format!("m{victim} loses power"));
+            world.power_off(victim);
+            std::thread::sleep(REBOOT_TIME);
+            world.power_on(victim);
+        }
+        Interference::Repair => episode.repair_outside_world(),
+        Interference::SecondAdministrator => {
+            let Some(seat) = pick(world.running().into_iter().filter(|it| *it != host).collect())
+            else {
+                return Ok(None);
+            };
+            if !world.is_configured(seat) {
+                episode.copy_config_to(seat);
+            }
+            let mut second = Administrator {
+                seat: Some(seat),
+                interference: None,
+                decisions: Decisions::default(),
+                ..Administrator::new(episode)
+            };
+            second.follow(2)?;
+            return Ok(Some(second.decisions));
+        }
+    }
+    Ok(None)
+}

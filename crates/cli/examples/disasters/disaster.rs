@@ -1,0 +1,312 @@
+//! One disaster, from the first damage to the last check.
+
+use crate::administrator::{Administrator, Outcome};
+use crate::choices::{Alarm, Disaster, Disk, Fate, Interference, Power, Supervisor};
+use crate::damage::{copy_disk, damage, move_host};
+use crate::history::Tip;
+use crate::invariants::{Invariant, Violation};
+use crate::life::back_up;
+use crate::setup::install_config;
+use crate::world::{CONFIG, PATIENCE, World, log, poll};
+use crate::writer::Writer;
+use rekindle_client::AlarmKind;
+use std::fs;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Number of suggested commands that must be enough once the outside world is repaired.
+const COMMANDS_MAX: usize = 5;
+/// Number of commands that the administrator tries before the outside world is repaired.
+const COMMANDS_DURING_OUTAGE: usize = 2;
+/// How long an outage lasts at least if the agents face it alone. It exceeds their leaderless timeout.
+const OUTAGE_FOR_AGENTS: Duration = Duration::from_secs(20);
+const WRITE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The newest writes of which a copy is left.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Survivors {
+    /// Among the copies that are reachable during the outage.
+    pub reachable: Tip,
+    /// Among all copies.
+    pub all: Tip,
+}
+
+pub struct Episode<'a> {
+    pub world: &'a World,
+    pub disaster: &'a Disaster,
+    /// The write to which the administrator wants to return.
+    pub wish: Tip,
+    pub survivors: Survivors,
+    /// The alerts that were firing before the disaster.
+    pub earlier_alerts: Vec<String>,
+    pub struck_at: Instant,
+    /// When the outside world was last repaired.
+    pub repaired_at: Mutex<Option<Instant>>,
+}
+
+impl<'a> Episode<'a> {
+    pub fn play(world: &'a World, disaster: &'a Disaster) -> Result<(), Violation> {
+        let mut episode = Self::prepare(world, disaster)?;
+        episode.strike();
+        let (episode, is_over) = (&episode, &AtomicBool::new(false));
+        std::thread::scope(|threads| {
+            for host in 0..world.hosts.len() {
+                threads.spawn(move || {
+                    let mut writer = Writer::new(world, host);
+                    while !is_over.load(Ordering::SeqCst) {
+                        let _ = writer.write(0);
+                        std::thread::park_timeout(WRITE_INTERVAL);
+                    }
+                });
+            }
+            let result = threads.spawn(|| episode.recover()).join();
+            is_over.store(true, Ordering::SeqCst);
+            result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    /// Makes the last writes before the disaster, and determines which of them will survive.
+    fn prepare(world: &'a World, disaster: &'a Disaster) -> Result<Self, Violation> {
+        let fates = || disaster.hosts.iter().enumerate();
+        let set_back: Vec<_> = fates().filter(|(_, fate)| fate.disk == Disk::SetBack).collect();
+        set_back.iter().for_each(|(host, _)| copy_disk(world, *host));
+        let wish = if disaster.goes_back { back_up(world, 5)? } else { None };
+        let archived = back_up(world, 20)?;
+        wait_for_agents(world)?;
+        let earlier_alerts = crate::invariants::alerts(world).unwrap_or_default();
+        world.set_store_down(disaster.is_store_down);
+        let mut last = world.write(0, 10);
+        if let Some(alarm) = disaster.alarm {
+            last = last.max(fill_database(world, alarm));
+        }
+        let mut copies = vec![(archived, !disaster.is_store_down)];
+        for (host, fate) in fates().filter(|(_, fate)| fate.power != Power::Gone) {
+            if fate.disk == Disk::Intact {
+                // A learner answers no read if authentication is on.
+                let applied = Writer::new(world, host).applied().unwrap_or_default();
+                copies.push((applied, fate.power != Power::OffForAWhile && !fate.is_cut_off));
+            }
+            let stays_on = fate.power != Power::OffForAWhile && !fate.has_new_address;
+            if stays_on && world.deployment.has_change_log() && world.agents().contains(&host) {
+                wait_for_journal(world, host, last)?;
+                copies.push((last, false));
+            }
+        }
+        if disaster.alarm == Some(Alarm::Corrupt) {
+            raise_corrupt_alarm(world, disaster.spot % world.deployment.voters);
+        }
+        let newest = |only_reachable: bool| {
+            let counted =
+                copies.iter().filter(|(_, is_reachable)| *is_reachable || !only_reachable);
+            counted.filter_map(|(tip, _)| *tip).max()
+        };
+        let survivors = Survivors { reachable: newest(true), all: newest(false) };
+        let mut history = world.history();
+        history.begin_disaster(survivors.all);
+        log(format!("disaster: {} survives", history.describe(survivors.all)));
+        let (struck_at, repaired_at) = (Instant::now(), Mutex::default());
+        Ok(Self { world, disaster, wish, survivors, earlier_alerts, struck_at, repaired_at })
+    }
+
+    fn strike(&mut self) {
+        let Self { world, disaster, .. } = *self;
+        let fates = || disaster.hosts.iter().enumerate();
+        let is_off = |fate: &Fate| matches!(fate.power, Power::OffForAWhile | Power::Gone);
+        for (host, fate) in fates() {
+            if is_off(fate) || fate.has_new_address {
+                world.power_off(host);
+            } else if fate.power == Power::Crashed || fate.disk != Disk::Intact {
+                world.node(host).kill_etcd();
+            }
+            world.hosts[host].is_cut_off.store(fate.is_cut_off, Ordering::SeqCst);
+        }
+        for (host, fate) in fates() {
+            damage(world, host, fate.disk);
+        }
+        fates()
+            .filter(|(_, fate)| fate.has_new_address)
+            .for_each(|(host, _)| move_host(world, host));
+        world.apply_partition();
+        self.struck_at = Instant::now();
+        for (host, fate) in fates().filter(|(_, fate)| !is_off(fate)) {
+            if fate.has_new_address {
+                world.power_on(host);
+            } else if self.restarts_at_once(fate) {
+                world.node(host).end_back_off();
+            }
+        }
+    }
+
+    /// The kubelet starts etcd whenever its disk is there.
+    fn restarts_at_once(&self, fate: &Fate) -> bool {
+        let is_pod = self.world.deployment.supervisor == Supervisor::Kubelet;
+        self.disaster.restarts || (is_pod && fate.disk != Disk::Lost)
+    }
+
+    /// Whether a supervisor may start etcd on an empty or outdated directory.
+    pub fn may_start_stray(&self) -> bool {
+        let is_guarded = self.world.deployment.supervisor == Supervisor::Reconfigure;
+        let may_boot = matches!(self.disaster.interference, Some((Interference::PowerLoss, _)));
+        self.disaster.hosts.iter().any(|fate| {
+            let starts = self.restarts_at_once(fate)
+                || may_boot
+                || fate.has_new_address
+                || fate.power == Power::OffForAWhile;
+            starts && (fate.disk == Disk::SetBack || (fate.disk == Disk::Lost && !is_guarded))
+        })
+    }
+
+    /// The hosts that are not gone for good.
+    pub fn surviving_hosts(&self) -> Vec<usize> {
+        (0..self.world.hosts.len())
+            .filter(|host| self.disaster.hosts[*host].power != Power::Gone)
+            .collect()
+    }
+
+    /// Repairs the store and the network, and switches on the hosts that are not gone.
+    pub fn repair_outside_world(&self) {
+        let world = self.world;
+        let mut repaired_at = self.repaired_at.lock().unwrap();
+        log("the outside world is repaired");
+        world.set_store_down(false);
+        world.hosts.iter().for_each(|host| host.is_cut_off.store(false, Ordering::SeqCst));
+        world.apply_partition();
+        for host in
+            self.surviving_hosts().into_iter().filter(|host| world.node(*host).pid().is_none())
+        {
+            world.power_on(host);
+        }
+        *repaired_at = Some(Instant::now());
+    }
+
+    /// A host that is on and has the configuration. If there is none, one gets the configuration of
+    /// the first host, and its agent if that host is gone.
+    pub fn workplace(&self) -> Option<usize> {
+        let world = self.world;
+        let mut hosts = world.running();
+        let start = self.disaster.spot.checked_rem(hosts.len())?;
+        hosts.rotate_left(start);
+        hosts.retain(|host| self.disaster.hosts[*host].power != Power::Gone);
+        if let Some(host) = hosts.iter().find(|host| world.is_configured(**host)) {
+            return Some(*host);
+        }
+        let host = *hosts.first()?;
+        self.copy_config_to(host);
+        if world.deployment.has_agent(0) && self.disaster.hosts[0].power == Power::Gone {
+            world.start_agent(host);
+        }
+        Some(host)
+    }
+
+    pub fn copy_config_to(&self, host: usize) {
+        let config = fs::read_to_string(self.world.node(0).path(CONFIG)).unwrap();
+        install_config(self.world, host, &config, 0);
+    }
+
+    fn recover(&self) -> Result<(), Violation> {
+        let mut administrator = Administrator::new(self);
+        let result = self.follow_advice(&mut administrator);
+        // A second cluster explains most other failures.
+        self.check_one_cluster()?;
+        if result? == Outcome::NoCopy {
+            return self.check_no_copy();
+        }
+        self.check_data(&administrator.decisions)?;
+        self.check_afterwards()?;
+        self.check_one_cluster()
+    }
+
+    fn follow_advice(&self, administrator: &mut Administrator<'_>) -> Result<Outcome, Violation> {
+        if self.disaster.is_left_to_agents {
+            self.leave_to_agents()?;
+        } else if self.disaster.has_outage()
+            && !self.disaster.goes_back
+            && self.workplace().is_some()
+        {
+            administrator.follow(COMMANDS_DURING_OUTAGE)?;
+        }
+        self.repair_outside_world();
+        match administrator.follow(COMMANDS_MAX)? {
+            Outcome::Stuck(why) => Err(Invariant::Recovered.broken(why)),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Gives the agents time. If only disks and processes were lost, they must restore the quorum.
+    fn leave_to_agents(&self) -> Result<(), Violation> {
+        let Self { world, disaster, .. } = *self;
+        let accepts_writes = |since: Instant| {
+            let history = world.history();
+            history.tip.filter(|tip| history.write(*tip).began > since).ok_or(())
+        };
+        if disaster.has_outage() {
+            let _ =
+                poll(OUTAGE_FOR_AGENTS, || accepts_writes(self.struck_at + OUTAGE_FOR_AGENTS / 2));
+        }
+        self.repair_outside_world();
+        let is_covered = |fate: &Fate| {
+            matches!(fate.disk, Disk::Intact | Disk::Lost)
+                && fate.power != Power::Gone
+                && !fate.has_new_address
+        };
+        let must_succeed = disaster.hosts.iter().all(is_covered)
+            && disaster.alarm.is_none()
+            && !self.may_start_stray();
+        let repaired_at = Instant::now();
+        let timeout = if must_succeed { 2 * PATIENCE } else { OUTAGE_FOR_AGENTS };
+        if poll(timeout, || accepts_writes(repaired_at)).is_err() && must_succeed {
+            return Err(Invariant::Recovered.broken("the agents did not recover the cluster"));
+        }
+        Ok(())
+    }
+}
+
+/// Waits until automatic recovery is ready on every host.
+pub fn wait_for_agents(world: &World) -> Result<(), Violation> {
+    for host in world.agents().into_iter().filter(|_| world.deployment.has_auto_recovery) {
+        let is_ready = || {
+            let status = crate::invariants::auto_recovery_status(world, host);
+            if status.contains("\"ready\"") { Ok(()) } else { Err(status) }
+        };
+        poll(PATIENCE, is_ready).map_err(|status| {
+            Invariant::Afterwards
+                .broken(format!("automatic recovery on m{host} is not ready: {status}"))
+        })?;
+    }
+    Ok(())
+}
+
+fn wait_for_journal(world: &World, host: usize, tip: Tip) -> Result<(), Violation> {
+    let revision = tip.map_or(0, |tip| world.history().write(tip).revision);
+    let has_received = || {
+        let samples = world.metric(host, "rekindle_head_revision")?;
+        let head =
+            samples.first().and_then(|sample| sample.rsplit(' ').next()?.parse::<f64>().ok());
+        if head >= Some(revision as f64) {
+            Ok(())
+        } else {
+            Err(format!("the agent of m{host} is at {head:?}, before revision {revision}"))
+        }
+    };
+    poll(PATIENCE, has_received).map_err(|why| Invariant::Afterwards.broken(why))
+}
+
+/// For NOSPACE, overwrites one key until etcd raises the alarm. Returns the last write.
+fn fill_database(world: &World, alarm: Alarm) -> Tip {
+    let mut writer = Writer::new(world, 0);
+    let mut last = None;
+    while alarm == Alarm::NoSpace
+        && writer.call(async |client| client.alarms().await).unwrap_or_default().is_empty()
+    {
+        last = writer.write(200_000).ok().or(last);
+    }
+    last
+}
+
+fn raise_corrupt_alarm(world: &World, host: usize) {
+    let mut writer = Writer::new(world, host);
+    let member_id = poll(PATIENCE, || writer.status()).unwrap().header.member_id;
+    let alarm = rekindle_client::Alarm { member_id, kind: AlarmKind::Corrupt };
+    poll(PATIENCE, || writer.call(async |client| client.raise(alarm).await)).unwrap();
+}

@@ -1,0 +1,129 @@
+//! Runs many seeds at once, each as a process in namespaces of its own.
+
+use crate::choices::Choices;
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+/// The start of the line with which a seed reports its failure.
+pub const FAILURE_PREFIX: &str = "FAILED: ";
+/// Time limit of one seed, in seconds.
+const TIME_LIMIT: &str = "900";
+
+#[derive(clap::Args)]
+pub struct Series {
+    /// The first seed
+    #[arg(long, default_value_t = 1)]
+    first_seed: u64,
+    /// Number of seeds to run
+    #[arg(long, default_value_t = 10)]
+    seeds: usize,
+    /// Run exactly these seeds
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["first_seed", "seeds"])]
+    only: Vec<u64>,
+    /// Skip the seeds whose choices lack this text; can be repeated
+    #[arg(long)]
+    with: Vec<String>,
+    /// Skip the seeds whose choices have this text; can be repeated
+    #[arg(long)]
+    without: Vec<String>,
+    /// Number of seeds that run at the same time
+    #[arg(long, default_value_t = 8)]
+    at_once: usize,
+    /// Start no more seeds after a failure
+    #[arg(long)]
+    fail_fast: bool,
+    /// Print the choices of the seeds, and run nothing
+    #[arg(long)]
+    list: bool,
+    /// Directory for the log of each seed
+    #[arg(long, default_value = "target/disasters")]
+    logs: PathBuf,
+}
+
+impl Series {
+    /// Returns whether every seed has passed.
+    pub fn run(&self, rekindle: &std::path::Path) -> bool {
+        let seeds = self.selected();
+        if self.list {
+            seeds.iter().for_each(|seed| println!("seed {seed}: {}", Choices::of(*seed)));
+            return true;
+        }
+        fs::create_dir_all(&self.logs).unwrap();
+        let (began, queue) = (Instant::now(), Mutex::new(seeds.into_iter()));
+        let (passed, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let next = || {
+            let goes_on = !self.fail_fast || failed.load(Ordering::SeqCst) == 0;
+            queue.lock().unwrap().next().filter(|_| goes_on)
+        };
+        std::thread::scope(|threads| {
+            for _ in 0..self.at_once {
+                threads.spawn(|| {
+                    for seed in std::iter::from_fn(&next) {
+                        let counter = if self.run_seed(rekindle, seed) { &passed } else { &failed };
+                        counter.fetch_add(1, Ordering::SeqCst);
+                    }
+                });
+            }
+        });
+        let (passed, failed) = (passed.into_inner(), failed.into_inner());
+        let per_hour = (passed + failed) as f64 * 3600.0 / began.elapsed().as_secs_f64();
+        println!("{passed} seeds passed, {failed} failed; {per_hour:.0} seeds an hour");
+        failed == 0
+    }
+
+    fn selected(&self) -> Vec<u64> {
+        if !self.only.is_empty() {
+            return self.only.clone();
+        }
+        let is_wanted = |seed: &u64| {
+            let choices = Choices::of(*seed).to_string();
+            self.with.iter().all(|text| choices.contains(text))
+                && !self.without.iter().any(|text| choices.contains(text))
+        };
+        // The limit ends a search for choices that no seed has.
+        (self.first_seed..).take(1_000_000).filter(is_wanted).take(self.seeds).collect()
+    }
+
+    fn run_seed(&self, rekindle: &std::path::Path, seed: u64) -> bool {
+        let path = self.logs.join(format!("{seed}.log"));
+        let log = File::create(&path).unwrap();
+        let mut command = isolated(rekindle, TIME_LIMIT);
+        // The directory is removed here, because a seed that is killed cannot do it.
+        let scratch = tempfile::tempdir().unwrap();
+        command.arg(format!("--inside={seed}")).env("TMPDIR", scratch.path());
+        let began = Instant::now();
+        let status = command.stdout(log.try_clone().unwrap()).stderr(log).status().unwrap();
+        let seconds = began.elapsed().as_secs();
+        if status.success() {
+            println!("seed {seed}: passed in {seconds} s");
+            return true;
+        }
+        let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
+        let commands =
+            text.lines().filter(|line| line.contains("$ ") && !line.contains("$ rekindle doctor:"));
+        let failure = text.lines().find_map(|line| line.strip_prefix(FAILURE_PREFIX));
+        println!(
+            "seed {seed}: FAILED in {seconds} s: {}\n  choices: {}\n{}  log: {}\n  again: cargo xtask disasters --only {seed}",
+            failure.unwrap_or("the time limit was reached"),
+            Choices::of(seed),
+            commands.map(|line| format!("  {line}\n")).collect::<String>(),
+            path.display(),
+        );
+        false
+    }
+}
+
+/// This program in new namespaces, whose processes and networks end with it.
+pub fn isolated(rekindle: &std::path::Path, seconds: &str) -> Command {
+    let mut command = Command::new("timeout");
+    command.args(["--foreground", "--signal=KILL", seconds, "unshare"]);
+    command.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child=KILL"]);
+    // Process 1 must collect the orphans, as a shell does.
+    command.args(["sh", "-c", "\"$@\"; exit", "sh"]);
+    command.arg(std::env::current_exe().unwrap()).arg(rekindle).stdin(Stdio::null());
+    command
+}
