@@ -27,7 +27,7 @@ result must be one cluster with the newest data that survived. See docs/internal
   --with TEXT     Skip the seeds whose choices lack this text
   --without TEXT  Skip the seeds whose choices have this text
   --list          Print the choices of the seeds, and run nothing
-  --at-once N     Number of seeds that run at the same time (default 8)
+  --at-once N     Number of seeds that run at the same time (default 5)
   --fail-fast     Start no more seeds after a failure
   --logs DIR      Directory for the log of each seed (default target/disasters)
 

@@ -59,6 +59,11 @@ impl Client {
         &self.members
     }
 
+    /// The user and the password with which this client logs in.
+    pub fn credentials(&self) -> Option<&crate::Credentials> {
+        self.config.credentials.as_ref()
+    }
+
     /// A client with this client's endpoints, followed by those of `endpoints` that are new.
     ///
     /// The identity of the new endpoints is not verified. For URLs from a member list, use

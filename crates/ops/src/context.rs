@@ -152,7 +152,7 @@ impl Context {
     }
 
     /// The location of the archive, if exactly one was opened.
-    pub(crate) fn only_archive(&self) -> Option<String> {
+    pub fn only_archive(&self) -> Option<String> {
         let archives = self.archives.lock().unwrap_or_else(PoisonError::into_inner);
         archives.first().filter(|_| archives.len() == 1).cloned()
     }

@@ -68,6 +68,8 @@ pub enum FailureKind {
     UnfinishedRestore,
     /// ssh cannot connect to a host.
     HostUnreachable,
+    /// No host has usable data, and there is no backup.
+    NothingToRecover,
     /// A member's data belongs to a cluster that automatic recovery does not know.
     UnknownCluster,
     /// An object in the ledger of automatic recovery is invalid.

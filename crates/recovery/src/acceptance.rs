@@ -38,7 +38,7 @@ impl Acceptance<'_> {
     /// # Errors
     /// The cluster has an alarm, or accepts no write in time.
     pub(crate) fn check(&self) -> Result<String, Failure> {
-        let members = self.serving_members()?;
+        let members = serving_voters(self.client, self.observed.members.iter())?;
         let deadline = Instant::now() + self.timeout;
         loop {
             let attempt =
@@ -66,15 +66,6 @@ impl Acceptance<'_> {
         }
     }
 
-    /// A client with one endpoint for each available voting member.
-    fn serving_members(&self) -> Result<Client, Failure> {
-        let serving = self.voters().filter(|member| member.is_serving());
-        let endpoints: Vec<_> =
-            serving.filter_map(|member| Some(member.best_probe()?.endpoint.clone())).collect();
-        let all = self.client.with_more(endpoints.clone())?;
-        Ok(all.only(|endpoint| endpoints.contains(&endpoint.to_string()))?)
-    }
-
     fn voters(&self) -> impl Iterator<Item = &ObservedMember> {
         self.observed.members.iter().filter(|member| member.is_voter)
     }
@@ -82,13 +73,10 @@ impl Acceptance<'_> {
     /// Returns the alarms that remain. Without any, it also makes the test write.
     async fn attempt(&self, members: &Client) -> Result<Vec<Alarm>, Error> {
         let mut alarms = members.alarms().await?;
-        let discarded = self.discarded_member.filter(|id| *id != 0);
-        let obsolete = discarded.map(|member_id| Alarm { member_id, kind: AlarmKind::Corrupt });
-        if let Some(obsolete) = obsolete.filter(|alarm| alarms.contains(alarm))
+        if let Some(id) = self.discarded_member.filter(|id| *id != 0)
             && self.voters().all(ObservedMember::is_serving)
-            && hashes_agree(members).await?
+            && clear_alarm_of_discarded(members, id).await?
         {
-            members.disarm(obsolete).await?;
             alarms = members.alarms().await?;
         }
         if alarms.is_empty() {
@@ -110,6 +98,32 @@ impl Acceptance<'_> {
         let remedy = remedy!["run ", Action::Doctor, ", which shows how to clear the alarm"];
         Failure::new(Code::Failed, message).remedy((self.advise)(&remedy))
     }
+}
+
+/// A client with one endpoint for each available voter among `members`.
+pub(crate) fn serving_voters<'a>(
+    client: &Client,
+    members: impl Iterator<Item = &'a ObservedMember>,
+) -> Result<Client, Failure> {
+    let serving = members.filter(|member| member.is_voter && member.is_serving());
+    let endpoints: Vec<_> =
+        serving.filter_map(|member| Some(member.best_probe()?.endpoint.clone())).collect();
+    let all = client.with_more(endpoints.clone())?;
+    Ok(all.only(|endpoint| endpoints.contains(&endpoint.to_string()))?)
+}
+
+/// Clears the CORRUPT alarm of a member that was removed and whose data was discarded, if `members`
+/// agree. They must be all remaining voters. Returns whether it has cleared an alarm.
+pub(crate) async fn clear_alarm_of_discarded(
+    members: &Client,
+    member_id: u64,
+) -> Result<bool, Error> {
+    let obsolete = Alarm { member_id, kind: AlarmKind::Corrupt };
+    let clears = members.alarms().await?.contains(&obsolete) && hashes_agree(members).await?;
+    if clears {
+        members.disarm(obsolete).await?;
+    }
+    Ok(clears)
 }
 
 /// Whether all members have the same data. A CORRUPT alarm blocks writes, so the data is constant.

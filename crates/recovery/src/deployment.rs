@@ -113,7 +113,7 @@ pub(crate) fn distribution_remedy(finding: &Finding) -> Option<Remedy> {
             ", and follow ",
             Action::RunbookSalvaged
         ]
-    } else if suggests(Action::RecoverCopy) {
+    } else if finding.kind == FindingKind::KnowsMore {
         remedy![
             "do not start this member. Copy its data directory to a safe location, and add the \
              copy to the archive with ",

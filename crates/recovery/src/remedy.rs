@@ -27,6 +27,10 @@ pub(crate) mod input {
     pub(crate) const DATA_DIR: Input = Input::new("DATA-DIR", "the path of etcd's data directory");
     pub(crate) const FILE: Input = Input::new("FILE", "the path of the file");
     pub(crate) const HOST: Input = Input::new("HOST", "the ssh destination of the member's host");
+    pub(crate) const HOSTS: Input = Input::new(
+        "HOSTS",
+        "the ssh destinations of all members' hosts, with `here` for this one, separated by commas",
+    );
     pub(crate) const IDENTITY_FILE: Input = Input::IDENTITY_FILE;
     pub(crate) const MEMBER: Input = Input::new("MEMBER", "the name of the member to keep");
     pub(crate) const MEMBER_ID: Input = Input::new("MEMBER-ID", "the member's ID, in hexadecimal");
@@ -43,8 +47,6 @@ pub(crate) mod input {
         Input::new("PUBLIC-KEY", "a public key whose private key is stored on another host");
     pub(crate) const REASON: Input = Input::new("TEXT", "the reason, for the recovery's record");
     pub(crate) const RECOVERY_ID: Input = Input::new("ID", "the ID of the unfinished recovery");
-    pub(crate) const REVISION: Input = Input::new("REVISION", "the cluster's current revision");
-
     pub(crate) const SAVED_HOST: Input =
         Input::new("HOST", "the name under which the host saved its files");
     pub(crate) const SNAPSHOT_FILE: Input =
@@ -94,7 +96,7 @@ actions! {
     RunbookSalvaged: "print the procedure that restores the salvaged keys",
     Defragment: "defragment the members with much unused space",
     DefragmentAll: "defragment all members",
-    Compact: "discard the history of all keys",
+    ClearNoSpace: "discard the history of all keys, free its space, and clear the NOSPACE alarm",
     AlarmDisarm: "clear etcd's alarms",
     MemberPromote: "make the learner a voting member",
     MemberRemove: "remove the member from the cluster",
@@ -109,7 +111,7 @@ actions! {
     ReplaceSeparated: "return the separated member to the original cluster",
     Recover: "recover the cluster from the source that loses the least data",
     RecoverDryRun: "show what a recovery of the cluster would lose",
-    RecoverCopy: "restore the cluster from the copy of the member's data",
+    RecoverNewest: "replace the running cluster by the newest data on any host or in the backup",
     RecoverMember: "restore the cluster from one member's data",
     RecoverPoint: "restore the cluster to a restore point",
     RecoverFarthest: "restore the cluster to the highest revision that it had reached",
@@ -171,7 +173,7 @@ impl Action {
 
     /// Whether the action repairs this host's stopped member, and so must be able to start it.
     pub(crate) fn starts_member(self) -> bool {
-        matches!(self, Self::Replace | Self::Recover | Self::RecoverCopy | Self::RecoverFarthest)
+        matches!(self, Self::Replace | Self::Recover | Self::RecoverNewest | Self::RecoverFarthest)
     }
 
     /// Whether the action changes the membership or replaces the cluster.
@@ -187,7 +189,7 @@ impl Action {
                 | Self::ReplaceSeparated
                 | Self::Recover
                 | Self::RecoverDryRun
-                | Self::RecoverCopy
+                | Self::RecoverNewest
                 | Self::RecoverMember
                 | Self::RecoverPoint
                 | Self::RecoverFarthest

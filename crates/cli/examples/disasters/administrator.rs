@@ -3,7 +3,7 @@
 use crate::choices::{Interference, Power};
 use crate::disaster::Episode;
 use crate::invariants::{Invariant, Violation};
-use crate::setup::{IDENTITY, configure_password};
+use crate::setup::{IDENTITY, configure_password, forget_host};
 use crate::terminal::{self, Ending, PID_FILE, PROMPT};
 use crate::world::{CONFIG, log, poll};
 use crate::writer::Writer;
@@ -102,6 +102,7 @@ impl<'a> Administrator<'a> {
                 Some((Interference::Rollback, _)) => self.roll_back(step.0, &ending),
                 _ => self.first_usable(step.0, &ending.suggestions, &step.1),
             };
+            next.take_if(|(_, argv)| argv.get(1).is_some_and(|word| word == "doctor"));
             // A person who wants an earlier time does not settle for the latest.
             if next.is_none()
                 && self.decisions.goes_back
@@ -153,36 +154,53 @@ impl<'a> Administrator<'a> {
         }
     }
 
-    /// The first suggestion of `doctor`. It waits a while if that is none, or the last command.
-    fn consult_doctor(&self, host: usize) -> Result<Step, Outcome> {
+    /// The first suggestion of `doctor`. It waits a while if that is none, or the last command. If
+    /// `doctor` has no advice but some host is not in the cluster, it is asked on that host.
+    fn consult_doctor(&self, mut host: usize) -> Result<Step, Outcome> {
         let mut repeated = None;
-        let consulted = poll(SECOND_THOUGHT, || {
+        let is_repaired = self.episode.repaired_at.lock().unwrap().is_some();
+        let consulted = poll(if is_repaired { SECOND_THOUGHT } else { Duration::ZERO }, || {
             repeated = None;
+            let asked = host;
             let output =
                 self.episode.world.node(host).shell("rekindle doctor -w json").output().unwrap();
             let report: Value =
                 serde_json::from_slice(&output.stdout).map_err(|_| describe(&output))?;
             let verdict = report["verdict"].as_str().unwrap_or_default();
             log(format!("m{host}$ rekindle doctor: {verdict}"));
+            let mut move_on = || {
+                let (other, why) =
+                    poll(SECOND_THOUGHT / 5, || self.episode.check_serving()).err()?;
+                let mut running = self.episode.world.running().into_iter();
+                host = if other == host {
+                    running.find(|it| *it != other).unwrap_or(other)
+                } else {
+                    other
+                };
+                self.episode.ensure_configured(host);
+                Some(why)
+            };
             if output.status.success() {
-                let is_whole = poll(SECOND_THOUGHT / 5, || self.episode.check_serving());
-                return is_whole
-                    .map(|()| None)
-                    .map_err(|why| format!("doctor finds no problem, but {why}"));
+                return move_on()
+                    .map_or(Ok(None), |why| Err(format!("doctor finds no problem, but {why}")));
             }
             let suggestions: Vec<Suggestion> =
                 serde_json::from_value(report["suggestions"].clone()).unwrap();
-            let step = self.first_usable(host, &suggestions, &[]);
+            let step = self.first_usable(asked, &suggestions, &[]);
             if step.is_some() && step != self.last_step {
                 return Ok(step);
+            }
+            if step.is_none() && is_repaired {
+                move_on();
             }
             repeated = step;
             Err(format!("doctor has no usable suggestion: {verdict} {}", report["remedy"]))
         });
         match (consulted, repeated) {
-            (Ok(Some(step)), _) | (Err(_), Some(step)) => Ok(step),
+            (Ok(Some(step)), _) => Ok(step),
+            (Err(_), Some(step)) if is_repaired => Ok(step),
             (Ok(None), _) => Err(Outcome::Healthy),
-            (Err(why), None) => Err(Outcome::Stuck(why)),
+            (Err(why), _) => Err(Outcome::Stuck(why)),
         }
     }
 
@@ -194,7 +212,13 @@ impl<'a> Administrator<'a> {
         failed: &[String],
     ) -> Option<Step> {
         let world = self.episode.world;
-        suggestions.iter().find_map(|suggestion| {
+        // Naming the hosts is no help beside other advice, unless some have a new address.
+        let has_moved = self.episode.disaster.hosts.iter().any(|fate| fate.has_new_address);
+        let names_hosts =
+            |suggestion: &&Suggestion| suggestion.argv.iter().any(|it| it.text() == "HOSTS");
+        let mut useful =
+            suggestions.iter().filter(|it| has_moved || suggestions.len() == 1 || !names_hosts(it));
+        useful.find_map(|suggestion| {
             let host = match &suggestion.host {
                 Some(host) => self.host_named(&host.text())?,
                 None => here,
@@ -203,7 +227,7 @@ impl<'a> Administrator<'a> {
                 Argument::Literal(word) => Some(vec![word.clone()]),
                 Argument::Input { input, .. } if input == "COMMAND" => Some(failed.to_vec()),
                 Argument::Input { input, prefix, suffix, .. } => {
-                    Some(vec![format!("{prefix}{}{suffix}", self.answer(input)?)])
+                    Some(vec![format!("{prefix}{}{suffix}", self.answer(host, input)?)])
                 }
             });
             let argv = words.collect::<Option<Vec<_>>>()?.concat();
@@ -212,13 +236,19 @@ impl<'a> Administrator<'a> {
     }
 
     /// The value of an input that a person knows.
-    fn answer(&self, input: &str) -> Option<String> {
+    fn answer(&self, here: usize, input: &str) -> Option<String> {
         let world = self.episode.world;
         match input {
             "ARCHIVE" | "BACKUP" => world.deployment.has_archive().then(|| world.archive()),
             "IDENTITY-FILE" => Some(IDENTITY.to_owned()),
             "TEXT" => Some("the host is gone".to_owned()),
-            _ => self.host_named(input.strip_prefix("HOST-OF-")?).map(|host| world.address(host)),
+            "HOSTS" => {
+                let hosts = self.episode.surviving_hosts().into_iter();
+                let name =
+                    |host| if host == here { "here".to_owned() } else { world.address(host) };
+                Some(hosts.map(name).collect::<Vec<_>>().join(","))
+            }
+            _ => None,
         }
     }
 
@@ -230,11 +260,15 @@ impl<'a> Administrator<'a> {
         })
     }
 
-    /// Whether every host that the command gives up is gone for good.
+    /// Whether every host that the command gives up is gone for good, or named by its new address.
     fn is_true(&self, argv: &[String]) -> bool {
         let words: Vec<_> = argv.iter().flat_map(|word| word.splitn(2, '=')).collect();
         let statements = words.windows(2).filter(|pair| STATEMENTS.contains(&pair[0]));
-        let is_gone = |host: usize| self.episode.disaster.hosts[host].power == Power::Gone;
+        let names_hosts = words.contains(&"--host");
+        let is_gone = |host: usize| {
+            let fate = self.episode.disaster.hosts[host];
+            fate.power == Power::Gone || (fate.has_new_address && names_hosts)
+        };
         statements
             .flat_map(|pair| pair[1].split(','))
             .all(|name| self.host_named(name).is_some_and(is_gone))
@@ -269,6 +303,12 @@ impl<'a> Administrator<'a> {
         let has = |flag: &str| argv.iter().any(|word| word == flag);
         if has("--accept-loss") {
             self.decisions.has_accepted_loss = true;
+        }
+        let gives_up_hosts = argv.iter().any(|word| word.starts_with(STATEMENTS[0]));
+        if gives_up_hosts && ending.output.contains("Recovered in") {
+            let Episode { world, disaster, .. } = self.episode;
+            let gone = (0..world.hosts.len()).filter(|it| disaster.hosts[*it].power == Power::Gone);
+            gone.for_each(|host| forget_host(world, host));
         }
         if has("--rollback") && ending.code == Some(0) {
             // A rollback returns to a history that was left, on purpose.
@@ -373,9 +413,7 @@ fn interfere(
             else {
                 return Ok(None);
             };
-            if !world.is_configured(seat) {
-                episode.copy_config_to(seat);
-            }
+            episode.ensure_configured(seat);
             let mut second = Administrator {
                 seat: Some(seat),
                 interference: None,

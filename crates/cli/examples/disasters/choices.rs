@@ -202,7 +202,8 @@ impl Deployment {
             ],
         );
         let has_backup = backup != Backup::None;
-        let agents = dice.pick("agents", &[Agents::None, Agents::One, Agents::All, Agents::All]);
+        let agents = [Agents::None, Agents::One, Agents::All, Agents::All];
+        let agents = if has_backup { dice.pick("agents", &agents) } else { Agents::None };
         let supervisor = match dice.below("supervisor", 4) {
             0 if has_backup => Supervisor::Reconfigure,
             0 | 1 => Supervisor::Commands,
@@ -214,7 +215,8 @@ impl Deployment {
             [Version::V3_4, Version::V3_5_16, Version::V3_5, Version::V3_6, Version::V3_7];
         Self {
             voters: dice.pick("voters", &[1, 2, 3, 3, 3, 3, 5]),
-            has_learner: dice.one_in("learner", 8),
+            // Automatic recovery does not start while a member is being added.
+            has_learner: dice.one_in("learner", 8) && !has_auto_recovery,
             version: dice.pick("version", &versions),
             has_tls: dice.one_in("tls", 2),
             has_auth: dice.one_in("auth", 4),
@@ -300,6 +302,8 @@ impl Disaster {
             has_dry_runs: dice.one_in("dry runs", 2),
             spot: dice.below("spot", 3600),
         };
+        // With fewer than three voters, only a person can tell which data is right.
+        disaster.alarm.take_if(|alarm| *alarm == Alarm::Corrupt && deployment.voters < 3);
         if disaster.hosts.iter().all(|fate| *fate == Fate::default())
             && disaster.alarm.is_none()
             && !disaster.goes_back

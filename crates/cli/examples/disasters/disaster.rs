@@ -21,7 +21,7 @@ const COMMANDS_MAX: usize = 5;
 const COMMANDS_DURING_OUTAGE: usize = 2;
 /// How long an outage lasts at least if the agents face it alone. It exceeds their leaderless timeout.
 const OUTAGE_FOR_AGENTS: Duration = Duration::from_secs(20);
-const WRITE_INTERVAL: Duration = Duration::from_millis(500);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The newest writes of which a copy is left.
 #[derive(Clone, Copy, Debug, Default)]
@@ -192,14 +192,17 @@ impl<'a> Episode<'a> {
             return Some(*host);
         }
         let host = *hosts.first()?;
-        self.copy_config_to(host);
+        self.ensure_configured(host);
         if world.deployment.has_agent(0) && self.disaster.hosts[0].power == Power::Gone {
             world.start_agent(host);
         }
         Some(host)
     }
 
-    pub fn copy_config_to(&self, host: usize) {
+    pub fn ensure_configured(&self, host: usize) {
+        if self.world.is_configured(host) {
+            return;
+        }
         let config = fs::read_to_string(self.world.node(0).path(CONFIG)).unwrap();
         install_config(self.world, host, &config, 0);
     }

@@ -5,7 +5,7 @@ use crate::choices::{Disk, Power};
 use crate::disaster::Episode;
 use crate::world::{PATIENCE, World, log, poll};
 use crate::writer::{Writer, tip_of};
-use rekindle_client::Keys;
+use rekindle_client::{Keys, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, fs};
 
@@ -65,23 +65,26 @@ impl Episode<'_> {
     }
 
     /// Succeeds if the surviving hosts that are on form one cluster, and each voter accepts a write.
-    pub fn check_serving(&self) -> Result<(), String> {
+    /// The error has a host that is not part of it.
+    pub fn check_serving(&self) -> Result<(), (usize, String)> {
         let mut clusters = BTreeSet::new();
         for host in self.world.running() {
+            let failure = |why: String| (host, format!("m{host} {why}"));
             let mut writer = Writer::new(self.world, host);
-            let status =
-                writer.status().map_err(|why| format!("m{host} does not answer: {why}"))?;
-            clusters.insert(status.header.cluster_id);
+            let (role, status) =
+                writer.role().map_err(|why| failure(format!("does not answer: {why}")))?;
+            let Some(status) = status else { continue };
             if status.leader == 0 {
-                return Err(format!("m{host} has no leader"));
+                return Err(failure("has no leader".to_owned()));
+            }
+            clusters.insert((status.header.cluster_id, status.leader));
+            if clusters.len() > 1 {
+                return Err(failure(format!("has another cluster or leader: {clusters:x?}")));
             }
             // The other writers may come first, and a lease may be missing.
-            if !status.is_learner && (0..3).all(|_| writer.write(0).is_err()) {
-                writer.write(0).map_err(|why| format!("m{host} accepts no write: {why}"))?;
+            if role == Role::Voter && (0..3).all(|_| writer.write(0).is_err()) {
+                writer.write(0).map_err(|why| failure(format!("accepts no write: {why}")))?;
             }
-        }
-        if clusters.len() > 1 {
-            return Err(format!("the hosts are in the clusters {clusters:x?}"));
         }
         Ok(())
     }
@@ -102,7 +105,7 @@ impl Episode<'_> {
     pub fn check_data(&self, decisions: &Decisions) -> Result<(), Violation> {
         for host in self.surviving_hosts() {
             let mut writer = Writer::new(self.world, host);
-            if self.world.deployment.has_auth && writer.status().is_ok_and(|it| it.is_learner) {
+            if matches!(writer.role(), Ok((_, None))) {
                 continue;
             }
             let found = poll(PATIENCE, || writer.read(&Keys::all()))
@@ -197,12 +200,10 @@ impl Episode<'_> {
             world.back_up(tip).map_err(broken)?;
             let restored = format!("/var/tmp/restored-{}", tip.unwrap_or_default());
             let member = "--name copy --initial-cluster copy=http://localhost:12380 --initial-advertise-peer-urls http://localhost:12380";
-            world
-                .rekindle(&format!(
-                    "restore {} --data-dir {restored} {member} --yes",
-                    world.archive()
-                ))
-                .map_err(broken)?;
+            let restore = |point: &str| {
+                world.rekindle(&format!("restore {point} --data-dir {restored} {member} --yes"))
+            };
+            world.with_latest(restore).map_err(broken)?;
             let found = world.tip_in(&restored).map_err(broken)?;
             if !world.history().contains(found, tip) {
                 return Err(broken(format!(
@@ -233,8 +234,8 @@ pub fn alerts(world: &World) -> Result<Vec<String>, String> {
     }
     firing
         .retain(|alert| !PAST_ALERTS.iter().chain(&SETUP_ALERTS).any(|name| alert.contains(name)));
-    // The learner is part of the deployment, whichever agent reports it.
-    firing.retain(|alert| !alert.contains("Learner"));
+    // The learner is part of the deployment, and the elections of the last minutes are past.
+    firing.retain(|alert| !alert.contains("Learner") && !alert.contains("Elections"));
     Ok(firing)
 }
 

@@ -31,7 +31,7 @@ pub struct Series {
     #[arg(long)]
     without: Vec<String>,
     /// Number of seeds that run at the same time
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = 5)]
     at_once: usize,
     /// Start no more seeds after a failure
     #[arg(long)]

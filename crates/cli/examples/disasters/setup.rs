@@ -22,6 +22,10 @@ const START: &str = r#"{ echo ": $$"; export -p | grep ETCD_ || :; } >/etc/etcd/
 const STOP: &str =
     "rm -f /etc/etcd/unit; while kill -0 \"$(cat /run/etcd.pid)\"; do sleep 0.1; done 2>/dev/null";
 
+/// Stand-in for systemctl, which shows only the user and the capability of the agent's unit.
+const SYSTEMCTL: &str = r#"[ "$1 $2" = 'show rekindle.service' ] || exit 1
+printf 'User=rekindle\nAmbientCapabilities=cap_dac_read_search\n'"#;
+
 /// What [`Setup::install`] needs beyond the deployment.
 pub struct Setup<'a> {
     pub world: &'a World,
@@ -36,7 +40,7 @@ impl Setup<'_> {
     pub fn short_intervals() -> Value {
         json!({
             "capture": {"flushInterval": "1s"},
-            "healthCheck": {"interval": "4s", "failureThreshold": 2, "successThreshold": 1},
+            "healthCheck": {"interval": "8s", "failureThreshold": 2, "successThreshold": 1},
             "autoRecovery": {"leaderlessTimeout": "10s", "bootGracePeriod": "0s", "coordinationTimeout": "30s"},
         })
     }
@@ -54,6 +58,10 @@ impl Setup<'_> {
                 world
                     .node(host)
                     .write(&format!("{PKI}/{name}"), &fs::read_to_string(from).unwrap());
+            }
+            if world.deployment.has_service_user {
+                fs::create_dir_all(world.node(host).path("/usr/local/bin")).unwrap();
+                program(&world.node(host).path("/usr/local/bin/systemctl"), SYSTEMCTL);
             }
             world.power_on(host);
         }
@@ -150,6 +158,8 @@ impl Setup<'_> {
             cluster["archives"] = json!([{"url": world.archive(), "identityFiles": [IDENTITY]}]);
         } else {
             cluster.as_object_mut().unwrap().remove("capture");
+            // A configuration needs a backup, but no agent runs that would save this one.
+            cluster["snapshots"] = json!([{"name": "never", "schedule": "0 4 * * *", "destinations": ["/var/backups/%Y.db"]}]);
         }
         if let Some((_, bucket)) = &world.store {
             let env = BTreeMap::from_iter(bucket.variables.clone());
@@ -180,7 +190,7 @@ impl Setup<'_> {
             world.write(host, 1);
         } else {
             let mut learner = Writer::new(world, host);
-            poll(PATIENCE, || learner.status()).unwrap();
+            poll(PATIENCE, || learner.role()).unwrap();
         }
     }
 
@@ -225,6 +235,7 @@ impl Setup<'_> {
             format!("--listen-peer-urls={peer}"),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--quota-backend-bytes={}", self.quota),
+            "--heartbeat-interval=200".to_owned(),
             "--bcrypt-cost=4".to_owned(),
             "--logger=zap".to_owned(),
         ];
@@ -264,6 +275,28 @@ pub fn install_config(world: &World, host: usize, config: &str, from: usize) {
     node.run(&format!(
         "install -d -m 700 -o {owner} /var/lib/rekindle; chown -R {owner} /etc/rekindle"
     ));
+}
+
+/// Removes a host from the configurations that name it, and restarts their agents.
+pub fn forget_host(world: &World, gone: usize) {
+    let address = format!("{}:", world.address(gone));
+    for host in world.running().into_iter().filter(|host| world.is_configured(*host)) {
+        let path = world.node(host).path(CONFIG);
+        let mut config: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        let before = config.clone();
+        for list in ["/clusters/0/endpoints", "/clusters/0/autoRecovery/hosts"] {
+            if let Some(Value::Array(entries)) = config.pointer_mut(list) {
+                entries.retain(|entry| !entry.to_string().contains(&address));
+            }
+        }
+        if config != before {
+            fs::write(path, config.to_string()).unwrap();
+            if world.agents().contains(&host) {
+                world.kill_agent(host);
+                world.start_agent(host);
+            }
+        }
+    }
 }
 
 /// Puts one of [`PASSWORDS`] into every configuration.

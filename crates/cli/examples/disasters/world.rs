@@ -281,6 +281,15 @@ impl World {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
+    /// Runs `action` on the archive, or on the restore point that its failure recommends.
+    pub fn with_latest<T>(&self, action: impl Fn(&str) -> Result<T, String>) -> Result<T, String> {
+        action(&self.archive()).or_else(|why| {
+            let recommended = why.lines().find(|line| line.ends_with("(recommended)"));
+            let point = recommended.and_then(|line| line.split_whitespace().next());
+            point.map_or_else(|| Err(why.clone()), &action)
+        })
+    }
+
     /// The last write in a backup or a data directory.
     pub fn tip_in(&self, source: &str) -> Result<Tip, String> {
         Ok(self.rekindle(&format!("get {source} {HEAD}"))?.trim().parse().ok())
@@ -293,7 +302,7 @@ impl World {
             return poll(PATIENCE / 4, || self.rekindle(&format!("save {archive}"))).map(drop);
         }
         poll(PATIENCE, || {
-            let archived = self.tip_in(&archive)?;
+            let archived = self.with_latest(|point| self.tip_in(point))?;
             let history = self.history();
             if history.contains(archived, tip) {
                 return Ok(());

@@ -4,7 +4,7 @@ use crate::history::{HEAD, Tip, Write};
 use crate::world::{PASSWORDS, World};
 use rekindle_client::{
     Client, Compare, CompareIs, Config, Credentials, Error, EtcdFault, Keys, Op, Put, Range,
-    RangeResult, Status, Timeouts, TlsFiles, Txn,
+    RangeResult, Role, Status, Timeouts, TlsFiles, Txn,
 };
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -83,9 +83,20 @@ impl<'a> Writer<'a> {
         self.call(async |client| client.range(Range::new(keys.clone()).serializable()).await)
     }
 
-    /// The only request that a learner answers if authentication is on.
     pub fn status(&mut self) -> Result<Status, Error> {
         self.call(async |client| client.members()[0].status().await)
+    }
+
+    /// The member's role, and its status if it has one. A learner rejects every login.
+    pub fn role(&mut self) -> Result<(Role, Option<Status>), Error> {
+        match self.status() {
+            Ok(status) if status.is_learner => Ok((Role::Learner, Some(status))),
+            Ok(status) => Ok((Role::Voter, Some(status))),
+            Err(error) if error.etcd_fault() == Some(EtcdFault::LearnerCannot) => {
+                Ok((Role::Learner, None))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// The last write that the member has applied.

@@ -18,7 +18,7 @@ use crate::text;
 use clap::Args;
 use plan::{DefragmentThresholds, ensure_healthy, plan};
 use rekindle_capture::snapshot::{Candidate, query_statuses};
-use rekindle_client::{Client, Member, Status};
+use rekindle_client::{AlarmKind, Client, Compaction, Error, EtcdFault, Member, Status};
 use rekindle_config::parse_bytes;
 use rekindle_os::advice;
 use rekindle_os::text::escape_controls;
@@ -43,6 +43,10 @@ pub struct DefragmentOptions {
     /// also meets --free-bytes
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100), default_value_t = 45)]
     pub free_percent: u64,
+    /// End a NOSPACE alarm: discard the history of all keys, defragment every member, and clear
+    /// the alarm
+    #[arg(long, conflicts_with_all = ["free_bytes", "free_percent"])]
+    pub clear_nospace: bool,
     /// Print the plan without defragmenting
     #[arg(long)]
     pub dry_run: bool,
@@ -62,8 +66,11 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
     let calls = context.calls()?;
     let client =
         calls.wait(connect_all_members(context, connect(context, &options.connect)?.client))?;
-    let thresholds =
-        DefragmentThresholds { bytes: options.free_bytes.get(), percent: options.free_percent };
+    let thresholds = if options.clear_nospace {
+        DefragmentThresholds { bytes: 0, percent: 0 }
+    } else {
+        DefragmentThresholds { bytes: options.free_bytes.get(), percent: options.free_percent }
+    };
     let before = query_members(&calls, &client)?;
     let plan = plan(&before, thresholds).map_err(refusal)?;
     let statuses: Vec<_> = before.iter().filter_map(|member| member.status.as_ref().ok()).collect();
@@ -72,7 +79,13 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
     }
     if !options.yes {
         context.show(&result_output(&client, &statuses, &plan.order, &[]).text());
-        context.confirm("Each member will be unavailable while it is defragmented.")?;
+        let loss =
+            if options.clear_nospace { "The history of all keys will be discarded. " } else { "" };
+        context
+            .confirm(&format!("{loss}Each member will be unavailable while it is defragmented."))?;
+    }
+    if options.clear_nospace {
+        calls.wait(discard_history(&client))?;
     }
     let mut done = Vec::new();
     for number in plan.order {
@@ -108,8 +121,35 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
         ));
         done.push(DefragmentedMember { number, db_size: status.db_size });
     }
+    if options.clear_nospace {
+        calls.wait(clear_nospace(&client))?;
+        context.info(
+            "cleared the NOSPACE alarm. etcd raises it again if a database is still too large",
+        );
+    }
     let order: Vec<_> = done.iter().map(|member| member.number).collect();
     Ok(result_output(&client, &statuses, &order, &done))
+}
+
+/// Compacts to the current revision, and waits until every member has deleted the old versions.
+async fn discard_history(client: &Client) -> Result<(), Error> {
+    let revision = client.linearizable_revision().await?;
+    for member in client.members() {
+        // A member answers a repeated compaction when it has finished the first.
+        let only = client.only(|endpoint| endpoint == member.endpoint())?;
+        match only.compact(revision, Compaction::Finished).await {
+            Err(error) if error.etcd_fault() != Some(EtcdFault::Compacted) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+async fn clear_nospace(client: &Client) -> Result<(), Error> {
+    for alarm in client.alarms().await?.into_iter().filter(|it| it.kind == AlarmKind::NoSpace) {
+        client.disarm(alarm).await?;
+    }
+    Ok(())
 }
 
 /// One verified endpoint for each member. A member that cannot be checked may be down, and

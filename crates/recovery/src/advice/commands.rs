@@ -44,11 +44,7 @@ impl Advisor<'_> {
             Action::DefragmentAll => {
                 self.connected("defragment").args(["--free-bytes=1", "--free-percent=0"])
             }
-            Action::Compact => {
-                let revision = self.observed.revision().map(|revision| revision.to_string());
-                let revision = known_or(revision, input::REVISION);
-                self.etcdctl().args(["compact", "--physical"]).input(revision)
-            }
+            Action::ClearNoSpace => self.connected("defragment").arg("--clear-nospace"),
             Action::AlarmDisarm => self.etcdctl().args(["alarm", "disarm"]),
             Action::MemberPromote => self.etcdctl().args(["member", "promote"]).input(id),
             Action::MemberRemove => self.etcdctl().args(["member", "remove"]).input(id),
@@ -76,9 +72,7 @@ impl Advisor<'_> {
             }
             Action::Recover => self.recover_from_backup(topic),
             Action::RecoverDryRun => self.recover_from_backup(topic).arg("--dry-run"),
-            Action::RecoverCopy => {
-                self.recover().input(input::DATA_COPY).arg("--allow-healthy-cluster")
-            }
+            Action::RecoverNewest => recover().arg("--allow-healthy-cluster"),
             Action::RecoverMember => recover().input(value_flag("from", input::MEMBER)),
             Action::RecoverPoint => recover()
                 .input(at_chosen_point(archive))

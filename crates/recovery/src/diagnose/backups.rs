@@ -43,6 +43,7 @@ pub(super) fn check_backups(
     now: Timestamp,
     keys: &ReadKeyOptions,
     last_verified: LastVerified<'_>,
+    present_revision: &dyn Fn() -> Option<i64>,
 ) -> Vec<Finding> {
     let Some(cluster) = context.cluster() else { return Vec::new() };
     let live = live_cluster(observed, now);
@@ -59,7 +60,12 @@ pub(super) fn check_backups(
             ..ArchiveFacts::default()
         });
         facts.old_versions = lacks_objects.then(|| old_versions_note(context, archive)).flatten();
-        findings.extend(check_archive(&facts, live.map(|live| live.revision), now));
+        let mut revision = live.map(|live| live.revision);
+        if revision.is_some() && revision < facts.expected_revision {
+            // The archive was read after the members, and may have writes that they accepted since.
+            revision = revision.max(present_revision());
+        }
+        findings.extend(check_archive(&facts, revision, now));
     }
     let device = |path: &Path| {
         path.ancestors()

@@ -5,7 +5,7 @@ use crate::doctor::{
     DataDirFacts, FlagSource, KeyPair, MUST_MATCH_FLAGS, check_data_dir, check_disk_latency,
     check_flag_sources,
 };
-use crate::health::{Finding, FindingKind, ObservedCluster, Severity};
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
 use crate::host::{ServiceManager, held_manifests};
 use crate::member::{LocalMember, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
@@ -42,8 +42,10 @@ pub(super) fn check_host(
     let ids: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
     let listed = observed.cluster.map(|cluster| (cluster, ids.as_slice()));
     let is_other = |urls: &[String]| !urls.iter().any(|url| local.peer_urls.contains(url));
+    let is_in_the_way =
+        |member: &ObservedMember| member.is_down() || (member.is_listed() && !member.is_voter);
     let has_failed_peer =
-        observed.members.iter().any(|member| member.is_down() && is_other(&member.peer_urls));
+        observed.members.iter().any(|it| is_in_the_way(it) && is_other(&it.peer_urls));
     let dir = DataDirFacts { has_failed_peer, ..inspect_data_dir(local, etcd)? };
     let mut findings = check_data_dir(&dir, listed, observed.revision());
     findings.extend(check_flag_sources(&collect_flag_sources(local, observed, etcd, dir.wal_ids)));

@@ -12,7 +12,8 @@ use crate::doctor::{
     Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude,
 };
 use crate::health::{
-    Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe_with,
+    Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe,
+    observe_with,
 };
 use crate::member::{LocalMember, MemberOptions, data_dir, recorded_peers};
 use crate::remedy::Action;
@@ -112,21 +113,33 @@ pub fn diagnose(
     let examine = |client: Result<&Client, &Failure>| {
         examine(context, &calls, &examined, moved.as_deref(), client, now)
     };
-    let client = connect(context, &examined.connect).map(|connection| connection.client);
+    let mut client = connect(context, &examined.connect).map(|connection| connection.client);
     let (mut examination, mut observed) = examine(client.as_ref())?;
     // The advice for a stopped member depends on the others, but the only known endpoint may be
     // its own.
-    if let (Ok(client), Some(local)) = (client, &examination.local)
+    if let (Ok(given), Some(local)) = (&client, &examination.local)
         && observed.is_unreachable()
         && !data_dir::is_running(&local.paths).unwrap_or(false)
     {
-        let search = async { Ok::<_, Failure>(with_other_members(context, local, client).await) };
-        if let Ok(client) = calls.wait(search)? {
-            (examination, observed) = examine(Ok(&client))?;
+        let search = with_other_members(context, local, given.disconnected());
+        if let Ok(found) = calls.wait(async { Ok::<_, Failure>(search.await) })? {
+            (examination, observed) = examine(Ok(&found))?;
+            client = Ok(found);
         }
     }
+    let present_revision = || {
+        let observed = observe(client.as_ref().ok()?, options.timeout);
+        calls.wait(async { Ok::<_, Failure>(observed.await) }).ok()?.revision()
+    };
     let findings = &mut examination.findings;
-    findings.extend(backups::check_backups(context, &observed, now, &options.keys, last_verified));
+    findings.extend(backups::check_backups(
+        context,
+        &observed,
+        now,
+        &options.keys,
+        last_verified,
+        &present_revision,
+    ));
     if let Some(((file, saved), revision)) = options.last_snapshot.as_ref().zip(observed.revision())
     {
         findings.extend(crate::doctor::check_snapshot(file, *saved, revision));

@@ -136,13 +136,15 @@ fn check_revision(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
         "the cluster's revision went backwards: it is at {revision}, but {place} has revisions up \
          to {farthest}"
     );
+    // `latest` may be a backup of the empty cluster. Otherwise the disks may have still newer data.
+    let is_latest =
+        archive.ambiguity.is_none() && archive.newest.is_some_and(|(newest, _)| newest >= farthest);
     let remedy = remedy![
         "run ",
-        Action::RecoverFarthest,
+        if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest },
         ". The cluster was started empty or restored from older data. To keep its current data \
          instead, back it up to a new archive"
     ];
-    // `latest` may be a backup of the empty cluster.
     Some(Finding::new(FindingKind::WentBack, message, remedy).about(&format!("{place}@{farthest}")))
 }
 

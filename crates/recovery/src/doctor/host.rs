@@ -119,7 +119,7 @@ pub(crate) struct DataDirFacts {
     pub free_bytes: Option<u64>,
     /// The error of a test write on the file system, if it failed.
     pub write_error: Option<String>,
-    /// Whether another member is down too.
+    /// Whether another member is down or is a learner, so that etcd may refuse a new member.
     pub has_failed_peer: bool,
 }
 
@@ -311,9 +311,8 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
             FindingKind::NoData,
             message,
             remedy![
-                "check that etcd's disk is mounted",
-                Action::ListMounts.described(Host::Here),
-                ", and do not start etcd on an empty directory. If the data is lost, ",
+                "check that etcd's disk is mounted, and do not start etcd on an empty directory. If \
+                 the data is lost, ",
                 repair.clone()
             ],
         );

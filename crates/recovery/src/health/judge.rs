@@ -1,5 +1,6 @@
 //! Turns the members' responses into findings and a verdict. Pure.
 
+use super::alarms::Alarm;
 use super::finding::Finding;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
 use crate::remedy::{Action, Host, Remedy, recover_cluster};
@@ -75,7 +76,7 @@ pub(crate) fn evaluate(observed: &ObservedCluster) -> Health {
         .members
         .iter()
         .filter(|it| !it.is_unchecked)
-        .for_each(|member| judge.check_member(member));
+        .for_each(|member| judge.check_member(member, observed));
     judge.check_alarms(observed);
     judge.compare_members(observed);
     let mut findings = judge.findings;
@@ -94,22 +95,6 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
     observed.members.iter().filter_map(|member| Some((member, member.status()?)))
 }
 
-/// An alarm as etcd prints it: `memberID:7 alarm:CORRUPT`. The member is absent if etcd cannot tell
-/// whose data is wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Alarm<'a> {
-    member: Option<u64>,
-    kind: &'a str,
-}
-
-impl<'a> Alarm<'a> {
-    fn parse(text: &'a str) -> Option<Self> {
-        let value = |name| text.split_whitespace().find_map(|word| word.strip_prefix(name));
-        let member = value("memberID:").and_then(|id| id.parse().ok());
-        Some(Self { member, kind: value("alarm:")? })
-    }
-}
-
 /// The remedy for inconsistent members. Comparing them cannot show which is correct, because a
 /// majority that was emptied agrees with itself.
 fn inconsistency_remedy() -> Remedy {
@@ -122,6 +107,22 @@ fn inconsistency_remedy() -> Remedy {
         " and ",
         Action::Diff
     ]
+}
+
+/// The remedy for a CORRUPT alarm that names `member`.
+fn corruption_remedy(observed: &ObservedCluster, member: Option<u64>) -> Remedy {
+    let has_left =
+        |id| observed.cluster.is_some() && !observed.members.iter().any(|it| it.id == Some(id));
+    match member {
+        Some(id) if observed.corrupt_minority().contains(&id) => recover_cluster(),
+        Some(id) if id != 0 && has_left(id) => remedy![
+            "the alarm names a member that has left the cluster. Clear it with ",
+            Action::AlarmDisarm,
+            ". If the cluster was restored from that member's data, the data may be wrong: compare \
+             it with a backup first"
+        ],
+        _ => inconsistency_remedy(),
+    }
 }
 
 struct Evaluator {
@@ -189,13 +190,16 @@ impl Evaluator {
         if leaders.len() > 1 {
             let seen: Vec<_> = leaders.iter().map(|leader| format!("{leader:x}")).collect();
             let message = format!("members report different leaders: {}", seen.join(", "));
-            let remedy = "run the check again, because an election takes a few seconds. If the result is \
-                 the same, the members belong to different clusters";
+            let remedy = remedy![
+                "run the check again, because an election takes a few seconds. If the result is \
+                 the same, the members belong to different clusters: ",
+                recover_cluster()
+            ];
             self.add_finding(FindingKind::Leaders, None, message, remedy);
         }
     }
 
-    fn check_member(&mut self, member: &ObservedMember) {
+    fn check_member(&mut self, member: &ObservedMember, observed: &ObservedCluster) {
         let Some(best) = member.best_probe() else {
             let message = "the member was added but has not started, so it has no client URL";
             let remedy = remedy![
@@ -211,6 +215,16 @@ impl Evaluator {
                 let remedy = "add --user with the name and password of an etcd user that may read the \
                      status, or set both in the configuration";
                 self.add_finding(FindingKind::Unasked, Some(member), message, remedy);
+            }
+            (Err(why), Err(_)) if observed.is_former_endpoint(member) => {
+                let message =
+                    format!("the endpoint belongs to no member, and does not respond: {why}");
+                let remedy = remedy![
+                    "remove it from the endpoints. If its host should have a member, run ",
+                    Action::ReplaceOther.on(Host::OfMember),
+                    " there instead"
+                ];
+                self.add_finding(FindingKind::Down, Some(member), message, remedy);
             }
             (Err(why), Err(_)) => {
                 let message = format!("the member does not respond at {}: {why}", best.endpoint);
@@ -346,24 +360,18 @@ impl Evaluator {
 
     /// Reports each alarm once, although every member lists the alarms of the whole cluster.
     fn check_alarms(&mut self, observed: &ObservedCluster) {
-        let reported = statuses(observed).flat_map(|(_, status)| &status.errors);
-        let alarms: BTreeSet<_> = reported.filter_map(|reported| Alarm::parse(reported)).collect();
-        for Alarm { member, kind } in alarms {
+        for Alarm { member, kind } in observed.alarms() {
             let whose = observed.members.iter().find(|it| member.is_some() && it.id == member);
             let (finding, remedy) = match kind {
                 "NOSPACE" => (
                     FindingKind::NoSpace,
                     remedy![
                         "run ",
-                        Action::Compact,
-                        " to discard the history, then ",
-                        Action::DefragmentAll,
-                        " and ",
-                        Action::AlarmDisarm,
-                        ". etcd rejects writes until then"
+                        Action::ClearNoSpace,
+                        ", which discards the history of all keys. etcd rejects writes until then"
                     ],
                 ),
-                "CORRUPT" => (FindingKind::Corrupt, inconsistency_remedy()),
+                "CORRUPT" => (FindingKind::Corrupt, corruption_remedy(observed, member)),
                 _ => (FindingKind::Complains, remedy!["check etcd's log on the member's host"]),
             };
             self.add_finding(finding, whose, format!("etcd has raised the {kind} alarm"), remedy);
@@ -425,8 +433,8 @@ impl Evaluator {
                     "cluster ID mismatch: the member belongs to another cluster ({:x})",
                     status.header.cluster_id
                 );
-                let remedy = "stop the member and check its data directory. It was started with the wrong \
-                     data";
+                let remedy =
+                    remedy!["the member was started with the wrong data: ", recover_cluster()];
                 self.add_finding(FindingKind::Foreign, Some(member), message, remedy);
             } else if newest.saturating_sub(status.raft_applied_index) > APPLY_LAG_MAX {
                 let behind = newest - status.raft_applied_index;

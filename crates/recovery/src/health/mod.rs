@@ -1,6 +1,7 @@
 //! Cluster health checks: querying the members, evaluating their responses, and tracking results
 //! over time.
 
+mod alarms;
 mod attribute;
 mod finding;
 mod hashes;

@@ -2,11 +2,11 @@
 
 use super::attribute::{Probe, attribute_probes};
 use super::hashes::{HashSource, ScanPolicy, hash_all};
-use super::separation::separated_peers;
+use super::separation::{mark_lone_leaders, separated_peers};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::ancestry::has_restored_revisions;
-use rekindle_client::Membership;
 use rekindle_client::{Client, HashKv, Identity, Introduction, Member, MemberList, Status};
+use rekindle_client::{EtcdFault, Membership};
 use rekindle_etcd::Version;
 use std::future::Future;
 use std::time::Duration;
@@ -63,6 +63,8 @@ pub(crate) struct EndpointProbe {
     /// Whether the request failed permanently, for example because of TLS or authentication. The
     /// member may still be available to other clients.
     pub is_rejected: bool,
+    /// Whether the member rejects a read, or the login for it, because it is a learner.
+    pub is_learner: bool,
     /// The server presented a certificate that has expired or is not valid yet.
     pub is_cert_outdated: bool,
     /// Expiry time of the server's certificate. `None` without TLS.
@@ -148,6 +150,12 @@ impl ObservedCluster {
         self.list_error.is_some() && responding.peek().is_some() && responding.all(test)
     }
 
+    /// Whether `member` is a given endpoint that leads to no member, because all respond at others.
+    pub(super) fn is_former_endpoint(&self, member: &ObservedMember) -> bool {
+        let mut listed = self.members.iter().filter(|it| it.is_listed());
+        self.cluster.is_some() && !member.is_listed() && listed.all(ObservedMember::has_responded)
+    }
+
     /// Whether no member answers, not even with a member list.
     #[must_use]
     pub(crate) fn is_unreachable(&self) -> bool {
@@ -163,6 +171,7 @@ impl EndpointProbe {
             status: Err(why.clone()),
             read: Err(why),
             is_rejected: false,
+            is_learner: false,
             is_cert_outdated: false,
             cert_expiry: None,
             clock_skew: None,
@@ -303,7 +312,13 @@ pub(crate) async fn observe_with(
         list = None;
     }
     let answered = list.as_ref().map(|list| membership.last_responders(list.header.cluster_id));
-    let members = attribute_probes(list.as_ref(), probes, &answered.unwrap_or_default());
+    let mut members = attribute_probes(list.as_ref(), probes, &answered.unwrap_or_default());
+    mark_lone_leaders(&mut members);
+    for learner in members.iter_mut().filter(|it| !it.is_voter && it.is_listed()) {
+        // With authentication, a learner that is running cannot tell its status.
+        learner.is_unchecked |=
+            !learner.has_responded() && learner.probes.iter().any(|it| it.is_learner);
+    }
     let separated_peers = match remembered.zip(list).filter(|_| cluster.is_some()) {
         Some((remembered, list)) => separated_peers(client, &remembered, &list, within / 2).await,
         None => Vec::new(),
@@ -352,7 +367,34 @@ async fn fetch_member_list(client: &Client, within: Duration) -> Result<MemberLi
         known.ok_or_else(|| why.unwrap_or_else(|| "no endpoint was given".to_owned()))
     };
     let (agreed, known) = tokio::join!(agreed, known);
-    agreed.ok().filter(|list| !list.is_from_proxy()).map_or(known, Ok)
+    match (agreed.ok().filter(|list| !list.is_from_proxy()), known) {
+        (Some(agreed), Ok(known)) if has_restarted_alone(client, &agreed, &known, within).await => {
+            Ok(known)
+        }
+        (agreed, known) => agreed.map_or(known, Ok),
+    }
+}
+
+/// Whether the only member in `agreed` has started empty, while others have the list `known`. The
+/// founder of a cluster then gets its old IDs again, but not its revision.
+async fn has_restarted_alone(
+    client: &Client,
+    agreed: &MemberList,
+    known: &MemberList,
+    within: Duration,
+) -> bool {
+    let is_same_cluster = agreed.header.cluster_id == known.header.cluster_id;
+    if agreed.members.len() > 1 || known.members.len() < 2 || !is_same_cluster {
+        return false;
+    }
+    let mut asked = JoinSet::new();
+    for member in client.members().iter().cloned() {
+        asked.spawn(async move { with_timeout(within, member.status()).await });
+    }
+    let headers = asked.join_all().await.into_iter().flatten().map(|status| status.header);
+    let (own, others): (Vec<_>, Vec<_>) =
+        headers.partition(|header| header.member_id == agreed.header.member_id);
+    own.first().is_some_and(|own| others.iter().any(|other| other.revision > own.revision))
 }
 
 fn is_outdated_cert_error(error: &rekindle_client::Error) -> bool {
@@ -364,17 +406,18 @@ fn is_outdated_cert_error(error: &rekindle_client::Error) -> bool {
 async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
     let left = deadline.saturating_duration_since(Instant::now());
     let began = Instant::now();
-    let ((status, identity), (read, barred, certificate_outdated), introduction) = tokio::join!(
+    let ((status, identity), (read, barred, certificate_outdated, is_learner), introduction) = tokio::join!(
         status_and_identity(&member, deadline),
         async {
-            let (mut barred, mut outdated) = (false, false);
+            let (mut barred, mut outdated, mut is_learner) = (false, false, false);
             let read = async {
                 let read = member.read_as_of_now().await.map(|()| began.elapsed());
                 read.inspect_err(|error| {
                     (barred, outdated) = (!error.is_transient(), is_outdated_cert_error(error));
+                    is_learner = error.etcd_fault() == Some(EtcdFault::LearnerCannot);
                 })
             };
-            (with_timeout(left, read).await, barred, outdated)
+            (with_timeout(left, read).await, barred, outdated, is_learner)
         },
         with_timeout(left, async {
             let introduction = member.introduction().await?;
@@ -390,6 +433,7 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
         Err(why) if !is_verified => EndpointProbe {
             identity,
             is_rejected: barred && identity.is_none(),
+            is_learner,
             is_cert_outdated: certificate_outdated,
             ..EndpointProbe::failed(endpoint, why)
         },
@@ -402,6 +446,7 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
             status,
             read,
             is_rejected: barred,
+            is_learner,
             is_cert_outdated: certificate_outdated,
             cert_expiry: certificate,
             clock_skew: ahead,

@@ -4,8 +4,8 @@
 //! Cluster IDs cannot show this. A restore changes the ID, and an emptied member that once founded
 //! the cluster gets the same ID again.
 
-use super::observe::with_timeout;
-use rekindle_client::{Client, Member, MemberList};
+use super::observe::{EndpointProbe, ObservedMember, with_timeout};
+use rekindle_client::{Client, Member, MemberList, Status};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -43,6 +43,30 @@ pub(super) async fn separated_peers(
         answers.filter(|(_, list)| is_separated(list)).map(|(endpoint, _)| endpoint).collect();
     endpoints.sort();
     endpoints
+}
+
+/// Counts a listed member as down if it serves reads as a leader, although another member that does
+/// not follow it has a higher revision. It then leads a cluster of its own, with older data.
+pub(super) fn mark_lone_leaders(members: &mut [ObservedMember]) {
+    let listed = members.iter().filter(|member| member.is_listed());
+    let statuses: Vec<_> = listed.filter_map(ObservedMember::status).cloned().collect();
+    for member in members.iter_mut().filter(|member| member.is_listed() && member.is_serving()) {
+        let Some(Status { header, leader, .. }) = member.status() else { continue };
+        let follows = |other: &Status| other.leader == *leader;
+        let is_ahead = |other: &Status| {
+            other.header.cluster_id == header.cluster_id && other.header.revision > header.revision
+        };
+        let is_alone = statuses.iter().filter(|other| follows(other)).count() == 1;
+        if *leader == header.member_id
+            && is_alone
+            && statuses.iter().any(|other| !follows(other) && is_ahead(other))
+        {
+            let why = "the member has formed a cluster of its own, with older data";
+            for probe in &mut member.probes {
+                *probe = EndpointProbe::failed(probe.endpoint.clone(), why.to_owned());
+            }
+        }
+    }
 }
 
 async fn list_with_quorum(member: &Member) -> Result<MemberList, rekindle_client::Error> {

@@ -125,6 +125,9 @@ pub struct MemberDataReport {
     /// binary, whose `members` can lack promoted learners.
     #[serde(default)]
     pub alternatives: Option<Vec<Vec<Voter>>>,
+    /// The members that do not vote. An older binary reports none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub learners: Vec<Voter>,
     /// Keys changed after the requested revision.
     pub newer: Option<NewerKeyCounts>,
     /// What the host achieves without etcd on the entries that the database lacks. `None` if there
@@ -206,6 +209,8 @@ impl MemberDataReport {
             voters: self.members.iter().map(|voter| voter.id).collect(),
             pending_conf_changes: self.changes,
             last_entry: (self.last_term, self.last_index),
+            learners: self.learners.len(),
+            committed_index: self.applied,
             applied_index,
             unapplied_entries,
             revision: self.replayed_revision(),
@@ -232,7 +237,14 @@ pub(crate) fn inspect_stopped(
     wal: Option<&Path>,
     since: Option<Revision>,
 ) -> Result<(MemberDataReport, Option<Failure>), Failure> {
-    let found = facts(data, wal, since);
+    check_raft_log(facts(data, wal, since), data, wal)
+}
+
+fn check_raft_log(
+    found: Result<(MemberDataReport, Option<Failure>), Failure>,
+    data: &Path,
+    wal: Option<&Path>,
+) -> Result<(MemberDataReport, Option<Failure>), Failure> {
     let Ok(database) = find_database(data) else { return found };
     let report = match found {
         Ok((report, None)) => report,
@@ -255,14 +267,15 @@ pub(crate) fn inspect_stopped(
     Ok((MemberDataReport { sound: fault.is_none(), ..report }, fault))
 }
 
-/// Like [`facts`], while etcd may be running. An etcd without a quorum rarely writes, but a
+/// Like [`inspect_stopped`], while etcd may be running. An etcd without a quorum rarely writes, but a
 /// concurrent write looks like corruption, so a failed read is retried.
 pub(crate) fn inspect_running(
     data: &Path,
     wal: Option<&Path>,
     since: Option<Revision>,
 ) -> Result<(MemberDataReport, Option<Failure>), Failure> {
-    let inspect = || inspect_source(Source::open_unlocked(data, wal)?, since);
+    let read = || inspect_source(Source::open_unlocked(data, wal)?, since);
+    let inspect = || check_raft_log(read(), data, wal);
     let is_good = |result: &Result<_, Failure>| matches!(result, Ok((_, None)));
     let first = inspect();
     match is_good(&first) {
@@ -300,7 +313,7 @@ fn inspect_source(
     let newer = newer.map(|since| backend.changed_after(since)).transpose();
     let newer = newer.map_err(Failure::from)?.map(NewerKeyCounts::from);
     let roster = backend.roster_with_log(&log.state, applied).map_err(Failure::from)?;
-    let VoterSets { likely: members, alternatives } = VoterSets::from_roster(&roster);
+    let VoterSets { likely: members, alternatives, learners } = VoterSets::from_roster(&roster);
     let data = MemberDataReport {
         cluster: metadata.cluster.0,
         member: metadata.member.0,
@@ -315,6 +328,7 @@ fn inspect_source(
         sound: fault.is_none(),
         members,
         alternatives: Some(alternatives),
+        learners,
         newer,
         replay: if fault.is_none() { ReplayReport::of(&source)? } else { None },
     };

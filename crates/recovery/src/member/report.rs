@@ -40,6 +40,9 @@ pub struct HostReport {
     pub name: String,
     /// The member's peer URLs.
     pub peer_urls: Vec<String>,
+    /// The member's advertised client URLs, if its flags are known. An older binary reports none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_urls: Vec<String>,
     /// The member's data directory.
     pub data_dir: PathBuf,
     /// Description of how etcd is stopped on the host.
@@ -167,9 +170,15 @@ pub(super) fn inspect_host(
         let message = format!("{}: {}", local.name, failure.message);
         Obstacle::new(message, &failure.remedy.unwrap_or_default(), true)
     });
+    let advertised = local.etcd.as_ref().and_then(|etcd| etcd.flag("advertise-client-urls"));
     Ok(HostReport {
         name: local.name.clone(),
         peer_urls: local.peer_urls.clone(),
+        client_urls: advertised
+            .iter()
+            .flat_map(|urls| urls.split(','))
+            .map(str::to_owned)
+            .collect(),
         data_dir: local.paths.data_dir.clone(),
         stops,
         starts,

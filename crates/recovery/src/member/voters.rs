@@ -13,6 +13,8 @@ pub(crate) struct VoterSets {
     pub likely: Vec<Voter>,
     /// Other possible sets of voters, if the database's records conflict.
     pub alternatives: Vec<Vec<Voter>>,
+    /// The members that do not vote.
+    pub learners: Vec<Voter>,
 }
 
 /// The voters that a cluster had at a revision.
@@ -27,7 +29,8 @@ pub(crate) struct VotersAt {
 impl VoterSets {
     pub(crate) fn from_roster(roster: &Roster) -> Self {
         let alternatives = roster.alternatives.iter().map(|members| to_voters(members)).collect();
-        Self { likely: to_voters(&roster.members), alternatives }
+        let learners = roster.members.iter().filter(|member| member.is_learner).map(to_voter);
+        Self { likely: to_voters(&roster.members), alternatives, learners: learners.collect() }
     }
 
     /// All possible sets of voters, the likely one first.
@@ -48,10 +51,9 @@ impl VotersAt {
 }
 
 fn to_voters(members: &[Member]) -> Vec<Voter> {
-    let voter = |member: &Member| Voter {
-        id: member.id.0,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-    };
-    distinct_voters(members).into_iter().map(voter).collect()
+    distinct_voters(members).into_iter().map(to_voter).collect()
+}
+
+fn to_voter(member: &Member) -> Voter {
+    Voter { id: member.id.0, name: member.name.clone(), peer_urls: member.peer_urls.clone() }
 }

@@ -23,7 +23,7 @@ mod steps;
 mod tests;
 
 pub use overrides::{adopt, declare_dead};
-pub(crate) use overrides::{adopt_or_warn, is_superseded};
+pub(crate) use overrides::{adopt_or_warn, configured_members, is_superseded};
 pub(crate) use start_gate::{
     ensure_may_start, ensure_no_auto_recovery, ensure_no_prior_cluster, record_join,
     suspend_auto_recovery,
@@ -171,13 +171,17 @@ impl<'a> Participant<'a> {
     /// loop is idle.
     fn run_loop(&mut self) -> Result<(), Failure> {
         let mut last_read: Option<Instant> = None;
+        let mut last_cluster = None;
         loop {
             let was_emptied = self.durable.emptied.is_some();
             let is_emptied = self.is_emptied().unwrap_or_else(|failure| {
                 self.status.publish_failure(&failure, true);
                 false
             });
-            if is_emptied && !was_emptied {
+            // After a manual recovery, this host must register in the new cluster at once.
+            let cluster = self.data_cluster_id();
+            let has_other_data = std::mem::replace(&mut last_cluster, cluster) != cluster;
+            if has_other_data || (is_emptied && !was_emptied) {
                 last_read = None;
             }
             let is_stuck = self.check_leaderless()?;

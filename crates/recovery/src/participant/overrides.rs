@@ -8,6 +8,7 @@ use super::messages::{
 };
 use super::remedies::advise;
 use super::{empty_start, local_member};
+use crate::plan::recover::Voter;
 use crate::plan::unattended::Epoch;
 use crate::remedy::{Action, Host, do_not_intervene};
 use rekindle_config::{Unattended, UnattendedHost};
@@ -161,6 +162,14 @@ pub(crate) fn is_superseded(context: &Context, cluster: u64) -> bool {
             false
         }
     }
+}
+
+/// The members in `autoRecovery.hosts`, without IDs.
+pub(crate) fn configured_members(context: &Context) -> Vec<Voter> {
+    let hosts = auto_recovery(context).into_iter().flat_map(|(_, settings)| &settings.hosts);
+    hosts
+        .map(|host| Voter { id: 0, name: host.name.clone(), peer_urls: host.peer_urls.clone() })
+        .collect()
 }
 
 /// Registers a manually recovered cluster for automatic recovery. A failure is only a warning.

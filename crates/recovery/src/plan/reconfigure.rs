@@ -85,10 +85,9 @@ fn replace_remedy() -> Remedy {
 /// The remedy for data that is ahead of the running cluster, and so may be the only copy left.
 pub(crate) fn keep_data_remedy() -> Remedy {
     remedy![
-        "do not replace or start this member. Copy its data directory to a safe location (COPY), \
-         then run ",
-        Action::RecoverCopy,
-        " to restore the cluster from that copy"
+        "do not replace or start this member. Run ",
+        Action::RecoverNewest,
+        ". It restores the cluster from the newest data, and keeps the old data of every member"
     ]
 }
 

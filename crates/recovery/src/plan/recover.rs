@@ -94,6 +94,10 @@ pub(crate) struct MemberData {
     pub pending_conf_changes: usize,
     /// Term and index of the last WAL entry.
     pub last_entry: (u64, u64),
+    /// Number of members that do not vote.
+    pub learners: usize,
+    /// Index of an entry that is known to be committed.
+    pub committed_index: u64,
     /// Index of the last entry applied to the database.
     pub applied_index: u64,
     /// Number of WAL entries that the database lacks. They may include acknowledged writes.
@@ -199,8 +203,17 @@ pub(crate) fn choose_source(
     // The most advanced member decides how many voters there were.
     let best = good().max_by_key(|(_, data)| (data.last_entry, data.revision));
     if let Some((newest, best)) = best.filter(|_| !is_older_than_backup(hosts, backup)) {
-        let voters = (best.voters.len() + best.pending_conf_changes).max(hosts.len());
+        let voting_hosts = hosts.len().saturating_sub(best.learners);
+        let voters = (best.voters.len() + best.pending_conf_changes).max(voting_hosts);
         let voting = || good().filter(|(_, data)| best.may_be_voter(data.member));
+        // A quorum lacks a committed entry only if its disks were set back. It could elect a leader
+        // that overwrites the entry.
+        let committed = good().map(|(at, data)| (data.committed_index, at)).max();
+        if let Some((committed, at)) = committed
+            && voting().filter(|(_, data)| data.last_entry.1 < committed).count() > voters / 2
+        {
+            return Ok(RecoverySource::Host(at));
+        }
         // The only member of a cluster does not use its peer URL.
         let reachable = voting().filter(|(at, _)| voters == 1 || !hosts[*at].has_moved);
         if reachable.count() > voters / 2 {
@@ -299,6 +312,8 @@ mod tests {
     /// Data of a cluster with the voters 0 to 2.
     fn data() -> MemberData {
         MemberData {
+            learners: 0,
+            committed_index: 0,
             cluster: 1,
             member: 0,
             voters: vec![0, 1, 2],

@@ -7,15 +7,12 @@ use crate::health::{ObservedCluster, ObservedMember};
 use crate::member::{HostReport, MemberDataReport, VoterSets, VotersAt};
 use crate::plan::recover::{Voter, can_form_quorum, omitted_voters, startable_hosts};
 use rekindle_ops::error::Failure;
-use rekindle_os::command::quote_for_display;
 use std::collections::BTreeSet;
 
 impl Recovery<'_> {
     /// Checks the running cluster's member list, before any etcd is stopped.
     pub(super) fn check_listed_voters(&self, reports: &[HostReport]) -> Result<(), Failure> {
-        let (observed, _) = self.observe()?;
-        let voters = self.listed_voters.get_or_init(|| voters_of_cluster(&observed));
-        self.check_voters(reports, std::slice::from_ref(voters))
+        self.check_voters(reports, &[voters_of_cluster(self.first_observation()?)])
     }
 
     /// Checks every set of voters that the hosts' data and the backup allow.
@@ -63,9 +60,9 @@ impl Recovery<'_> {
 
     /// Fills in the names that a database lacks and the running cluster has listed.
     fn with_listed_names(&self, voters: &[Voter]) -> Vec<Voter> {
+        let listed = self.first_observed.get().map(voters_of_cluster).unwrap_or_default();
         let named = |voter: &Voter| {
-            let listed =
-                self.listed_voters.get().into_iter().flatten().find(|it| it.id == voter.id);
+            let listed = listed.iter().find(|it| it.id == voter.id);
             listed.filter(|_| voter.name.is_empty()).unwrap_or(voter).clone()
         };
         voters.iter().map(named).collect()
@@ -108,31 +105,26 @@ impl Recovery<'_> {
                       needs their peer URLs or IDs",
             );
         }
-        let flags: Vec<_> = names
-            .iter()
-            .map(|name| format!("--exclude-member {}", quote_for_display(name)))
-            .collect();
-        failure.remedy(format!(
-            "add the hosts of these members with --host. If those hosts are permanently switched \
-             off, add {}",
-            flags.join(" ")
-        ))
+        failure.remedy(self.absent_hosts_remedy("add the hosts of these members", &names))
     }
 }
 
 /// The voters in the member list of the running cluster.
 pub(super) fn voters_of_cluster(observed: &ObservedCluster) -> Vec<Voter> {
     let voters = observed.members.iter().filter(|member| member.is_listed() && member.is_voter);
-    let voter = |member: &ObservedMember| Voter {
+    voters.map(identify).collect()
+}
+
+pub(super) fn identify(member: &ObservedMember) -> Voter {
+    Voter {
         id: member.id.unwrap_or_default(),
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
-    };
-    voters.map(voter).collect()
+    }
 }
 
 fn voters_of(data: &MemberDataReport) -> VotersAt {
     let alternatives = data.alternatives.clone().unwrap_or_default();
-    let voters = VoterSets { likely: data.members.clone(), alternatives };
+    let voters = VoterSets { likely: data.members.clone(), alternatives, learners: Vec::new() };
     VotersAt { revision: data.revision, voters }
 }

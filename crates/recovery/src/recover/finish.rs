@@ -1,5 +1,6 @@
 //! The end of a recovery: waits for the members, verifies them, and checks that they accept writes.
 
+use super::hosts::UnsurveyedHost;
 use super::{POLL_INTERVAL, Recovery, host_facts, report};
 use crate::acceptance::Acceptance;
 use crate::health::{ObservedCluster, ObservedMember, evaluate};
@@ -7,7 +8,7 @@ use crate::health_report::health_text;
 use crate::host::log_advice;
 use crate::member::{HostReport, HostStep, StagedSummary};
 use crate::participant;
-use crate::plan::recover::startable_hosts;
+use crate::plan::recover::{Voter, startable_hosts};
 use crate::remedy::Action;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::RESTART_ADVICE;
@@ -17,16 +18,20 @@ use rekindle_protocol::exit::Code;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Whether the cluster lacks the member of this host. A learner serves no reads, and a member that
-/// cannot be checked from here may serve them.
+/// Whether the cluster lacks the member of this host.
 pub(super) fn is_missing(observed: &ObservedCluster, report: &HostReport) -> bool {
-    let member = member_at(observed, &report.peer_urls);
-    !member.is_some_and(|it| {
-        it.is_serving() || it.is_unchecked || (!it.is_voter && it.status().is_some())
-    })
+    !member_at(observed, &report.peer_urls).is_some_and(is_available)
 }
 
-fn member_at<'a>(observed: &'a ObservedCluster, urls: &[String]) -> Option<&'a ObservedMember> {
+/// A learner serves no reads, and a member that cannot be checked from here may serve them.
+pub(super) fn is_available(member: &ObservedMember) -> bool {
+    member.is_serving() || member.is_unchecked || (!member.is_voter && member.status().is_some())
+}
+
+pub(super) fn member_at<'a>(
+    observed: &'a ObservedCluster,
+    urls: &[String],
+) -> Option<&'a ObservedMember> {
     observed.members.iter().find(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
 }
 
@@ -38,17 +43,17 @@ impl Recovery<'_> {
         began: Instant,
     ) -> Result<(), Failure> {
         let started = startable_hosts(&host_facts(reports));
+        let all_members = self.options.hosts.all_members;
         // The other members may not find one at a new address.
         let mut expected = started.clone();
         expected.retain(|at| !reports[*at].has_moved);
-        let mut observed = self.wait_until_serving(reports, &expected)?;
+        let mut observed =
+            self.wait_until_serving(reports, if all_members { &[] } else { &expected })?;
         // On the other hosts etcd was not started, so its clients stay stopped.
         self.start_clients(&started)?;
-        if self.options.hosts.all_members {
-            let lost: Vec<_> = (0..reports.len()).filter(|at| !started.contains(at)).collect();
-            self.replace_members(&lost, &observed)?;
-            expected.extend(lost);
-            observed = self.wait_until_serving(reports, &expected)?;
+        if all_members {
+            let lost = (0..reports.len()).filter(|at| !started.contains(at)).collect();
+            observed = self.complete_membership(reports, &expected, lost)?;
         }
         self.remove_record();
         self.accept(&observed, began.elapsed())
@@ -112,21 +117,28 @@ impl Recovery<'_> {
         &self,
         observed: &ObservedCluster,
     ) -> Result<(), Failure> {
-        for host in &self.unsurveyed {
-            let member = host.member.as_ref().and_then(|it| member_at(observed, &it.peer_urls));
-            if member.is_some_and(|member| !member.is_serving() && !member.is_unchecked) {
-                let message = format!(
-                    "the cluster is serving requests, but a member is still down: {}",
-                    host.describe()
-                );
-                let remedy = advice!(
-                    "when that host is reachable with ssh, run ",
-                    self.same_hosts().purpose("recover the remaining member")
-                );
-                return Err(Failure::new(Code::Failed, message).remedy(remedy));
-            }
+        let down = self.unsurveyed_down(observed);
+        if down.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let reasons: Vec<_> = down.iter().map(|host| host.describe()).collect();
+        let message = format!(
+            "the cluster is serving requests, but a member is still down: {}",
+            reasons.join("\n")
+        );
+        let names: Vec<_> = down.iter().flat_map(|host| &host.member).map(Voter::label).collect();
+        let reach = "run this command again when the hosts are reachable with ssh, or give their \
+                     destinations";
+        Err(Failure::new(Code::Failed, message).remedy(self.absent_hosts_remedy(reach, &names)))
+    }
+
+    /// The hosts that could not be asked, and whose members are down.
+    pub(super) fn unsurveyed_down(&self, observed: &ObservedCluster) -> Vec<&UnsurveyedHost> {
+        let is_down = |host: &&UnsurveyedHost| {
+            let member = host.member.as_ref().and_then(|it| member_at(observed, &it.peer_urls));
+            member.is_some_and(|member| !is_available(member))
+        };
+        self.unsurveyed.iter().filter(is_down).collect()
     }
 
     /// Waits for a quorum that includes the members of the hosts at the indexes `expected`. Other

@@ -1,6 +1,6 @@
 //! Finds the hosts of a recovery: those that the user named, and those of the other members.
 
-use super::absent::voters_of_cluster;
+use super::absent::{identify, voters_of_cluster};
 use super::addresses::is_listening;
 use super::options::HostOptions;
 use super::routes::{LocalSettings, Routes};
@@ -10,10 +10,12 @@ use super::{Recovery, host_facts, in_parallel};
 use crate::advice::flags::PeerList;
 use crate::health::ObservedMember;
 use crate::member::{HostReport, HostStep, LocalMember, MemberOptions, data_dir, recorded_peers};
+use crate::participant;
 use crate::plan::recover::{Voter, can_form_quorum, omitted_voters};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::ConnectOptions;
+use rekindle_os::advice;
 use rekindle_os::hosts::{LOCAL_HOST, MemberHost, destinations};
 use rekindle_protocol::exit::Code;
 use std::time::Duration;
@@ -38,9 +40,10 @@ impl UnsurveyedHost {
     }
 }
 
-/// The best knowledge of the cluster's voting members.
+/// The best knowledge of the cluster's members.
 struct Roster {
     voters: Vec<Voter>,
+    learners: Vec<Voter>,
     /// Whether only the backup lists them. It may belong to another cluster.
     is_from_backup: bool,
 }
@@ -158,7 +161,7 @@ impl Recovery<'_> {
         Ok(!is_foreign && can_form_quorum(omitted, roster.voters.len()))
     }
 
-    /// Adds the hosts of the voters that `reports` lacks. A host's data may list further voters, so
+    /// Adds the hosts of the members that `reports` lacks. A host's data may list further ones, so
     /// the search repeats until it finds none.
     pub(super) fn connect_to_other_members(
         &mut self,
@@ -169,7 +172,19 @@ impl Recovery<'_> {
         self.unsurveyed.retain(|host| host.member.is_none());
         let mut tried: Vec<Voter> = Vec::new();
         let voters = loop {
-            let Roster { voters, is_from_backup } = self.roster(reports, backup)?;
+            let Roster { mut voters, learners, is_from_backup } = self.roster(reports, backup)?;
+            self.learners.clone_from(&learners);
+            voters.extend(learners);
+            if is_from_backup {
+                // A member may have joined since the last base backup.
+                let mut configured = participant::configured_members(self.context);
+                configured.retain(|it| {
+                    !voters
+                        .iter()
+                        .any(|voter| voter.has_any_url(&it.peer_urls) || voter.name == it.name)
+                });
+                voters.extend(configured);
+            }
             let mut missing = omitted_voters(&host_facts(reports), &voters, is_listening);
             if voters.is_empty() || (is_from_backup && named > 0 && missing.len() == voters.len()) {
                 return self.ensure_hosts_are_named();
@@ -228,35 +243,43 @@ impl Recovery<'_> {
             "cannot find the hosts: no member answers, and neither this host's data nor the backup \
              lists the members of this host's cluster",
         )
-        .remedy("add --host for each member's host, and --host here for this one"))
+        .remedy(advice!(
+            "name the host of each member, and `here` for this one: ",
+            self.with_named_hosts()
+        )))
     }
 
-    /// The newest list of voters in the running cluster, the hosts' data and the backup.
+    /// The newest list of members in the running cluster, the hosts' data and the backup.
     fn roster(
         &self,
         reports: &[HostReport],
         backup: Option<&RecoveryBackup>,
     ) -> Result<Roster, Failure> {
-        let (observed, _) = self.observe()?;
-        let listed = voters_of_cluster(&observed);
+        let observed = self.first_observation()?;
+        let learners = observed.members.iter().filter(|it| it.is_listed() && !it.is_voter);
+        let roster = |voters: &[Voter], learners: &[Voter], is_from_backup| Roster {
+            voters: voters.to_vec(),
+            learners: learners.to_vec(),
+            is_from_backup,
+        };
+        let listed =
+            roster(&voters_of_cluster(observed), &Vec::from_iter(learners.map(identify)), false);
         // A single member may have started empty, as a cluster of its own.
-        if listed.len() > 1 && observed.members.iter().any(ObservedMember::is_serving) {
-            return Ok(Roster { voters: listed, is_from_backup: false });
+        if listed.voters.len() > 1 && observed.members.iter().any(ObservedMember::is_serving) {
+            return Ok(listed);
         }
         let statuses = observed.members.iter().filter_map(|member| member.status());
         let running = statuses.map(|status| status.header.revision).max().unwrap_or_default();
-        let of_backup = backup.into_iter().flat_map(|backup| &backup.voters);
-        let of_backup = of_backup.map(|at| ((at.revision, (0, 0)), &at.voters.likely, true));
-        let of_hosts = reports.iter().filter_map(|report| report.data.as_ref());
-        let of_hosts = of_hosts
-            .map(|data| ((data.revision, data.to_facts().last_entry), &data.members, false));
-        let of_cluster = ((running, (u64::MAX, 0)), &listed, false);
-        let lists = of_backup.chain(of_hosts).chain([of_cluster]);
-        let newest = lists.filter(|(_, voters, _)| !voters.is_empty()).max_by_key(|(age, ..)| *age);
-        Ok(match newest {
-            Some((_, voters, is_from_backup)) => Roster { voters: voters.clone(), is_from_backup },
-            None => Roster { voters: self.peers_in_damaged_data(), is_from_backup: false },
-        })
+        let of_backup = backup.into_iter().flat_map(|backup| &backup.voters).map(|at| {
+            ((at.revision, (0, 0)), roster(&at.voters.likely, &at.voters.learners, true))
+        });
+        let of_hosts = reports.iter().filter_map(|report| report.data.as_ref()).map(|data| {
+            let age = (data.revision, data.to_facts().last_entry);
+            (age, roster(&data.members, &data.learners, false))
+        });
+        let lists = of_backup.chain(of_hosts).chain([((running, (u64::MAX, 0)), listed)]);
+        let newest = lists.filter(|(_, it)| !it.voters.is_empty()).max_by_key(|(age, _)| *age);
+        Ok(newest.map_or_else(|| roster(&self.peers_in_damaged_data(), &[], false), |(_, it)| it))
     }
 
     /// The members that this host's data still names, if it is too damaged for a report.

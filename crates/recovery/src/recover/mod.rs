@@ -6,9 +6,11 @@
 mod absent;
 mod addresses;
 mod compaction;
+mod endpoints;
 mod finish;
 mod hosts;
 mod identities;
+mod membership;
 mod offline;
 mod options;
 mod plan;
@@ -146,6 +148,8 @@ struct Recovery<'a> {
     was_serving: AtomicBool,
     calls: CallRunner,
     client: Client,
+    /// Whether the settings name only one endpoint.
+    has_one_endpoint: bool,
     /// Whether any host has been changed, so that the recovery can be resumed or rolled back.
     has_begun: AtomicBool,
     /// Description of the last step that this run completed on all hosts.
@@ -154,8 +158,10 @@ struct Recovery<'a> {
     stopped_to_inspect: AtomicBool,
     /// Whether restored data is in place on any host, so that clients may have written to it.
     is_activated: AtomicBool,
-    /// The voters that the cluster listed before anything was stopped.
-    listed_voters: OnceLock<Vec<Voter>>,
+    /// The cluster before anything was stopped.
+    first_observed: OnceLock<ObservedCluster>,
+    /// The members that do not vote.
+    learners: Vec<Voter>,
     /// The members that the hosts have started. A host with an older binary does not report a restored one.
     started: Mutex<Vec<MemberIdentity>>,
 }
@@ -201,7 +207,7 @@ impl<'a> Recovery<'a> {
             resolved: local.as_ref(),
             forwarded_etcd: forwarded_etcd(&given.connect),
         };
-        let routes = Routes::new(context, &options.hosts, settings)?;
+        let mut routes = Routes::new(context, &options.hosts, settings)?;
         let client = connect_to_members(context, &options).map_err(|failure| {
             // The refusal of a host to take part matters more than a connection error.
             let first = options.hosts.targets.first().map_or(LOCAL_HOST, String::as_str);
@@ -209,6 +215,7 @@ impl<'a> Recovery<'a> {
             let refusal = routes.connect(first, &look, |_| true).err();
             refusal.filter(|it| it.code == Code::Refused).unwrap_or(failure)
         })?;
+        routes.login = client.credentials().cloned();
         Ok(Self {
             context,
             has_begun: AtomicBool::new(options.interrupted.id.is_some()),
@@ -221,17 +228,20 @@ impl<'a> Recovery<'a> {
             unsurveyed: Vec::new(),
             was_serving: AtomicBool::new(false),
             calls: context.calls()?,
+            has_one_endpoint: client.members().len() == 1,
             client,
             last_step: Mutex::default(),
             stopped_to_inspect: AtomicBool::new(false),
             is_activated: AtomicBool::new(false),
-            listed_voters: OnceLock::new(),
+            first_observed: OnceLock::new(),
+            learners: Vec::new(),
             started: Mutex::default(),
         })
     }
 
     fn run(mut self) -> Result<(), Failure> {
         let mut reports = self.connect_to_named_hosts()?;
+        self.find_running_members()?;
         let has_begun = |reports: &[HostReport]| reports.iter().any(|it| it.ran.is_some());
         if has_begun(&reports) || self.options.interrupted.rollback {
             self.complete_hosts_of_earlier_run(&mut reports)?;
@@ -290,6 +300,14 @@ impl<'a> Recovery<'a> {
         let observed = self.calls.wait(async { Ok::<_, Failure>(observed.await) })?;
         let health = evaluate(&observed);
         Ok((observed, health))
+    }
+
+    fn first_observation(&self) -> Result<&ObservedCluster, Failure> {
+        if let Some(observed) = self.first_observed.get() {
+            return Ok(observed);
+        }
+        let (observed, _) = self.observe()?;
+        Ok(self.first_observed.get_or_init(|| observed))
     }
 
     /// Stops running members if the choice of source depends on their data, which is final only

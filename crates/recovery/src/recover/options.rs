@@ -101,8 +101,9 @@ pub struct HostOptions {
     /// is the default if the other members could form a quorum
     #[arg(long, help_heading = "Hosts")]
     pub all_members: bool,
-    /// ssh destination of a member's host, or `here` for this host. Repeat it for each host
-    #[arg(long = "host", value_name = "TARGET", help_heading = "Hosts")]
+    /// ssh destination of a member's host, or `here` for this host. Repeat it for each host, or
+    /// separate the hosts by commas
+    #[arg(long = "host", value_name = "TARGET", value_delimiter = ',', help_heading = "Hosts")]
     pub targets: Vec<String>,
     /// Command that connects to the other hosts
     #[arg(
@@ -185,7 +186,7 @@ pub struct OfflineOptions {
 #[derive(Clone, Debug, Default, Args)]
 pub struct LostMemberOptions {
     /// Recover without this member (name, peer URL or ID). Its etcd must be stopped and must never
-    /// start again
+    /// start again. With --all-members, it is also removed from a cluster that has a quorum
     #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
     pub excluded: Vec<String>,
     /// Declare that the hosts of these members are permanently switched off, so that automatic

@@ -11,7 +11,6 @@ use crate::member::{HostReport, Obstacle};
 use crate::plan::recover::RecoverySource;
 use crate::remedy::{Action, Host};
 use rekindle_ops::error::Failure;
-use rekindle_os::advice;
 
 /// A recovery to check.
 struct Proposal<'a> {
@@ -96,26 +95,30 @@ fn cluster_is_not_serving(it: &Proposal<'_>) -> Result<(), Failure> {
     }
     let Some(revision) = it.survey.serving.clone()? else { return Ok(()) };
     if let Some(backup) = it.survey.backup().filter(|backup| backup.revision > revision) {
-        return Err(Failure::refused(format!(
-            "the cluster is serving requests at revision {revision}, but the backup has revision \
-             {}. The cluster was started empty or from older data",
-            backup.revision
-        ))
-        .remedy("add --allow-healthy-cluster to restore the cluster from the backup"));
+        return Err(it.recovery.outdated_cluster_failure(revision, "the backup", backup.revision));
     }
+    let failure =
+        Failure::refused(format!("the cluster is serving requests (revision {revision})"));
     let restore = "To restore from a backup anyway, add --allow-healthy-cluster";
-    let remedy = if it.recovery.options.hosts.all_members {
-        advice!(restore)
+    let Recovery { options, .. } = it.recovery;
+    // Only a user who chose the source wants to replace a healthy cluster.
+    if it.restores() || options.data.from.is_some() {
+        let failure = failure.remedy("add --allow-healthy-cluster to replace its data anyway");
+        return Err(
+            failure.or_again_with(["--allow-healthy-cluster"], "replace the cluster's data")
+        );
+    }
+    let remedy = if options.hosts.all_members {
+        remedy!["run ", Action::Doctor, " to see whether a problem remains. ", restore]
     } else {
-        it.recovery.advise(&remedy![
+        remedy![
             "run ",
             Action::ReplaceOther.on(Host::OfMember),
             " if only one member is lost. A replacement loses no data. ",
             restore
-        ])
+        ]
     };
-    Err(Failure::refused(format!("the cluster is serving requests (revision {revision})"))
-        .remedy(remedy))
+    Err(failure.remedy(it.recovery.advise(&remedy)))
 }
 
 /// A restore would drop the member of such a host. A start needs a quorum without it.

@@ -179,9 +179,11 @@ impl Recovery<'_> {
                     from("start").purpose("start the members with their data")
                 ))
             }
+            NoSource::NoData if !self.unsurveyed.is_empty() => self.unsurveyed_failure(),
             NoSource::NoData => Failure::refused(
                 "nothing to recover from: no host has intact data, and no backup was given",
             )
+            .of_kind(FailureKind::NothingToRecover)
             .remedy(self.no_data_remedy(reports)),
         }
     }
@@ -238,20 +240,69 @@ impl Recovery<'_> {
         let members = self.unsurveyed.iter().filter_map(|host| host.member.as_ref());
         let mut names: Vec<_> = members.map(Voter::label).collect();
         names.sort_unstable();
-        let flags =
-            names.iter().map(|name| format!("--exclude-member {}", quote_for_display(name)));
-        let without = self.same_command().args(names.iter().map(|it| flag("exclude-member", it)));
-        let text = format!(
-            "make these hosts reachable with ssh, or give their destinations with --host. If they \
-             are permanently switched off, add --all-members {}",
-            flags.collect::<Vec<_>>().join(" ")
-        );
         Failure::refused(format!(
             "risk of two clusters: members that are not stopped may keep accepting writes, or have \
              newer data\n{}",
             reasons.join("\n")
         ))
-        .remedy(Advice::from(text).describing([without.purpose("recover without these members")]))
+        .remedy(self.absent_hosts_remedy(
+            "make these hosts reachable with ssh, or give their destinations",
+            &names,
+        ))
+    }
+
+    /// The choices for the members `names`, whose hosts take no part. `reach` begins the text.
+    pub(super) fn absent_hosts_remedy(&self, reach: &str, names: &[String]) -> Advice {
+        let flags =
+            names.iter().map(|name| format!("--exclude-member {}", quote_for_display(name)));
+        let all = if self.options.hosts.all_members { "--all-members " } else { "" };
+        let text = format!(
+            "{reach} with --host. If those hosts are permanently switched off, add {all}{}",
+            flags.collect::<Vec<_>>().join(" ")
+        );
+        let without = self.same_command().optional_flag("--from", self.options.data.from.as_ref());
+        let without = without.args(names.iter().map(|it| flag("exclude-member", it)));
+        let named = self.options.hosts.targets.is_empty().then(|| self.with_named_hosts());
+        Advice::from(text)
+            .describing(named)
+            .describing([without.purpose("recover without these members")])
+    }
+
+    /// The current command, for hosts that the user names.
+    pub(super) fn with_named_hosts(&self) -> Suggestion {
+        let command = self.same_command().optional_flag("--from", self.options.data.from.as_ref());
+        command.input_flag("--host", input::HOSTS).purpose("recover the members on these hosts")
+    }
+
+    /// Adds the command for the recommended one among the restore points that `failure` lists.
+    pub(super) fn with_recommended_point(&self, failure: Failure) -> Failure {
+        let point = failure.candidates.iter().find(|candidate| candidate.recommended);
+        let Some((point, archive)) = point.zip(self.context.only_archive()) else { return failure };
+        let command = self.same_hosts().location(format!("{archive}@{}", point.point));
+        let command = command.args(self.options.policy_flags());
+        let suggestion = command.purpose("recover the cluster from the recommended restore point");
+        Failure {
+            remedy: Some(failure.remedy.unwrap_or_default().describing([suggestion])),
+            ..failure
+        }
+    }
+
+    /// The refusal to keep a cluster at `revision`, because `source` has the higher one `newer`.
+    pub(super) fn outdated_cluster_failure(
+        &self,
+        revision: i64,
+        source: &str,
+        newer: i64,
+    ) -> Failure {
+        let again = self.same_command().arg("--allow-healthy-cluster");
+        let remedy = Advice::from(format!(
+            "add --allow-healthy-cluster to restore the cluster from {source}"
+        ));
+        Failure::refused(format!(
+            "the cluster is serving requests at revision {revision}, but {source} has revision \
+             {newer}. The cluster was started empty or from older data"
+        ))
+        .remedy(remedy.describing([again.purpose(Action::RecoverNewest.purpose())]))
     }
 
     /// The refusal to restore `choice` while another source may be newer.

@@ -1,18 +1,26 @@
-//! Brings back the members that are missing from a cluster with a quorum. Nothing is restored.
+//! Plans the repair of a cluster that has a quorum but lacks members. Nothing is restored.
 
+use super::Recovery;
+use super::finish::{is_missing, member_at};
+use super::hosts::UnsurveyedHost;
+use super::report::member_source_label;
 use super::survey::Survey;
-use super::{Recovery, finish};
-use crate::health::ObservedCluster;
-use crate::member::{HostReport, HostStep, MemberDataReport, Obstacle};
+use crate::acceptance::serving_voters;
+use crate::health::{ObservedCluster, ObservedMember};
+use crate::member::{HostReport, MemberDataReport, Obstacle};
 use crate::plan::recover::{MemberRepair, choose_repair};
-use crate::replace::{ReplaceOptions, can_take_over, replace};
+use crate::replace::can_take_over;
 use rekindle_ops::error::Failure;
 use rekindle_os::text::escape_controls;
 use std::fmt::Write;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// Timeout for a new member to catch up with the cluster. It is the default of `replace`.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_hours(1);
+const IF_REJECTED: &str = ", and will be replaced only if etcd exits";
+
+fn is_named_corrupt(observed: &ObservedCluster, report: &HostReport) -> bool {
+    let id = member_at(observed, &report.peer_urls).and_then(|member| member.id);
+    id.is_some_and(|id| observed.corrupt_minority().contains(&id))
+}
 
 impl Recovery<'_> {
     /// Starts or replaces the members that a serving cluster lacks. Returns false if the survey
@@ -31,21 +39,60 @@ impl Recovery<'_> {
             return Ok(false);
         }
         let (observed, _) = self.observe()?;
-        let is_missing = |report: &HostReport| finish::is_missing(&observed, report);
-        if observed.revision().is_none() || !survey.reports.iter().any(is_missing) {
+        let needs_repair = |observed: &ObservedCluster, report: &HostReport| {
+            is_missing(observed, report) || is_named_corrupt(observed, report)
+        };
+        let is_whole = !survey.reports.iter().any(|it| needs_repair(&observed, it))
+            && self.excluded_members(&observed, &survey.reports).is_empty();
+        if observed.revision().is_none() || is_whole {
             return self.ensure_unsurveyed_serve(&observed).map(|()| false);
         }
         let reports = self.inspect_hosts(None, true)?;
+        self.ensure_no_host_is_ahead(&observed, &reports)?;
         let facts = |report: &HostReport| report.data.as_ref().map(MemberDataReport::to_facts);
-        let serving: Vec<_> =
-            reports.iter().filter(|it| !is_missing(it)).filter_map(facts).collect();
+        let healthy = reports.iter().filter(|it| !needs_repair(&observed, it));
+        let healthy: Vec<_> = healthy.filter_map(facts).collect();
         let listed: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
-        let repairs = reports.iter().enumerate().filter(|(_, report)| is_missing(report));
-        let repairs: Vec<_> = repairs
-            .map(|(at, it)| (at, choose_repair(facts(it).as_ref(), it.runs, &listed, &serving)))
-            .collect();
-        self.context.print(&self.repair_plan(&reports, &repairs, revision))?;
+        let choose = |it: &HostReport| {
+            let data = facts(it).filter(|_| !is_named_corrupt(&observed, it));
+            choose_repair(data.as_ref(), it.runs, &listed, &healthy)
+        };
+        let repairs = reports.iter().enumerate().filter(|(_, it)| needs_repair(&observed, it));
+        let repairs: Vec<_> = repairs.map(|(at, it)| (at, choose(it))).collect();
+        self.context.print(&self.repair_plan(&observed, &reports, &repairs, revision))?;
         self.repair(&observed, &reports, &repairs).map(|()| true)
+    }
+
+    /// Refuses if a host has committed writes that the healthy members lack. A restored cluster
+    /// may lack those of its predecessor on purpose.
+    fn ensure_no_host_is_ahead(
+        &self,
+        observed: &ObservedCluster,
+        reports: &[HostReport],
+    ) -> Result<(), Failure> {
+        let corrupt = observed.corrupt_minority();
+        let healthy = observed.members.iter().filter(|it| it.is_serving());
+        let healthy = healthy.filter(|it| it.id.is_none_or(|id| !corrupt.contains(&id)));
+        let statuses = healthy.clone().filter_map(ObservedMember::status);
+        let is_restored = statuses.clone().any(|status| observed.shows_restore(status));
+        let own = reports.iter().filter_map(|report| Some((report, report.data.as_ref()?)));
+        let own =
+            own.filter(|(_, it)| !is_restored || Some(it.to_facts().cluster) == observed.cluster);
+        let Some((report, data)) = own.max_by_key(|(_, data)| data.revision) else { return Ok(()) };
+        if statuses.clone().any(|status| status.header.revision >= data.revision) {
+            return Ok(());
+        }
+        // The cluster may have advanced since it was observed.
+        let client = serving_voters(&self.client, healthy)?;
+        let revision = self.calls.wait(client.linearizable_revision())?;
+        if data.revision <= revision {
+            return Ok(());
+        }
+        Err(self.outdated_cluster_failure(
+            revision,
+            &member_source_label(&report.name),
+            data.revision,
+        ))
     }
 
     fn repair(
@@ -54,87 +101,18 @@ impl Recovery<'_> {
         reports: &[HostReport],
         repairs: &[(usize, MemberRepair)],
     ) -> Result<(), Failure> {
-        let hosts_to = |wanted| {
-            let repairs = repairs.iter().filter(move |(_, repair)| *repair == wanted);
-            repairs.map(|(at, _)| *at).collect::<Vec<_>>()
-        };
-        let (stopped, lost) = (hosts_to(MemberRepair::Start), hosts_to(MemberRepair::Replace));
+        let (lost, kept): (Vec<_>, Vec<_>) =
+            repairs.iter().partition(|(_, repair)| *repair == MemberRepair::Replace);
+        let [lost, kept] = [lost, kept].map(|it| Vec::from_iter(it.iter().map(|(at, _)| *at)));
         self.ensure_repairable(reports, repairs)?;
-        // etcd may refuse a new member until the stopped ones are back.
-        if stopped.is_empty() {
-            lost.iter().try_for_each(|at| self.run_replace(*at, observed, true))?;
-        }
+        self.check_membership_changes(observed, reports, &kept, &lost)?;
         if self.options.dry_run {
             return Ok(());
         }
         self.confirm("The members will be recovered as shown above.")?;
         let began = Instant::now();
-        for at in &stopped {
-            let host = &self.hosts[*at];
-            self.context.info(format!("{}: starting etcd", host.name()));
-            host.run(&HostStep::Start { ready_timeout: self.options.ready_timeout }, None)?;
-        }
-        let observed = self.wait_until_serving(reports, &stopped)?;
-        self.replace_members(&lost, &observed)?;
-        let all: Vec<_> = (0..reports.len()).collect();
-        let observed = self.wait_until_serving(reports, &all)?;
+        let observed = self.complete_membership(reports, &kept, lost)?;
         self.accept(&observed, began.elapsed())
-    }
-
-    /// Replaces the members of the hosts at these indexes, one after the other.
-    pub(super) fn replace_members(
-        &self,
-        lost: &[usize],
-        observed: &ObservedCluster,
-    ) -> Result<(), Failure> {
-        for at in lost {
-            self.context.info(format!("{}: replacing the member", self.hosts[*at].name()));
-            self.run_replace(*at, observed, false).map_err(|failure| {
-                failure.with_progress("the other members keep serving requests")
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Runs `replace` on a host. It checks the quorum and etcd's rules for membership changes.
-    fn run_replace(
-        &self,
-        at: usize,
-        observed: &ObservedCluster,
-        dry_run: bool,
-    ) -> Result<(), Failure> {
-        let serving = observed.members.iter().filter(|member| member.is_serving());
-        let urls: Vec<_> = serving.flat_map(|member| member.client_urls.clone()).collect();
-        let endpoints = urls.join(",");
-        let ready_timeout = self.options.ready_timeout;
-        let host = &self.hosts[at];
-        if host.is_local() {
-            let mut connect = self.options.connect.clone();
-            connect.endpoints.get_or_insert(endpoints);
-            let member = self.options.member.clone();
-            let catch_up = CATCH_UP_TIMEOUT;
-            let options = ReplaceOptions {
-                member,
-                catch_up,
-                ready_timeout,
-                undo: false,
-                dry_run,
-                yes: true,
-                connect,
-            };
-            return replace(self.context, &options);
-        }
-        // Every release knows these names of the flags.
-        let args = [
-            format!("--endpoints={endpoints}"),
-            format!("--serves-within={}ms", ready_timeout.as_millis()),
-            (if dry_run { "--dry-run" } else { "--yes" }).to_owned(),
-        ];
-        let printed = host.run_command("replace", &args, !dry_run)?;
-        for line in String::from_utf8_lossy(&printed).lines().filter(|_| dry_run) {
-            self.context.print(&format!("  {}: {}\n", host.name(), escape_controls(line)))?;
-        }
-        Ok(())
     }
 
     /// A replacement continues its own fence, but no other operation may be unfinished.
@@ -158,6 +136,7 @@ impl Recovery<'_> {
 
     fn repair_plan(
         &self,
+        observed: &ObservedCluster,
         reports: &[HostReport],
         repairs: &[(usize, MemberRepair)],
         revision: i64,
@@ -169,9 +148,10 @@ impl Recovery<'_> {
         for (at, repair) in repairs {
             let report = &reports[*at];
             let action = match (repair, &report.fault) {
-                (MemberRepair::Start, _) => "will be started with its data".to_owned(),
-                (MemberRepair::Wait, _) => {
-                    "is running with intact data, and will not be changed".to_owned()
+                (MemberRepair::Start, _) => format!("will be started with its data{IF_REJECTED}"),
+                (MemberRepair::Wait, _) => format!("is running with intact data{IF_REJECTED}"),
+                (MemberRepair::Replace, _) if is_named_corrupt(observed, report) => {
+                    "will be replaced, because etcd's CORRUPT alarm names it".to_owned()
                 }
                 (MemberRepair::Replace, Some(fault)) => format!("will be replaced ({fault})"),
                 (MemberRepair::Replace, None) => {
@@ -181,8 +161,18 @@ impl Recovery<'_> {
             let (name, host) = (escape_controls(&report.name), self.hosts[*at].name());
             let _ = writeln!(text, "  {name} ({host}, {}): {action}", report.data_dir.display());
         }
-        for host in &self.unsurveyed {
-            let _ = writeln!(text, "  warning: {}", host.describe());
+        for member in self.excluded_members(observed, reports) {
+            let name = escape_controls(&member.label()).into_owned();
+            let _ = writeln!(
+                text,
+                "  {name}: will be removed from the cluster. Afterwards, remove its host from each configuration"
+            );
+        }
+        let replaces = repairs.iter().any(|(_, repair)| *repair == MemberRepair::Replace);
+        let promoted =
+            reports.iter().filter(|_| replaces).filter_map(|it| self.promotion_warning(it));
+        for warning in self.unsurveyed.iter().map(UnsurveyedHost::describe).chain(promoted) {
+            let _ = writeln!(text, "  warning: {warning}");
         }
         text
     }

@@ -5,6 +5,7 @@ use super::transport::{Route, Transport, is_program_missing};
 use crate::advice::flags::config_flags;
 use crate::host::ServiceManager;
 use crate::member::{HostReport, HostStep, LocalMember, MemberOptions};
+use rekindle_client::Credentials;
 use rekindle_ops::arguments::{Audience, ToArgs};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -33,6 +34,8 @@ pub(super) struct Routes {
     /// The commands to try on another host, in order.
     commands: Vec<RemoteCommand>,
     pub connect_timeout: Duration,
+    /// The etcd user for the hosts that have no configuration.
+    pub login: Option<Credentials>,
 }
 
 /// One way to run Rekindle on another host.
@@ -43,6 +46,7 @@ struct RemoteCommand {
     args: Vec<OsString>,
     /// The exit codes which mean that this command does not apply to the host.
     skipped_on: &'static [Code],
+    lacks_config: bool,
 }
 
 /// How this host's own member is described and reached.
@@ -87,6 +91,7 @@ impl Routes {
             guarded_ssh: OnceLock::new(),
             commands,
             connect_timeout: Duration::from_secs(15),
+            login: None,
         })
     }
 
@@ -134,6 +139,7 @@ impl Routes {
             target: target.to_owned(),
             command: command.program.clone(),
             args: command.args.clone(),
+            login: self.login.clone().filter(|_| command.lacks_config),
         };
         self.commands.iter().map(|command| (route(command), command.skipped_on)).collect()
     }
@@ -154,9 +160,11 @@ fn remote_commands(
         program: program.to_owned(),
         args: flag.map(OsString::from).into_iter().collect(),
         skipped_on,
+        lacks_config: program == bare,
     };
     if hosts.remote_command != DEFAULT_REMOTE_COMMAND {
-        return vec![command(&hosts.remote_command, forwarded.as_ref(), &[])];
+        let given = command(&hosts.remote_command, forwarded.as_ref(), &[]);
+        return vec![RemoteCommand { lacks_config: false, ..given }];
     }
     let mut commands = Vec::new();
     let config = config_flags(context);

@@ -75,6 +75,7 @@ impl Recovery<'_> {
                 .map_err(|failure| backup.as_ref().err().cloned().unwrap_or(failure))?;
             report::ensure_distinct(&reports)?;
         }
+        self.add_advertised_endpoints(&reports);
         self.is_activated.fetch_or(reports.iter().any(|report| report.opened), Ordering::Relaxed);
         if self.needs_delivery(&reports, opened(&backup)) {
             let delivery = self.deliver_journals(&reports);
@@ -124,7 +125,7 @@ impl Recovery<'_> {
                 || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
                 || selects_point(self.context, options)?;
             if is_fatal {
-                return Err(failure);
+                return Err(self.with_recommended_point(failure));
             }
             if !is_empty_archive(&failure) {
                 unread.push(with_subject("a backup cannot be opened", failure));

@@ -4,6 +4,7 @@
 use super::addresses;
 use crate::member::framing::{HEARTBEAT, copy_frames, parse_reply};
 use crate::member::{HostReport, HostStep};
+use rekindle_client::Credentials;
 use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
 use rekindle_ops::arguments::{Audience, ToArgs};
 use rekindle_ops::context::Context;
@@ -17,7 +18,7 @@ use rekindle_protocol::suggestion::Suggestion;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -27,6 +28,11 @@ use std::time::Duration;
 
 /// How long a host that has sent a heartbeat may be silent before it counts as unreachable.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 60 });
+
+/// Runs its arguments with the etcd user and password from standard input. In a command line, other
+/// users could read them.
+const WITH_LOGIN: &str = "sh -c 'IFS= read -r ETCDCTL_USER; IFS= read -r ETCDCTL_PASSWORD; \
+                          export ETCDCTL_USER ETCDCTL_PASSWORD; exec \"$@\"' sh ";
 
 /// Runs steps on one host.
 #[derive(Debug)]
@@ -43,7 +49,13 @@ pub(super) enum Route {
     /// The local host, with extra arguments and environment variables for the program.
     Local { program: PathBuf, args: Vec<OsString>, env: Vec<(&'static str, String)> },
     /// A remote host, reached through ssh.
-    Ssh { ssh: Vec<String>, target: String, command: String, args: Vec<OsString> },
+    Ssh {
+        ssh: Vec<String>,
+        target: String,
+        command: String,
+        args: Vec<OsString>,
+        login: Option<Credentials>,
+    },
 }
 
 impl Transport {
@@ -91,16 +103,21 @@ impl Transport {
         self.locate(command.purpose(purpose))
     }
 
-    /// Builds the command that runs `subcommand` for this host's member.
-    fn command(&self, subcommand: &str, step: &[OsString]) -> Command {
+    /// Builds the command that runs `subcommand` for this host's member. Without `stdin`, it is one
+    /// that queries the cluster, and gets the route's login.
+    fn command(&self, subcommand: &str, step: &[OsString], stdin: Option<Stdio>) -> Command {
         match &self.route {
             Route::Local { program, args, env } => {
                 let mut command = Command::new(program);
                 command.envs(env.iter().cloned());
-                command.arg(subcommand).args(args).args(step);
+                command
+                    .arg(subcommand)
+                    .args(args)
+                    .args(step)
+                    .stdin(stdin.unwrap_or_else(Stdio::null));
                 command
             }
-            Route::Ssh { ssh, target, command: remote, args } => {
+            Route::Ssh { ssh, target, command: remote, args, login } => {
                 let mut command = Command::new(&ssh[0]);
                 command.args(&ssh[1..]).arg(target);
                 let quoted: Vec<_> = args
@@ -108,7 +125,10 @@ impl Transport {
                     .chain(step)
                     .map(|arg| shell_quote(&arg.to_string_lossy()))
                     .collect();
-                command.arg(format!("{remote} {subcommand} {}", quoted.join(" ")));
+                let login = login.as_ref().filter(|_| stdin.is_none()).and_then(login_input);
+                let prefix = if login.is_some() { WITH_LOGIN } else { "" };
+                command.arg(format!("{prefix}{remote} {subcommand} {}", quoted.join(" ")));
+                command.stdin(stdin.or(login).unwrap_or_else(Stdio::null));
                 command
             }
         }
@@ -136,7 +156,7 @@ impl Transport {
         is_shown: bool,
     ) -> Result<Vec<u8>, Failure> {
         let args: Vec<_> = args.iter().map(OsString::from).collect();
-        self.spawn(self.command(subcommand, &args), Stdio::null(), is_shown, read_all)
+        self.spawn(self.command(subcommand, &args, None), is_shown, read_all)
     }
 
     /// Runs a step, and passes its standard output to `read`.
@@ -156,18 +176,17 @@ impl Transport {
         }
         // What a host prints during a look is ssh's banner, or repeats its failure.
         let is_shown = !matches!(step, HostStep::Look { .. });
-        self.spawn(self.command("on-host", &args), stdin, is_shown, read)
+        self.spawn(self.command("on-host", &args, is_shown.then_some(stdin)), is_shown, read)
     }
 
     /// Runs a command to its end. If `is_shown`, its standard error is forwarded.
     fn spawn<T: Send + 'static>(
         &self,
         mut command: Command,
-        stdin: Stdio,
         is_shown: bool,
         read: impl FnOnce(ChildStdout) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
-        command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         // A separate process group lets a running step finish when the user presses Ctrl-C.
         let mut child = command.process_group(0).spawn().map_err(|error| {
             self.failure(format!("cannot run {:?}: {error}", command.get_program()))
@@ -316,6 +335,15 @@ pub(super) fn is_program_missing(failure: &Failure) -> bool {
     (failure.code, failure.kind) == (Code::Failed, FailureKind::NotFound)
 }
 
+/// The input of [`WITH_LOGIN`]. `None` unless it is two lines that fit into a pipe.
+fn login_input(login: &Credentials) -> Option<Stdio> {
+    const PIPE_BYTES_MIN: usize = 4096;
+    let text = format!("{}\n{}\n", login.user(), login.password());
+    let fits = text.len() <= PIPE_BYTES_MIN && text.matches('\n').count() == 2;
+    let (reader, mut writer) = std::io::pipe().ok().filter(|_| fits)?;
+    writer.write_all(text.as_bytes()).ok().map(|()| reader.into())
+}
+
 fn read_all(mut stdout: ChildStdout) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     stdout.read_to_end(&mut bytes).map(|_| bytes)
@@ -342,6 +370,7 @@ mod tests {
     fn over_ssh(ssh: &[&str], command: &str) -> Transport {
         let ssh = ssh.iter().map(ToString::to_string).collect();
         let route = Route::Ssh {
+            login: None,
             ssh,
             target: "h1".to_owned(),
             command: command.to_owned(),

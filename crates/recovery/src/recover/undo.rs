@@ -47,7 +47,8 @@ impl Recovery<'_> {
                  all writes since the recovery from the cluster. The current data would be moved \
                  aside"
             ))
-            .remedy("add --allow-healthy-cluster to roll back anyway"));
+            .remedy("add --allow-healthy-cluster to roll back anyway")
+            .or_again_with(["--allow-healthy-cluster"], Action::RecoverRollback.purpose()));
         }
         if self.options.dry_run {
             return Ok(());

@@ -76,7 +76,8 @@ impl Recovery<'_> {
                     "if the WAL is intact, add --etcd FILE with an etcd binary of the cluster's \
                      version on that host (from the etcd release or container image). To continue \
                      without the rest of the WAL, add --allow-wal-loss",
-                ))
+                )
+                .or_again_with(["--allow-wal-loss"], "recover without the rest of the WAL"))
             }
             _ => Ok(()),
         }

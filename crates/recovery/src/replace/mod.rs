@@ -145,6 +145,29 @@ pub(crate) fn can_take_over(fence: &str) -> bool {
     fence.starts_with(FENCE_PREFIX) || fence.starts_with(participant::FENCE_PREFIX)
 }
 
+/// Retries a membership change until `is_done` holds. etcd rejects changes until its members have
+/// been connected for a few seconds.
+pub(crate) fn change_membership(
+    calls: &CallRunner,
+    change: impl Fn() -> Result<(), Failure>,
+    is_done: impl Fn() -> Result<bool, Failure>,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
+    loop {
+        match change() {
+            Err(failure) if failure.code == Code::Transient && Instant::now() < deadline => {
+                // Another client made the change first, or the response was lost.
+                if is_done().unwrap_or(false) {
+                    return Ok(());
+                }
+            }
+            Err(_) if is_done()? => return Ok(()),
+            changed => return changed,
+        }
+        calls.sleep(POLL_INTERVAL)?;
+    }
+}
+
 struct Replacement<'a> {
     context: &'a Context,
     local: LocalMember,
@@ -281,6 +304,13 @@ impl Replacement<'_> {
                         Error::Etcd { fault: EtcdFault::MemberNotFound, .. } => {
                             Failure::new(Code::Transient, error.to_string())
                         }
+                        Error::Etcd { fault: EtcdFault::TooManyLearners, .. } => {
+                            Failure::from(error).remedy(self.advise(&remedy![
+                                "promote or remove the other learner, and run this command again. ",
+                                Action::Recover,
+                                " promotes it, and then finishes the replacement"
+                            ]))
+                        }
                         error => error.into(),
                     })
                 };
@@ -313,27 +343,12 @@ impl Replacement<'_> {
         }
     }
 
-    /// Retries a membership change until `is_done` holds. etcd rejects changes until its members have
-    /// been connected for a few seconds.
     fn change_membership(
         &self,
         change: impl Fn() -> Result<(), Failure>,
         is_done: impl Fn(&[MemberInfo]) -> bool,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
-        loop {
-            match change() {
-                Err(failure) if failure.code == Code::Transient && Instant::now() < deadline => {
-                    // Another client made the change first, or the response was lost.
-                    if self.members().is_ok_and(|members| is_done(&members)) {
-                        return Ok(());
-                    }
-                }
-                Err(_) if is_done(&self.members()?) => return Ok(()),
-                changed => return changed,
-            }
-            self.sleep()?;
-        }
+        change_membership(&self.calls, change, || Ok(is_done(&self.members()?)))
     }
 
     /// The ID of an existing fence that a replacement may take over, or else a new ID.

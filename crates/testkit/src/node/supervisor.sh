@@ -2,6 +2,8 @@
 # Stand-in for the kubelet and for systemd. Runs the command in the other arguments while the file $1 exists, and restarts
 # it when that file changes. It backs off after each exit, and also while /run/back-off exists, until the file changes.
 set -m
+# Many nodes share few cores.
+export GOMAXPROCS=1 GOGC=400
 unit=$1 pid='' started='' delay=1 next=0
 shift
 # A read from this pipe is a pause that starts no process.
@@ -29,5 +31,5 @@ while :; do
         echo "$pid" >/run/etcd.pid
         delay=$((next == 0 ? 1 : delay < 8 ? delay * 2 : 8)) next=$((SECONDS + delay))
     fi
-    read -rt 0.05 -u 9
+    read -rt 0.1 -u 9
 done
