@@ -1,6 +1,7 @@
 //! Mutation testing with deliberately planted bugs. The test suite must detect each one.
 
 mod bugs;
+mod disasters;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,28 +19,35 @@ use bugs::{BUGS, Bug};
 pub const COMMAND: Command = Command {
     name: "planted",
     help: "
-Usage: cargo xtask planted [WORD...]
+Usage: cargo xtask planted [--disasters] [WORD...]
 
 Copies the files tracked by git to target/planted, plants one bug at a time there, and runs the
 tests that must detect it. Fails if any bug goes undetected. With WORDs, plants only the bugs whose
-name contains one of them. Takes a few minutes to start, then about half a minute per bug.",
+name contains one of them. Takes a few minutes to start, then about half a minute per bug.
+
+--disasters plants faults of the recovery procedures instead, and runs up to three seeds of the
+disaster test that can reach each. It requires root, and takes a few minutes per bug.",
     run,
 };
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     let mut words = Vec::new();
+    let mut runs_disasters = false;
     while let Some(arg) = args.next()? {
         match arg {
+            Arg::Long("disasters") => runs_disasters = true,
             Arg::Value(word) => words.push(word.to_string_lossy().into_owned()),
             other => return Err(other.unexpected().into()),
         }
     }
     let wanted =
         |bug: &&Bug| words.is_empty() || words.iter().any(|it| bug.name.contains(it.as_str()));
-    let bugs: Vec<_> = BUGS.iter().filter(wanted).collect();
-    let copy = Copy::make()?;
+    let all = if runs_disasters { disasters::BUGS } else { BUGS };
+    let bugs: Vec<_> = all.iter().filter(wanted).collect();
+    let copy = Copy::make(runs_disasters)?;
     // Tests that already fail without a bug cannot detect one.
-    for tests in bugs.iter().map(|bug| bug.tests).collect::<BTreeSet<_>>() {
+    let tests = bugs.iter().filter(|_| !runs_disasters).map(|bug| bug.tests);
+    for tests in tests.collect::<BTreeSet<_>>() {
         if copy.fail(tests)? {
             bail!("these tests fail without a planted bug: {}", tests.join(" "));
         }
@@ -59,10 +67,12 @@ fn run(mut args: Parser) -> Result<ExitCode> {
 /// A copy of the checkout in which bugs are planted.
 struct Copy {
     folder: PathBuf,
+    /// Whether a bug's tests are seeds of the disaster test.
+    runs_disasters: bool,
 }
 
 impl Copy {
-    fn make() -> Result<Self> {
+    fn make(runs_disasters: bool) -> Result<Self> {
         let folder = checkout::root().join("target/planted");
         let source = folder.join("checkout");
         if source.exists() {
@@ -84,7 +94,7 @@ impl Copy {
                 }
             }
         }
-        Ok(Self { folder })
+        Ok(Self { folder, runs_disasters })
     }
 
     fn cargo(&self) -> Process {
@@ -99,9 +109,26 @@ impl Copy {
         let path = self.folder.join("checkout").join(bug.file);
         let right = fs::read_to_string(&path).with_context(|| format!("reading {}", bug.file))?;
         fs::write(&path, plant(&right, bug)?)?;
-        let found = self.fail(bug.tests).with_context(|| format!("planting \"{}\"", bug.name));
+        let found =
+            if self.runs_disasters { self.fail_seeds(bug.tests) } else { self.fail(bug.tests) };
+        let found = found.with_context(|| format!("planting \"{}\"", bug.name));
         fs::write(&path, right)?;
         found
+    }
+
+    /// Returns whether the selected seeds fail with the copy's binary, and pass with the checkout's.
+    fn fail_seeds(&self, selection: &[&str]) -> Result<bool> {
+        let mut build = self.cargo();
+        build.args(["build", "--locked", "--quiet", "--bin", "rekindle"]).args(checkout::TESTED);
+        checkout::run_quietly(&mut build)?;
+        let args = [selection, &["--seeds=3"]].concat();
+        if xtask::disasters::pass(&self.folder.join("target/debug/rekindle"), &args)? {
+            return Ok(false);
+        }
+        if !xtask::disasters::pass(&checkout::build_workspace("rekindle")?, &args)? {
+            bail!("these seeds fail without a planted bug: {}", args.join(" "));
+        }
+        Ok(true)
     }
 
     /// Returns whether the tests fail. A build failure is an error and does not count as a
@@ -140,7 +167,7 @@ mod tests {
     /// Keeps the list of bugs in step with the code.
     #[test]
     fn every_bug_can_be_planted() {
-        for bug in BUGS {
+        for bug in BUGS.iter().chain(disasters::BUGS) {
             let planted = plant(&text_of(bug.file), bug).unwrap();
             assert_ne!(planted, text_of(bug.file), "{}", bug.name);
         }

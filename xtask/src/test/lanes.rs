@@ -115,8 +115,9 @@ fn real(filters: &[String]) -> Result<Count> {
     count_tests(cargo, Shown::ByLine)
 }
 
-/// The seeds of the disaster test that every run includes.
-const SEEDS: [&str; 1] = ["1"];
+/// The seeds of the disaster test that every run includes: two lost members beside a learner, two
+/// lost static pods, a changed password and key, and a rollback before the loss of all disks.
+const SEEDS: [&str; 4] = ["4", "9", "22", "24"];
 
 fn seeds(_: &[String]) -> Result<Count> {
     let rekindle = checkout::build_workspace("rekindle")?;

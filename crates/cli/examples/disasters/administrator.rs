@@ -295,8 +295,43 @@ impl<'a> Administrator<'a> {
             return Err(Invariant::Usable
                 .broken(format!("`{}` is refused, but its dry run passes", argv.join(" "))));
         }
+        if ending.output.contains("Recovered in")
+            && ending.code == Some(0)
+            && is_undisturbed
+            && self.seat.is_none()
+        {
+            self.check_success(argv)?;
+        }
         self.record(argv, &ending, began);
         Ok(ending)
+    }
+
+    /// After a recovery has succeeded, some cluster accepts writes, and has every member that it lists.
+    fn check_success(&self, argv: &[String]) -> Result<(), Violation> {
+        let world = self.episode.world;
+        let is_whole = |host: usize| {
+            let mut writer = Writer::new(world, host);
+            writer.write(0)?;
+            let list = writer
+                .call(async |client| client.member_list().await)
+                .map_err(|it| it.to_string())?;
+            let hosts = list
+                .members
+                .iter()
+                .filter_map(|member| self.host_named(&member.peer_urls.concat()));
+            let mut hosts = hosts.filter(|host| world.running().contains(host));
+            hosts.try_for_each(|host| {
+                Writer::new(world, host).role().map(drop).map_err(|why| format!("m{host}: {why}"))
+            })
+        };
+        let any_is_whole = || {
+            let results: Result<Vec<_>, ()> =
+                world.running().into_iter().map(|host| is_whole(host).err().ok_or(())).collect();
+            results.map_or(Ok(()), |reasons| Err(reasons.join("; ")))
+        };
+        poll(SECOND_THOUGHT, any_is_whole).map_err(|why| {
+            Invariant::Recovered.broken(format!("`{}` succeeded, but: {why}", argv.join(" ")))
+        })
     }
 
     fn record(&mut self, argv: &[String], ending: &Ending, began: Instant) {

@@ -79,7 +79,7 @@ impl Advisor<'_> {
                 .args(["--from=backup", "--allow-healthy-cluster"]),
             Action::RecoverFarthest => recover()
                 .input(path_or(topic.subject, input::ARCHIVE_AT_POINT))
-                .arg("--allow-healthy-cluster"),
+                .args(["--unless-newer", "--allow-healthy-cluster"]),
             Action::RecoverResume => resume(),
             Action::RecoverRollback => resume().arg("--rollback"),
             Action::RecoverSaved => self.recover().arg(snapshot),

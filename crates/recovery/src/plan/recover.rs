@@ -135,6 +135,13 @@ impl MemberData {
         }
     }
 
+    /// Whether this member of the cluster of `original` has started empty, as a cluster of its own.
+    /// The log of a restored cluster does not begin at index 1.
+    fn has_left(&self, original: &Self) -> bool {
+        let is_alone = self.voters.len() == 1 && original.voters.len() > 1;
+        is_alone && self.first_index == 1 && self.revision < original.revision
+    }
+
     /// Whether `member` may be a voter according to this data.
     fn may_be_voter(&self, member: u64) -> bool {
         self.voters.is_empty() || self.pending_conf_changes > 0 || self.voters.contains(&member)
@@ -225,8 +232,9 @@ pub(crate) fn choose_source(
     }
     // Without a quorum, the correct cluster is unknown. The other one may have restarted empty, or
     // may be a successor.
-    let clusters: BTreeSet<_> =
-        hosts.iter().filter_map(intact_data).map(|data| data.cluster).collect();
+    let is_stray = |data: &MemberData| best.is_some_and(|(_, best)| data.has_left(best));
+    let rivals = hosts.iter().filter_map(intact_data).filter(|data| !is_stray(data));
+    let clusters: BTreeSet<_> = rivals.map(|data| data.cluster).collect();
     if clusters.len() > 1 {
         return Err(NoSource::SeveralClusters);
     }
@@ -369,6 +377,25 @@ mod tests {
         // The data is a copy if the original member still listens.
         assert_eq!(omitted_voters(&moved, &voters, |_| true).len(), 5);
         assert_eq!(left(&[]), 5);
+    }
+
+    #[test]
+    fn a_quorum_that_lacks_committed_entries_is_not_started() {
+        let newest = || Some(MemberData { committed_index: 90, ..data() });
+        let ends_at = |index| Some(MemberData { last_entry: (2, index), ..data() });
+        let choose = |data| choose_source(&hosts(data), None);
+        assert_eq!(choose([ends_at(80), newest(), ends_at(80)]), Ok(RecoverySource::Host(1)));
+        assert_eq!(choose([ends_at(80), newest(), ends_at(90)]), Ok(RecoverySource::Restart));
+    }
+
+    #[test]
+    fn a_member_that_restarted_alone_is_no_rival() {
+        let alone =
+            MemberData { cluster: 2, voters: vec![0], revision: 6, last_entry: (2, 9), ..data() };
+        let restored = MemberData { first_index: 2, ..alone.clone() };
+        let choose = |other| choose_source(&hosts([Some(other), Some(data()), None]), None);
+        assert_eq!(choose(alone), Ok(RecoverySource::Host(1)));
+        assert_eq!(choose(restored), Err(NoSource::SeveralClusters));
     }
 
     #[test]

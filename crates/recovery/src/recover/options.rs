@@ -144,6 +144,9 @@ pub struct DataOptions {
     /// [default: the source that loses the least data]
     #[arg(long, value_name = "SOURCE")]
     pub from: Option<String>,
+    /// Restore the given restore point or snapshot only if no host has newer data
+    #[arg(long)]
+    pub unless_newer: bool,
     /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
     /// started on a copy of the data if the write-ahead log (WAL) has entries that Rekindle cannot
     /// apply itself [default: etcd in that host's PATH]
@@ -261,6 +264,7 @@ impl RecoverOptions {
     pub(super) fn policy_flags(&self) -> Vec<String> {
         let DataOptions {
             from: _,
+            unless_newer,
             etcd,
             allow_wal_loss,
             accept_loss,
@@ -276,6 +280,7 @@ impl RecoverOptions {
             .path("--etcd", etcd.as_ref())
             .path("--source-wal-dir", source_wal_dir.as_ref())
             .path("--spool", self.spool.directory())
+            .switch("--unless-newer", *unless_newer)
             .switch("--allow-wal-loss", *allow_wal_loss)
             .switch("--accept-loss", *accept_loss)
             .switch("--skip-hash-check", *skip_hash_check)

@@ -275,11 +275,14 @@ impl Recovery<'_> {
     }
 
     /// Adds the command for the recommended one among the restore points that `failure` lists.
-    pub(super) fn with_recommended_point(&self, failure: Failure) -> Failure {
+    /// Unless the user has chosen a point, that command still prefers newer data on a host.
+    pub(super) fn with_recommended_point(&self, failure: Failure, is_chosen: bool) -> Failure {
         let point = failure.candidates.iter().find(|candidate| candidate.recommended);
         let Some((point, archive)) = point.zip(self.context.only_archive()) else { return failure };
         let command = self.same_hosts().location(format!("{archive}@{}", point.point));
-        let command = command.args(self.options.policy_flags());
+        let mut options = self.options.clone();
+        options.data.unless_newer |= !is_chosen;
+        let command = command.args(options.policy_flags());
         let suggestion = command.purpose("recover the cluster from the recommended restore point");
         Failure {
             remedy: Some(failure.remedy.unwrap_or_default().describing([suggestion])),

@@ -90,7 +90,7 @@ pub(super) fn selects_point(context: &Context, options: &RecoverOptions) -> Resu
 }
 
 /// Whether the user named a restore point, which may be the latest.
-fn names_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
+pub(super) fn names_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
     let source = options.source.as_ref().filter(|source| !source.exists());
     let names_latest = source.is_some_and(|source| source.to_string_lossy().ends_with("@latest"));
     Ok(names_latest || options.point.moment.latest || selects_point(context, options)?)
@@ -129,6 +129,7 @@ impl RecoveryBackup {
         path: PathBuf,
     ) -> Result<Self, Failure> {
         let mut backup = Self::open_path(context, options, path)?;
+        backup.is_explicit &= !options.data.unless_newer;
         if let Some(label) = &options.interrupted.source_label {
             backup.name.clone_from(label);
         }

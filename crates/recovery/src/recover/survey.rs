@@ -1,7 +1,7 @@
 //! Collects what a recovery knows before it plans: the hosts, their data, the backup, and whether
 //! the cluster is serving requests.
 
-use super::source::{RecoveryBackup, selects_point};
+use super::source::{RecoveryBackup, names_point, selects_point};
 use super::{Recovery, report};
 use crate::member::{HostReport, HostStep};
 use rekindle_ops::error::{Failure, FailureKind};
@@ -125,7 +125,9 @@ impl Recovery<'_> {
                 || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
                 || selects_point(self.context, options)?;
             if is_fatal {
-                return Err(self.with_recommended_point(failure));
+                return Err(
+                    self.with_recommended_point(failure, names_point(self.context, options)?)
+                );
             }
             if !is_empty_archive(&failure) {
                 unread.push(with_subject("a backup cannot be opened", failure));

@@ -8,7 +8,7 @@ use std::fs;
 use std::process::Command;
 
 /// `recover` on the host of m0. The members share an address, so their names are the destinations.
-fn recover(scene: &Scene, more: &[&str]) -> Command {
+pub(super) fn recover(scene: &Scene, more: &[&str]) -> Command {
     let mut command = rekindle(["recover", "--yes", "--config", &scene.path("m0.yaml")]);
     command.args(scene.hosts_reached_by()).args(more).env("HOME", scene.path(""));
     command
@@ -21,7 +21,7 @@ fn advised(text: &str, containing: &str) -> String {
     command.unwrap_or_else(|| panic!("{text}")).to_owned()
 }
 
-fn make_unreachable(scene: &Scene, name: &str) {
+pub(super) fn make_unreachable(scene: &Scene, name: &str) {
     let script = format!("[ $NAME != {name} ] || {{ echo 'no route' >&2; exit 255; }}");
     scene.script("lie", &format!("{script}\nexec /bin/sh -c \"$1\""));
 }

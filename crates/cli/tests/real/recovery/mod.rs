@@ -10,6 +10,7 @@ mod harness;
 mod journal;
 mod learners;
 mod lies;
+mod membership;
 mod one_command;
 mod outcomes;
 mod over_ssh;

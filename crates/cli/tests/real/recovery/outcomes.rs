@@ -2,8 +2,8 @@
 
 use crate::harness::{Logged, done, rekindle};
 use crate::recovery::harness::{member, pasted};
+use crate::recovery::membership::raise_corrupt_alarm;
 use crate::recovery::scene::Scene;
-use rekindle_client::{Alarm, AlarmKind, Client, Config};
 use rekindle_testkit::etcd::Host;
 use std::fs;
 
@@ -13,14 +13,8 @@ fn replace_clears_the_corrupt_alarm_of_the_discarded_member() {
     let scene = Scene::new(3);
     let hosts = &scene.hosts;
     scene.fill(0, 5);
-    let member_id = u64::from_str_radix(&hosts.member_id(2), 16).unwrap();
     hosts.take_down(2, Host::end);
-    rekindle_testkit::install_crypto_provider();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let client = Client::new(Config::new([hosts.host(0).client_url.clone()])).unwrap();
-        client.raise(Alarm { member_id, kind: AlarmKind::Corrupt }).await.unwrap();
-    });
+    raise_corrupt_alarm(&scene, 2);
     let rejected = hosts.try_etcdctl(&["put", "key", "value"]).unwrap_err();
     assert!(rejected.contains("corrupt cluster"), "{rejected}");
 

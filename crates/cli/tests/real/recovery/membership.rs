@@ -1,0 +1,88 @@
+//! Tests of the repair of a cluster that has a quorum.
+
+use crate::harness::{done, exits, rekindle};
+use crate::recovery::all_members::{make_unreachable, recover};
+use crate::recovery::scene::Scene;
+use rekindle_client::{Alarm, AlarmKind, Client, Config};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Host, Hosts, Members};
+use std::fs;
+use std::process::Command;
+
+/// Raises the alarm through m0, for the member of another host.
+pub(super) fn raise_corrupt_alarm(scene: &Scene, host: usize) {
+    let member_id = u64::from_str_radix(&scene.hosts.member_id(host), 16).unwrap();
+    rekindle_testkit::install_crypto_provider();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = Client::new(Config::new([scene.hosts.host(0).client_url.clone()])).unwrap();
+        client.raise(Alarm { member_id, kind: AlarmKind::Corrupt }).await.unwrap();
+    });
+}
+
+/// The lines of `doctor` up to its first step.
+fn verdict(scene: &Scene) -> String {
+    let text = exits(10, rekindle(["doctor", "--config", &scene.path("m0.yaml")])).all();
+    text.split("\n\n").next().unwrap().to_owned()
+}
+
+#[test]
+fn replaces_the_running_member_that_a_corrupt_alarm_names() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    scene.save();
+    raise_corrupt_alarm(&scene, 2);
+    assert!(verdict(&scene).contains("`rekindle recover --all-members"));
+    let text = done(recover(&scene, &[]));
+    assert!(text.contains("because etcd's CORRUPT alarm names it"), "{text}");
+    assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
+    scene.has(5);
+}
+
+/// Older versions of etcd add no member while another is down.
+#[test]
+fn removes_an_excluded_member_before_it_replaces_others() {
+    let scene = Scene::of(Hosts::start(Version::V3_5_16, Members(5), true), None);
+    scene.fill(0, 5);
+    scene.hosts.take_down(3, Host::lose);
+    scene.hosts.take_down(4, Host::lose);
+    make_unreachable(&scene, "m4");
+    let text = exits(1, recover(&scene, &["--all-members", "--dry-run"])).all();
+    assert!(text.contains("--exclude-member m4"), "{text}");
+    let text = done(recover(&scene, &["--all-members", "--exclude-member=m4"]));
+    assert!(text.contains("m4: will be removed"), "{text}");
+    assert!(text.contains("4 of 4 members are available"), "{text}");
+}
+
+/// The leader knows which entries the member has acknowledged, so etcd exits on the old data.
+#[test]
+fn replaces_a_member_whose_disk_was_set_back() {
+    let scene = Scene::of(Hosts::start(Version::LATEST, Members(3), false), None);
+    let (host, old) = (scene.hosts.host(2), scene.path("old"));
+    scene.hosts.take_down(2, Host::end);
+    done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(&old));
+    host.begin();
+    scene.fill(0, 5);
+    scene.hosts.wait_until_they_serve();
+    scene.hosts.take_down(2, Host::lose);
+    let _ = fs::remove_dir(&host.data_dir);
+    done(Command::new("cp").arg("-a").arg(&old).arg(&host.data_dir));
+    let text = done(recover(&scene, &[]));
+    assert!(text.contains("3 of 3 members are available"), "{text}");
+    scene.has(5);
+}
+
+#[test]
+fn one_command_ends_a_nospace_alarm() {
+    let hosts = Hosts::with(Version::LATEST, Members(3)).flag("--quota-backend-bytes=2097152");
+    let scene = Scene::of(hosts.start(), None);
+    scene.fill(0, 5);
+    scene.save();
+    let value = "v".repeat(100_000);
+    while scene.hosts.try_etcdctl(&["put", "large", &value]).is_ok() {}
+    assert!(verdict(&scene).contains("--clear-nospace`"));
+    let clear = ["defragment", "--clear-nospace", "--yes", "--config", &scene.path("m0.yaml")];
+    done(rekindle(clear));
+    assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
+    scene.has(5);
+}
