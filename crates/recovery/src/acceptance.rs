@@ -127,7 +127,7 @@ pub(crate) async fn clear_alarm_of_discarded(
 }
 
 /// Whether all members have the same data. A CORRUPT alarm blocks writes, so the data is constant.
-async fn hashes_agree(members: &Client) -> Result<bool, Error> {
+pub(crate) async fn hashes_agree(members: &Client) -> Result<bool, Error> {
     let mut hashes = Vec::new();
     for member in members.members() {
         let found = member.hash_kv(0).await?;

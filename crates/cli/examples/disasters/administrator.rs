@@ -285,6 +285,8 @@ impl<'a> Administrator<'a> {
             && self.episode.disaster.has_dry_runs
             && self.seat.is_none()
             && passes_dry_run();
+        // A rollback forgets the forks so far.
+        self.episode.check_one_cluster()?;
         let (began, was_pending) = (Instant::now(), self.interference.is_some());
         let ending = self.run_with_interference(*host, argv)?;
         let is_undisturbed = was_pending == self.interference.is_some();
@@ -336,7 +338,7 @@ impl<'a> Administrator<'a> {
 
     fn record(&mut self, argv: &[String], ending: &Ending, began: Instant) {
         let has = |flag: &str| argv.iter().any(|word| word == flag);
-        if has("--accept-loss") {
+        if has("--accept-loss") && ending.output.contains("started etcd") {
             self.decisions.has_accepted_loss = true;
         }
         let gives_up_hosts = argv.iter().any(|word| word.starts_with(STATEMENTS[0]));
@@ -413,10 +415,10 @@ fn interfere(
         |hosts: Vec<usize>| hosts.get(episode.disaster.spot / 60 % hosts.len().max(1)).copied();
     match kind {
         Interference::Killed => {
-            _ = world.node(host).run(&format!("kill -KILL $(cat {PID_FILE}) || :"))
+            _ = world.node(host).run(&format!("kill -KILL $(cat {PID_FILE}) || :"));
         }
         Interference::Rollback => {
-            _ = world.node(host).run(&format!("kill -INT $(cat {PID_FILE}) || :"))
+            _ = world.node(host).run(&format!("kill -INT $(cat {PID_FILE}) || :"));
         }
         Interference::SshCut => {
             let kill = r#"for process in /proc/[0-9]*; do

@@ -151,6 +151,8 @@ impl<'a> Episode<'a> {
         self.disaster.hosts.iter().any(|fate| {
             let starts = self.restarts_at_once(fate)
                 || may_boot
+                // Like a supervisor, automatic recovery starts a quorum of intact disks.
+                || (fate.disk == Disk::SetBack && self.world.deployment.has_auto_recovery)
                 || fate.has_new_address
                 || fate.power == Power::OffForAWhile;
             starts && (fate.disk == Disk::SetBack || (fate.disk == Disk::Lost && !is_guarded))

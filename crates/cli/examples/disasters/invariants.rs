@@ -1,7 +1,7 @@
 //! What must hold during and after every disaster.
 
 use crate::administrator::Decisions;
-use crate::choices::{Disk, Power};
+use crate::choices::{Alarm, Disk, Power};
 use crate::disaster::Episode;
 use crate::world::{PATIENCE, World, log, poll};
 use crate::writer::{Writer, tip_of};
@@ -213,7 +213,11 @@ impl Episode<'_> {
         }
         let have_ended = || {
             let mut firing = alerts(world)?;
-            firing.retain(|alert| !self.earlier_alerts.contains(alert));
+            // A restore ends the NOSPACE alarm, but the database may really be almost full.
+            let is_full = |alert: &str| {
+                self.disaster.alarm == Some(Alarm::NoSpace) && alert.contains("Quota")
+            };
+            firing.retain(|alert| !self.earlier_alerts.contains(alert) && !is_full(alert));
             if firing.is_empty() {
                 Ok(())
             } else {

@@ -82,7 +82,7 @@ fn run_seed(rekindle: &Path, seed: u64) -> bool {
     match std::panic::catch_unwind(std::panic::AssertUnwindSafe(play)) {
         Ok(Ok(())) => return true,
         Ok(Err(violation)) => {
-            println!("{FAILURE_PREFIX}{}", violation.to_string().replace('\n', " "))
+            println!("{FAILURE_PREFIX}{}", violation.to_string().replace('\n', " "));
         }
         Err(_) => {}
     }

@@ -176,7 +176,7 @@ impl World {
         match self.deployment.supervisor {
             Supervisor::Kubelet => node.start_kubelet(),
             Supervisor::Commands | Supervisor::Reconfigure => {
-                node.supervise(UNIT, "exec sh -e /etc/etcd/run")
+                node.supervise(UNIT, "exec sh -e /etc/etcd/run");
             }
         }
         if self.hosts[host].has_agent.load(Ordering::SeqCst) {
@@ -261,10 +261,7 @@ impl World {
     /// Makes `count` writes through a host, and returns the last one.
     pub fn write(&self, host: usize, count: usize) -> Tip {
         let mut writer = Writer::new(self, host);
-        let mut write = || {
-            poll(PATIENCE, || writer.write(0))
-                .unwrap_or_else(|why| panic!("cannot write through m{host}: {why}"))
-        };
+        let mut write = || poll(PATIENCE, || writer.write(0)).expect("the member accepts a write");
         (0..count).map(|_| write()).max()
     }
 

@@ -18,7 +18,7 @@ use crate::text;
 use clap::Args;
 use plan::{DefragmentThresholds, ensure_healthy, plan};
 use rekindle_capture::snapshot::{Candidate, query_statuses};
-use rekindle_client::{AlarmKind, Client, Compaction, Error, EtcdFault, Member, Status};
+use rekindle_client::{Alarm, AlarmKind, Client, Compaction, Error, EtcdFault, Member, Status};
 use rekindle_config::parse_bytes;
 use rekindle_os::advice;
 use rekindle_os::text::escape_controls;
@@ -71,6 +71,13 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
     } else {
         DefragmentThresholds { bytes: options.free_bytes.get(), percent: options.free_percent }
     };
+    if options.clear_nospace {
+        if calls.wait(nospace_alarms(&client))?.is_empty() {
+            return Err(Failure::refused("the cluster has no NOSPACE alarm")
+                .remedy("remove --clear-nospace to defragment without discarding any history"));
+        }
+        context.info("The history of all keys will be discarded, and the alarm cleared.");
+    }
     let before = query_members(&calls, &client)?;
     let plan = plan(&before, thresholds).map_err(refusal)?;
     let statuses: Vec<_> = before.iter().filter_map(|member| member.status.as_ref().ok()).collect();
@@ -79,10 +86,7 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
     }
     if !options.yes {
         context.show(&result_output(&client, &statuses, &plan.order, &[]).text());
-        let loss =
-            if options.clear_nospace { "The history of all keys will be discarded. " } else { "" };
-        context
-            .confirm(&format!("{loss}Each member will be unavailable while it is defragmented."))?;
+        context.confirm("Each member will be unavailable while it is defragmented.")?;
     }
     if options.clear_nospace {
         calls.wait(discard_history(&client))?;
@@ -122,7 +126,9 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
         done.push(DefragmentedMember { number, db_size: status.db_size });
     }
     if options.clear_nospace {
-        calls.wait(clear_nospace(&client))?;
+        for alarm in calls.wait(nospace_alarms(&client))? {
+            calls.wait(client.disarm(alarm))?;
+        }
         context.info(
             "cleared the NOSPACE alarm. etcd raises it again if a database is still too large",
         );
@@ -145,11 +151,8 @@ async fn discard_history(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn clear_nospace(client: &Client) -> Result<(), Error> {
-    for alarm in client.alarms().await?.into_iter().filter(|it| it.kind == AlarmKind::NoSpace) {
-        client.disarm(alarm).await?;
-    }
-    Ok(())
+async fn nospace_alarms(client: &Client) -> Result<Vec<Alarm>, Error> {
+    Ok(client.alarms().await?.into_iter().filter(|it| it.kind == AlarmKind::NoSpace).collect())
 }
 
 /// One verified endpoint for each member. A member that cannot be checked may be down, and

@@ -88,6 +88,12 @@ fn without_outage(findings: &[Finding], observed: &ObservedCluster, state: &str)
             cause: Some(Finding { remedy, ..finding.clone() }),
         };
     }
+    let find = |kind| findings.iter().find(|finding| finding.kind == kind);
+    if let Some(alarm) = find(FindingKind::NoSpace) {
+        // A learner cannot be defragmented, and would raise the alarm again.
+        let cause = find(FindingKind::Learner).unwrap_or(alarm);
+        return Verdict { cause: Some(cause.clone()), ..Verdict::of(alarm) };
+    }
     let summary = match findings {
         [worst, ..] if worst.severity == Severity::Urgent => return Verdict::of(worst),
         [] => format!("Healthy: {state}. No problems were found from this host."),

@@ -26,6 +26,10 @@ impl ObservedCluster {
         statuses.flat_map(|status| &status.errors).filter_map(|it| Alarm::parse(it)).collect()
     }
 
+    pub(crate) fn has_corrupt_alarm(&self) -> bool {
+        self.alarms().iter().any(|alarm| alarm.kind == "CORRUPT")
+    }
+
     /// The members that CORRUPT alarms name, if they are fewer than half of the voters. Otherwise
     /// none, because etcd may have compared the others with a corrupt leader.
     pub(crate) fn corrupt_minority(&self) -> Vec<u64> {

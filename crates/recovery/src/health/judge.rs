@@ -97,7 +97,7 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
 
 /// The remedy for inconsistent members. Comparing them cannot show which is correct, because a
 /// majority that was emptied agrees with itself.
-fn inconsistency_remedy() -> Remedy {
+pub(crate) fn inconsistency_remedy() -> Remedy {
     remedy![
         "do not replace any member yet, because it may have the only complete copy. Save each \
          member first, as in ",
@@ -557,6 +557,7 @@ mod tests {
             ..Status::default()
         };
         EndpointProbe {
+            is_learner: false,
             endpoint: format!("https://m{id}:2379"),
             identity: Some(header.into()),
             status: Ok(status),

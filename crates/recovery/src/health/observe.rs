@@ -388,7 +388,8 @@ async fn has_restarted_alone(
         return false;
     }
     let mut asked = JoinSet::new();
-    for member in client.members().iter().cloned() {
+    for member in client.members() {
+        let member = member.clone();
         asked.spawn(async move { with_timeout(within, member.status()).await });
     }
     let headers = asked.join_all().await.into_iter().flatten().map(|status| status.header);

@@ -3,8 +3,8 @@
 use super::absent::identify;
 use super::finish::{is_available, is_missing, member_at};
 use super::{POLL_INTERVAL, Recovery};
-use crate::acceptance::{clear_alarm_of_discarded, serving_voters};
-use crate::health::{ObservedCluster, ObservedMember};
+use crate::acceptance::{clear_alarm_of_discarded, hashes_agree, serving_voters};
+use crate::health::{ObservedCluster, ObservedMember, inconsistency_remedy};
 use crate::member::{HostReport, HostStep};
 use crate::plan::replace::needs_all_voters;
 use crate::replace::{ReplaceOptions, change_membership, replace};
@@ -53,6 +53,7 @@ impl Recovery<'_> {
         let mut observed = self.wait_until_serving(reports, &expected)?;
         self.ensure_members_can_be_added(&observed, &lost)?;
         let removed = self.removed_first(&observed, reports, &lost);
+        self.ensure_remaining_suffice(&observed, &removed, &lost)?;
         if removed.is_empty() && lost.is_empty() {
             return Ok(observed);
         }
@@ -82,8 +83,14 @@ impl Recovery<'_> {
         lost: &[usize],
     ) -> Result<(), Failure> {
         self.ensure_members_can_be_added(observed, lost)?;
+        // The other checks depend on the members that will be running by then.
+        if !kept.is_empty() {
+            return Ok(());
+        }
+        let removed = self.removed_first(observed, reports, lost);
+        self.ensure_remaining_suffice(observed, &removed, lost)?;
         // `replace` judges the present member list, so it can check only if that will stay.
-        if kept.is_empty() && self.removed_first(observed, reports, lost).is_empty() {
+        if removed.is_empty() {
             lost.iter().try_for_each(|at| self.run_replace(*at, observed, true))?;
         }
         Ok(())
@@ -104,6 +111,40 @@ impl Recovery<'_> {
         self.ensure_unsurveyed_serve(observed).map_err(|failure| {
             failure.append("etcd adds no member until that one is running or removed")
         })
+    }
+
+    /// The members that are not `removed` must have a quorum. During a CORRUPT alarm, their data must
+    /// also be proven, because the new members copy it.
+    fn ensure_remaining_suffice(
+        &self,
+        observed: &ObservedCluster,
+        removed: &[&ObservedMember],
+        lost: &[usize],
+    ) -> Result<(), Failure> {
+        let voters = observed.members.iter().filter(|it| it.is_listed() && it.is_voter);
+        let remaining = voters.clone().filter(|member| removed.iter().all(|it| it.id != member.id));
+        let serving = remaining.clone().filter(|member| member.is_serving()).count();
+        if removed.iter().any(|it| it.is_serving()) && serving <= remaining.clone().count() / 2 {
+            self.ensure_unsurveyed_serve(observed)?;
+            return Err(Failure::refused(
+                "no quorum would remain after the removal of a running member",
+            )
+            .remedy("start the members that are down, and run this command again"));
+        }
+        if lost.is_empty() || !observed.has_corrupt_alarm() {
+            return Ok(());
+        }
+        // etcd may have compared a good member with a corrupt leader. Without a majority against
+        // the named members, all must agree.
+        let is_majority = serving > voters.clone().count() / 2;
+        let witnesses: Vec<_> = if is_majority { remaining.collect() } else { voters.collect() };
+        let witnesses = serving_voters(&self.client, witnesses.into_iter())?;
+        if self.calls.wait(hashes_agree(&witnesses))? {
+            return Ok(());
+        }
+        let message = "cannot tell which data is correct: etcd has raised the CORRUPT alarm, and no \
+                       majority of the voting members has the same HashKV";
+        Err(Failure::refused(message).remedy(self.advise(&inconsistency_remedy())))
     }
 
     /// The members that the user has excluded, and that are down and on none of the hosts.
@@ -221,12 +262,15 @@ impl Recovery<'_> {
         Ok(exited)
     }
 
-    /// A warning if this host's member is a learner. A restore, and the replacement of any
-    /// member, make it a voter.
-    pub(super) fn promotion_warning(&self, report: &HostReport) -> Option<String> {
-        let is_learner = self.learners.iter().any(|it| it.has_any_url(&report.peer_urls));
-        let name = escape_controls(&report.name);
-        is_learner.then(|| format!("{name} is a learner, and will become a voting member"))
+    /// A warning for each learner that takes part.
+    pub(super) fn learner_warnings(&self) -> impl Iterator<Item = String> {
+        self.learners.iter().filter(|it| !self.is_excluded(it)).map(|learner| {
+            format!(
+                "{} is a learner. It will become a voting member if any member is restored or \
+                 replaced",
+                escape_controls(&learner.label())
+            )
+        })
     }
 
     /// Runs `replace` on a host. It checks the quorum and etcd's rules for membership changes.

@@ -196,6 +196,7 @@ impl<'a> Recovery<'a> {
         is_recalled: bool,
     ) -> Result<Self, Failure> {
         let mut options = given.clone();
+        options.data.from.take_if(|from| from == "backup" && given.data.unless_newer);
         let local = local_member(context, given)?;
         if let Some(local) = &local {
             options.connect = local.connect_options(context, &given.connect);

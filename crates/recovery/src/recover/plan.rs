@@ -35,11 +35,7 @@ impl Recovery<'_> {
             }
         };
         let mut warnings: Vec<_> = self.unsurveyed.iter().map(UnsurveyedHost::describe).collect();
-        let adds_members =
-            from != RecoverySource::Restart || reports.iter().any(|it| it.fault.is_some());
-        warnings.extend(
-            reports.iter().filter(|_| adds_members).filter_map(|it| self.promotion_warning(it)),
-        );
+        warnings.extend(self.learner_warnings());
         warnings.extend(survey.unread.iter().map(|failure| failure.message.clone()));
         let facts = host_facts(reports);
         let plan = report::RecoveryPlanText {

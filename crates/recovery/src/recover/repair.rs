@@ -168,10 +168,9 @@ impl Recovery<'_> {
                 "  {name}: will be removed from the cluster. Afterwards, remove its host from each configuration"
             );
         }
-        let replaces = repairs.iter().any(|(_, repair)| *repair == MemberRepair::Replace);
-        let promoted =
-            reports.iter().filter(|_| replaces).filter_map(|it| self.promotion_warning(it));
-        for warning in self.unsurveyed.iter().map(UnsurveyedHost::describe).chain(promoted) {
+        for warning in
+            self.unsurveyed.iter().map(UnsurveyedHost::describe).chain(self.learner_warnings())
+        {
             let _ = writeln!(text, "  warning: {warning}");
         }
         text

@@ -252,6 +252,7 @@ impl RecoveryBackup {
     /// Makes `options` select exactly this backup, whatever reaches its archive later.
     pub(super) fn pin(&self, options: &mut RecoverOptions) {
         options.data.from = Some("backup".to_owned());
+        options.data.unless_newer = false;
         if self.is_archive() {
             options.source.clone_from(&self.restore.source);
             options.point = self.restore.point.clone();

@@ -1,6 +1,7 @@
 //! Collects what a recovery knows before it plans: the hosts, their data, the backup, and whether
 //! the cluster is serving requests.
 
+use super::finish::member_at;
 use super::source::{RecoveryBackup, names_point, selects_point};
 use super::{Recovery, report};
 use crate::member::{HostReport, HostStep};
@@ -71,6 +72,10 @@ impl Recovery<'_> {
         // Once data is restored, the hosts in the record are final.
         let is_final = self.is_recalled && reports.iter().any(|it| it.restored_from.is_some());
         if self.options.hosts.all_members && !is_final {
+            // A host at a new address is recognised only by its data.
+            if reports.len() > 1 && reports.iter().any(|it| it.runs && !self.is_listed(it)) {
+                reports = self.inspect_hosts(None, true)?;
+            }
             self.connect_to_other_members(&mut reports, opened(&backup))
                 .map_err(|failure| backup.as_ref().err().cloned().unwrap_or(failure))?;
             report::ensure_distinct(&reports)?;
@@ -95,6 +100,11 @@ impl Recovery<'_> {
             return Err(failure);
         }
         Ok(Survey { reports, backup, unread, serving })
+    }
+
+    /// Whether the running cluster lists a member at this host's peer URL.
+    fn is_listed(&self, report: &HostReport) -> bool {
+        self.first_observation().is_ok_and(|it| member_at(it, &report.peer_urls).is_some())
     }
 
     /// Opens the backup. The inner failure is kept in the survey, because members can be started,

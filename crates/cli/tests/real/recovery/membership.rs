@@ -39,6 +39,33 @@ fn replaces_the_running_member_that_a_corrupt_alarm_names() {
     scene.has(5);
 }
 
+/// etcd names the member that differs from the leader, even if the leader's data is the wrong one.
+#[test]
+fn one_member_alone_does_not_outvote_the_member_that_an_alarm_names() {
+    let scene = Scene::new(3);
+    scene.hosts.put("/key", "good-value");
+    scene.hosts.take_down(0, Host::end);
+    let database = scene.hosts.host(0).data_dir.join("member/snap/db");
+    let mut bytes = fs::read(&database).unwrap();
+    while let Some(at) = bytes.windows(10).position(|it| it == b"good-value") {
+        bytes[at..at + 4].copy_from_slice(b"evil");
+    }
+    fs::write(&database, bytes).unwrap();
+    scene.hosts.host(0).begin();
+    scene.hosts.wait_until_they_serve();
+    scene.hosts.take_down(2, Host::lose);
+    raise_corrupt_alarm(&scene, 1);
+    for flags in [&["--dry-run"][..], &[]] {
+        let text = exits(4, recover(&scene, flags)).all();
+        assert!(text.contains("cannot tell which data is correct"), "{text}");
+    }
+
+    // The named member is also needed for the quorum while another host cannot be asked.
+    make_unreachable(&scene, "m2");
+    let text = exits(1, recover(&scene, &["--dry-run"])).all();
+    assert!(text.contains("--exclude-member m2"), "{text}");
+}
+
 /// Older versions of etcd add no member while another is down.
 #[test]
 fn removes_an_excluded_member_before_it_replaces_others() {
@@ -83,6 +110,7 @@ fn one_command_ends_a_nospace_alarm() {
     assert!(verdict(&scene).contains("--clear-nospace`"));
     let clear = ["defragment", "--clear-nospace", "--yes", "--config", &scene.path("m0.yaml")];
     done(rekindle(clear));
+    exits(4, rekindle(clear));
     assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
     scene.has(5);
 }
