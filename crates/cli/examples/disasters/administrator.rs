@@ -5,7 +5,7 @@ use crate::disaster::Episode;
 use crate::invariants::{Invariant, Violation};
 use crate::setup::{IDENTITY, configure_password, forget_host};
 use crate::terminal::{self, Ending, PID_FILE, PROMPT};
-use crate::world::{CONFIG, log, poll};
+use crate::world::{CONFIG, PATIENCE, log, poll};
 use crate::writer::Writer;
 use rekindle_protocol::suggestion::{Argument, Suggestion};
 use rekindle_testkit::node::describe;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How long the administrator waits for other advice, before repeating a command or giving up.
+/// How long the administrator waits for other advice, before repeating a command.
 const SECOND_THOUGHT: Duration = Duration::from_secs(25);
 /// How long a host stays off after it has lost power during a command.
 const REBOOT_TIME: Duration = Duration::from_secs(5);
@@ -157,10 +157,9 @@ impl<'a> Administrator<'a> {
     /// The first suggestion of `doctor`. It waits a while if that is none, or the last command. If
     /// `doctor` has no advice but some host is not in the cluster, it is asked on that host.
     fn consult_doctor(&self, mut host: usize) -> Result<Step, Outcome> {
-        let mut repeated = None;
         let is_repaired = self.episode.repaired_at.lock().unwrap().is_some();
-        let consulted = poll(if is_repaired { SECOND_THOUGHT } else { Duration::ZERO }, || {
-            repeated = None;
+        let began = Instant::now();
+        let consulted = poll(if is_repaired { PATIENCE } else { Duration::ZERO }, || {
             let asked = host;
             let output =
                 self.episode.world.node(host).shell("rekindle doctor -w json").output().unwrap();
@@ -187,21 +186,15 @@ impl<'a> Administrator<'a> {
             let suggestions: Vec<Suggestion> =
                 serde_json::from_value(report["suggestions"].clone()).unwrap();
             let step = self.first_usable(asked, &suggestions, &[]);
-            if step.is_some() && step != self.last_step {
+            if step.is_some() && (step != self.last_step || began.elapsed() > SECOND_THOUGHT) {
                 return Ok(step);
             }
             if step.is_none() && is_repaired {
                 move_on();
             }
-            repeated = step;
             Err(format!("doctor has no usable suggestion: {verdict} {}", report["remedy"]))
         });
-        match (consulted, repeated) {
-            (Ok(Some(step)), _) => Ok(step),
-            (Err(_), Some(step)) if is_repaired => Ok(step),
-            (Ok(None), _) => Err(Outcome::Healthy),
-            (Err(why), _) => Err(Outcome::Stuck(why)),
-        }
+        consulted.map_err(Outcome::Stuck)?.ok_or(Outcome::Healthy)
     }
 
     /// The first suggestion whose host is on, whose inputs are known and whose statements are true.

@@ -21,6 +21,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::report::{Field, Report, Tone};
+use rekindle_os::advice::Advice;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::HealthReport;
@@ -346,6 +347,18 @@ impl CheckReport {
             ));
         };
         let member = member_prefix(worst);
-        Err(finding_failure(code, format!("{member}{}", worst.what), worst))
+        let failure = finding_failure(code, format!("{member}{}", worst.what), worst);
+        // While the agents act, the advice for a manual recovery would interfere with them.
+        Err(match &self.json.unattended {
+            Some(Standing { phase: Phase::AtWork, .. }) => failure.remedy(
+                "wait for automatic recovery, which is in progress, and run the check again",
+            ),
+            Some(Standing { phase: Phase::Asks, remedy: Some(remedy), suggestions, .. })
+                if !suggestions.is_empty() =>
+            {
+                failure.remedy(Advice::from(remedy).describing(suggestions.clone()))
+            }
+            _ => failure,
+        })
     }
 }

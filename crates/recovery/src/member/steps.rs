@@ -7,7 +7,7 @@ use crate::host::StartSettings;
 use crate::plan::replace::DataDirState;
 use crate::remedy::Action;
 use clap::ValueEnum;
-use rekindle_datadir::{Fence, Fenced, Place, RealDisk};
+use rekindle_datadir::{Fence, Fenced, Place, RealDisk, fence_at};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
@@ -390,6 +390,11 @@ pub fn undo(
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let ran_note = was_running_path(&fence);
     let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == WAS_RUNNING);
+    let is_foreign = fence_at(&RealDisk, &local.paths)?.is_some_and(|other| other != id);
+    if ran.is_none() && then == StateAfterUndo::AsBefore && is_foreign {
+        // Another operation fenced this host first.
+        return Ok(());
+    }
     match fence.state(&RealDisk)? {
         // etcd is running on the restored data.
         Fenced::Opened => local.stop_then(|| fence.undo(&RealDisk))?,

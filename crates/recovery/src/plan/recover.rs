@@ -135,11 +135,15 @@ impl MemberData {
         }
     }
 
-    /// Whether this member of the cluster of `original` has started empty, as a cluster of its own.
-    /// The log of a restored cluster does not begin at index 1.
+    /// Whether this member has started empty, as a cluster of its own. The log of a restored cluster
+    /// does not begin at index 1.
+    fn is_lone_founder(&self) -> bool {
+        self.voters.len() == 1 && self.first_index == 1
+    }
+
+    /// Whether `original` may be the cluster that this lone founder belonged to.
     fn has_left(&self, original: &Self) -> bool {
-        let is_alone = self.voters.len() == 1 && original.voters.len() > 1;
-        is_alone && self.first_index == 1 && self.revision < original.revision
+        original.voters.len() > 1 && self.revision < original.revision
     }
 
     /// Whether `member` may be a voter according to this data.
@@ -232,7 +236,10 @@ pub(crate) fn choose_source(
     }
     // Without a quorum, the correct cluster is unknown. The other one may have restarted empty, or
     // may be a successor.
-    let is_stray = |data: &MemberData| best.is_some_and(|(_, best)| data.has_left(best));
+    let is_stray = |data: &MemberData| {
+        let is_outdated = backup.is_some_and(|backup| data.revision_max() < backup.revision);
+        data.is_lone_founder() && (is_outdated || best.is_some_and(|(_, best)| data.has_left(best)))
+    };
     let rivals = hosts.iter().filter_map(intact_data).filter(|data| !is_stray(data));
     let clusters: BTreeSet<_> = rivals.map(|data| data.cluster).collect();
     if clusters.len() > 1 {

@@ -23,7 +23,7 @@ pub(super) fn has_moved(report: &HostReport) -> bool {
 }
 
 /// Whether a server accepts connections at one of the voter's peer URLs.
-pub(super) fn is_listening(voter: &Voter) -> bool {
+pub(crate) fn is_listening(voter: &Voter) -> bool {
     let addresses = resolve(&voter.peer_urls);
     addresses.iter().any(|address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok())
 }

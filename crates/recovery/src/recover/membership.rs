@@ -1,16 +1,19 @@
 //! Completes the membership of a cluster that has a quorum: starts, removes and replaces members.
 
 use super::absent::identify;
+use super::addresses::is_listening;
 use super::finish::{is_available, is_missing, member_at};
 use super::{POLL_INTERVAL, Recovery};
 use crate::acceptance::{clear_alarm_of_discarded, hashes_agree, serving_voters};
 use crate::health::{ObservedCluster, ObservedMember, inconsistency_remedy};
 use crate::member::{HostReport, HostStep};
+use crate::plan::recover::Voter;
 use crate::plan::replace::needs_all_voters;
 use crate::replace::{ReplaceOptions, change_membership, replace};
 use rekindle_client::{MemberInfo, Role};
 use rekindle_etcd::Version;
 use rekindle_ops::error::Failure;
+use rekindle_os::advice;
 use rekindle_os::text::escape_controls;
 use std::time::{Duration, Instant};
 
@@ -46,6 +49,7 @@ impl Recovery<'_> {
         kept: &[usize],
         mut lost: Vec<usize>,
     ) -> Result<ObservedCluster, Failure> {
+        self.update_peer_urls(reports, &lost)?;
         let exited = self.start_kept_members(reports, kept)?;
         let mut expected = kept.to_vec();
         expected.retain(|at| !exited.contains(at));
@@ -57,8 +61,15 @@ impl Recovery<'_> {
         if removed.is_empty() && lost.is_empty() {
             return Ok(observed);
         }
-        let keeps_serving =
-            |failure: Failure| failure.with_progress("the other members keep serving requests");
+        // The cluster no longer lists a removed member, so the command must name its host.
+        let keeps_serving = |failure: Failure| {
+            let again = self.with_present_hosts();
+            let remedy = match failure.remedy.clone() {
+                Some(remedy) => advice!(remedy, ". Then continue with ", again),
+                None => advice!("continue with ", again),
+            };
+            failure.remedy(remedy).with_progress("the other members keep serving requests")
+        };
         if !removed.is_empty() {
             self.remove_members(&observed, &removed).map_err(keeps_serving)?;
             observed = self.wait_until_serving(reports, &expected)?;
@@ -110,7 +121,25 @@ impl Recovery<'_> {
         }
         self.ensure_unsurveyed_serve(observed).map_err(|failure| {
             failure.append("etcd adds no member until that one is running or removed")
-        })
+        })?;
+        // A member at a new address serves requests, but etcd counts it as down too.
+        let members = self.unsurveyed.iter().filter_map(|host| host.member.as_ref());
+        let is_serving = |it: &&Voter| {
+            member_at(observed, &it.peer_urls).is_some_and(ObservedMember::is_serving)
+        };
+        let moved: Vec<_> =
+            members.filter(is_serving).filter(|it| !is_listening(it)).map(Voter::label).collect();
+        if moved.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::refused(format!(
+            "cannot add a member: the peer URL of {} is not reachable",
+            moved.join(", ")
+        ))
+        .remedy(advice!(
+            "check the network. If a host has a new address, run ",
+            self.with_named_hosts()
+        )))
     }
 
     /// The members that are not `removed` must have a quorum. During a CORRUPT alarm, their data must
@@ -209,6 +238,30 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Tells the cluster the new addresses of the members that keep their data.
+    fn update_peer_urls(&self, reports: &[HostReport], lost: &[usize]) -> Result<(), Failure> {
+        let moved =
+            reports.iter().enumerate().filter(|(at, it)| it.has_moved && !lost.contains(at));
+        for (_, report) in moved {
+            let Some(id) = report.data.as_ref().map(|data| data.to_facts().member) else {
+                continue;
+            };
+            let client = serving_voters(
+                &self.client,
+                self.wait_until_serving(reports, &[])?.members.iter(),
+            )?;
+            self.context
+                .info(format!("updating the peer URLs of {}", escape_controls(&report.name)));
+            let is_updated = |it: &MemberInfo| it.id == id && it.peer_urls == report.peer_urls;
+            change_membership(
+                &self.calls,
+                || self.calls.wait(client.member_update(id, report.peer_urls.clone())),
+                || Ok(self.calls.wait(client.member_list())?.members.iter().any(is_updated)),
+            )?;
+        }
+        Ok(())
+    }
+
     /// With authentication, older versions of etcd accept this request only on the leader.
     fn promote(&self, observed: &ObservedCluster, learner: &ObservedMember) -> Result<(), Failure> {
         let id = learner.id.unwrap_or_default();
@@ -262,15 +315,23 @@ impl Recovery<'_> {
         Ok(exited)
     }
 
-    /// A warning for each learner that takes part.
-    pub(super) fn learner_warnings(&self) -> impl Iterator<Item = String> {
-        self.learners.iter().filter(|it| !self.is_excluded(it)).map(|learner| {
+    /// A warning for each learner that takes part, and for each member at a new address.
+    pub(super) fn membership_warnings(&self, reports: &[HostReport]) -> Vec<String> {
+        let moved =
+            reports.iter().filter(|it| it.has_moved && self.options.hosts.all_members).map(|it| {
+                format!(
+                    "{} has a new address, which will become its peer URL",
+                    escape_controls(&it.name)
+                )
+            });
+        let learners = self.learners.iter().filter(|it| !self.is_excluded(it)).map(|learner| {
             format!(
                 "{} is a learner. It will become a voting member if any member is restored or \
                  replaced",
                 escape_controls(&learner.label())
             )
-        })
+        });
+        learners.chain(moved).collect()
     }
 
     /// Runs `replace` on a host. It checks the quorum and etcd's rules for membership changes.

@@ -35,7 +35,7 @@ impl Recovery<'_> {
             }
         };
         let mut warnings: Vec<_> = self.unsurveyed.iter().map(UnsurveyedHost::describe).collect();
-        warnings.extend(self.learner_warnings());
+        warnings.extend(self.membership_warnings(reports));
         warnings.extend(survey.unread.iter().map(|failure| failure.message.clone()));
         let facts = host_facts(reports);
         let plan = report::RecoveryPlanText {

@@ -11,7 +11,6 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::init::DEFAULT_CONFIG_PATH;
 use rekindle_os::directory::Owner;
 use rekindle_os::fs::{Durability, read_bounded, write_atomic_as};
-use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -92,9 +91,7 @@ impl Recovery<'_> {
         let Some(path) = path(self.context, &self.id) else { return };
         let earlier = read(self.context, &self.id).filter(|_| self.is_recalled);
         let mut options = self.options.clone();
-        let targets =
-            self.hosts.iter().map(|host| if host.is_local() { LOCAL_HOST } else { host.name() });
-        options.hosts.targets = targets.map(str::to_owned).collect();
+        options.hosts.targets = self.host_targets();
         options.dry_run = false;
         if let Some(backup) = chosen {
             backup.pin(&mut options);

@@ -18,6 +18,7 @@ use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{Input, ShellCommand, quote_for_display};
+use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::health::Finding;
 use rekindle_protocol::suggestion::Suggestion;
 
@@ -272,6 +273,21 @@ impl Recovery<'_> {
     pub(super) fn with_named_hosts(&self) -> Suggestion {
         let command = self.same_command().optional_flag("--from", self.options.data.from.as_ref());
         command.input_flag("--host", input::HOSTS).purpose("recover the members on these hosts")
+    }
+
+    /// A repair of exactly the hosts that take part now.
+    pub(super) fn with_present_hosts(&self) -> Suggestion {
+        let mut options = self.options.clone();
+        options.hosts.targets = self.host_targets();
+        let command = ShellCommand::rekindle("recover").args(options.host_flags());
+        self.context.suggest(command).purpose("recover the remaining members")
+    }
+
+    /// The `--host` value of each host that takes part.
+    pub(super) fn host_targets(&self) -> Vec<String> {
+        let targets =
+            self.hosts.iter().map(|host| if host.is_local() { LOCAL_HOST } else { host.name() });
+        targets.map(str::to_owned).collect()
     }
 
     /// Adds the command for the recommended one among the restore points that `failure` lists.

@@ -168,8 +168,11 @@ impl Recovery<'_> {
                 "  {name}: will be removed from the cluster. Afterwards, remove its host from each configuration"
             );
         }
-        for warning in
-            self.unsurveyed.iter().map(UnsurveyedHost::describe).chain(self.learner_warnings())
+        for warning in self
+            .unsurveyed
+            .iter()
+            .map(UnsurveyedHost::describe)
+            .chain(self.membership_warnings(reports))
         {
             let _ = writeln!(text, "  warning: {warning}");
         }

@@ -280,7 +280,8 @@ impl Transport {
                 ..failure
             });
         }
-        let why = last_line.unwrap_or_else(|| status.to_string());
+        let why =
+            last_line.filter(|_| status.code().is_some()).unwrap_or_else(|| status.to_string());
         match (&self.route, status.code()) {
             // Exit code 255 means that ssh itself failed.
             (Route::Ssh { .. }, Some(255)) => Err(self.unreachable(&why)),

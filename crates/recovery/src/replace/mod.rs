@@ -13,7 +13,9 @@ use crate::host::{ServiceManager, StartSettings, is_plain_value};
 use crate::member::steps::{clear_excluded_marker, create_missing_dir};
 use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_dir};
 use crate::participant;
+use crate::plan::recover::Voter;
 use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep, needs_all_voters};
+use crate::recover::is_listening;
 use crate::remedy::{Action, Host, Remedy};
 use clap::Args;
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
@@ -115,6 +117,7 @@ pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failur
     }
     let plan =
         inputs.plan().map_err(|refusal| replacement.refusal_failure(refusal, &inputs.members))?;
+    replacement.ensure_peers_listen(&inputs, &plan)?;
     context.print(&replacement.plan_text(&inputs, &plan)?)?;
     if options.dry_run {
         return Ok(());
@@ -514,6 +517,33 @@ impl Replacement<'_> {
                 ))
             }
         }
+    }
+
+    /// A member at a new address keeps serving, but etcd counts it as down when a member is added.
+    fn ensure_peers_listen(
+        &self,
+        inputs: &ReplaceInputs,
+        plan: &[ReplaceStep],
+    ) -> Result<(), Failure> {
+        if !inputs.needs_all_voters || !plan.contains(&ReplaceStep::AddLearner) {
+            return Ok(());
+        }
+        let serving = inputs.members.iter().filter(|it| inputs.serving.contains(&it.id));
+        let mut voters = serving.map(|it| Voter {
+            id: it.id,
+            name: it.name.clone(),
+            peer_urls: it.peer_urls.clone(),
+        });
+        let Some(moved) = voters.find(|voter| !is_listening(voter)) else { return Ok(()) };
+        Err(Failure::refused(format!(
+            "cannot replace {}: member {:x} is not reachable at its peer URL, and etcd before \
+             3.5.30 and 3.6.11 then adds no member",
+            self.local.name, moved.id
+        ))
+        .remedy(self.advise(&remedy![
+            "check the network. If that host has a new address, run ",
+            Action::Recover
+        ])))
     }
 
     /// The etcdctl command that removes a member.

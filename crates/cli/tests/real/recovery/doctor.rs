@@ -76,7 +76,7 @@ fn a_program_can_run_a_suggestion() {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let mut findings = report["findings"].as_array().unwrap().iter();
     let lost = findings.find(|finding| finding["kind"] == "NoData");
-    let replace = &lost.unwrap_or_else(|| panic!("{report}"))["suggestions"][1];
+    let replace = &lost.unwrap_or_else(|| panic!("{report}"))["suggestions"][0];
     assert!(replace["host"].is_null() && replace["argv"][1] == "replace", "{replace}");
     let argv = replace["argv"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
     let scratch = tempfile::tempdir().unwrap();

@@ -35,7 +35,8 @@ fn the_first_member_is_not_recovered_beside_the_promoted_ones() {
         assert_eq!(output.status.code(), Some(code), "{more:?}: {}", told(&output));
     };
     scene.hosts.take_down(0, Host::end);
-    recover(4, &[]);
+    // Its data names the others, so it is only started.
+    recover(0, &["--dry-run"]);
     first.lose();
     recover(4, &[&snapshot]);
     recover(4, &[&archive]);

@@ -71,8 +71,8 @@ fn one_member_alone_does_not_outvote_the_member_that_an_alarm_names() {
 fn removes_an_excluded_member_before_it_replaces_others() {
     let scene = Scene::of(Hosts::start(Version::V3_5_16, Members(5), true), None);
     scene.fill(0, 5);
-    scene.hosts.take_down(3, Host::lose);
-    scene.hosts.take_down(4, Host::lose);
+    scene.hosts.move_leader(0);
+    scene.hosts.iter().skip(3).for_each(Host::lose);
     make_unreachable(&scene, "m4");
     let text = exits(1, recover(&scene, &["--all-members", "--dry-run"])).all();
     assert!(text.contains("--exclude-member m4"), "{text}");
