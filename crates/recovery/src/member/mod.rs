@@ -1,5 +1,6 @@
 //! This host's etcd member: its data directory, and how to start and stop it.
 
+pub(crate) mod addresses;
 pub mod data_dir;
 pub mod framing;
 mod host_step;
@@ -38,9 +39,7 @@ use rekindle_ops::restore::peer_urls::are_same_peers;
 use rekindle_ops::restore::real_path;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::url::authority;
 use rekindle_protocol::exit::Code;
-use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -48,7 +47,6 @@ use std::time::{Duration, Instant};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the peer URLs to stop accepting connections after a stop request.
 const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval while waiting for etcd to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Flags that should have the same value on all hosts of a cluster.
@@ -246,13 +244,7 @@ impl LocalMember {
 
     /// Whether anything accepts connections at a peer URL.
     fn is_listening(&self) -> bool {
-        let accepts = |url: &String| {
-            let found = authority(url).to_socket_addrs();
-            found.is_ok_and(|mut found| {
-                found.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
-            })
-        };
-        self.peer_urls.iter().any(accepts)
+        addresses::accepts_connections(&self.peer_urls)
     }
 }
 

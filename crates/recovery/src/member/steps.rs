@@ -326,18 +326,28 @@ fn start(local: &LocalMember, settings: &StartSettings, timeout: Duration) -> Re
     ))
 }
 
-/// Starts etcd, and returns whether it runs in time as the member that its data directory holds.
+/// Starts etcd, and returns whether it has run in time as the member that its data directory holds.
+/// It may have exited again, which the caller's wait for the cluster detects.
 fn start_and_identify(
     local: &LocalMember,
     settings: &StartSettings,
     timeout: Duration,
 ) -> Result<bool, Failure> {
     let expected = local.identity();
+    // etcd writes to its database at each start, even if it exits before a poll sees it.
+    let database = local.paths.data_dir.join("member/snap/db");
+    let modified = || database.metadata().and_then(|it| it.modified()).ok();
+    let before = modified();
     local.host.start(settings)?;
     let deadline = Instant::now() + timeout;
     while !expected
         .map_or_else(|| data_dir::is_running(&local.paths), |it| local.is_running_as(it))?
     {
+        let has_run =
+            modified().is_some_and(|now| Some(now) != before) && local.identity() == expected;
+        if has_run && !data_dir::is_running(&local.paths)? {
+            return Ok(true);
+        }
         if Instant::now() >= deadline {
             return Ok(false);
         }

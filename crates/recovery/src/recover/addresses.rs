@@ -1,12 +1,8 @@
 //! Compares the hosts' present addresses with those in the stored member lists.
 
 use crate::member::HostReport;
+use crate::member::addresses::{accepts_connections, resolve};
 use crate::plan::recover::Voter;
-use rekindle_os::url::authority;
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::time::Duration;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the host's data lists its member only at addresses that the host no longer has. A name
 /// that cannot be resolved here may still be valid among the members, so it proves nothing.
@@ -23,11 +19,6 @@ pub(super) fn has_moved(report: &HostReport) -> bool {
 }
 
 /// Whether a server accepts connections at one of the voter's peer URLs.
-pub(crate) fn is_listening(voter: &Voter) -> bool {
-    let addresses = resolve(&voter.peer_urls);
-    addresses.iter().any(|address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok())
-}
-
-fn resolve(urls: &[String]) -> Vec<SocketAddr> {
-    urls.iter().filter_map(|url| authority(url).to_socket_addrs().ok()).flatten().collect()
+pub(super) fn is_listening(voter: &Voter) -> bool {
+    accepts_connections(&voter.peer_urls)
 }

@@ -39,7 +39,6 @@ use crate::member::{
 use crate::participant;
 use crate::plan::recover::{HostFacts, RecoverySource, Voter, startable_hosts};
 use crate::remedy::do_not_intervene;
-pub(crate) use addresses::is_listening;
 pub(crate) use hosts::probe_hosts;
 use hosts::{UnsurveyedHost, forwarded_etcd};
 pub use options::{

@@ -10,12 +10,11 @@ use crate::advice::flags::{etcdctl, flag, local_access};
 use crate::advice::{Topic, advise_unobserved};
 use crate::health::{ObservedCluster, ObservedMember, observe};
 use crate::host::{ServiceManager, StartSettings, is_plain_value};
+use crate::member::addresses::accepts_connections;
 use crate::member::steps::{clear_excluded_marker, create_missing_dir};
 use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_dir};
 use crate::participant;
-use crate::plan::recover::Voter;
 use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep, needs_all_voters};
-use crate::recover::is_listening;
 use crate::remedy::{Action, Host, Remedy};
 use clap::Args;
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
@@ -528,13 +527,10 @@ impl Replacement<'_> {
         if !inputs.needs_all_voters || !plan.contains(&ReplaceStep::AddLearner) {
             return Ok(());
         }
-        let serving = inputs.members.iter().filter(|it| inputs.serving.contains(&it.id));
-        let mut voters = serving.map(|it| Voter {
-            id: it.id,
-            name: it.name.clone(),
-            peer_urls: it.peer_urls.clone(),
-        });
-        let Some(moved) = voters.find(|voter| !is_listening(voter)) else { return Ok(()) };
+        let mut serving = inputs.members.iter().filter(|it| inputs.serving.contains(&it.id));
+        let Some(moved) = serving.find(|it| !accepts_connections(&it.peer_urls)) else {
+            return Ok(());
+        };
         Err(Failure::refused(format!(
             "cannot replace {}: member {:x} is not reachable at its peer URL, and etcd before \
              3.5.30 and 3.6.11 then adds no member",
