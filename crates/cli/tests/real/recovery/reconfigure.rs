@@ -45,7 +45,9 @@ impl Scene {
 
     fn reconfigure_by(&self, words: &[&str], host: &Host, more: &[&str]) -> Output {
         let mut command = rekindle(words);
-        command.arg("--peer-timeout=1s");
+        // etcd checks a password with bcrypt, which is slow on a busy machine.
+        let logs_in = more.iter().any(|word| word.starts_with("--user"));
+        command.arg(if logs_in { "--peer-timeout=10s" } else { "--peer-timeout=1s" });
         command.args(member(&self.hosts, host));
         command.arg(format!("--initial-cluster={}", self.initial_cluster()));
         command.arg(format!("--env-file={}", self.environment()));
