@@ -23,7 +23,7 @@ const STATEMENTS: [&str; 2] = ["--exclude-member", "--declare-dead"];
 #[derive(Debug, PartialEq)]
 pub enum Outcome {
     Healthy,
-    /// Rekindle has said that no copy of the data is left.
+    /// Rekindle has reported that no copy of the data is left.
     NoCopy,
     /// The advice leads no further, for this reason.
     Stuck(String),
@@ -103,7 +103,7 @@ impl<'a> Administrator<'a> {
                 _ => self.first_usable(step.0, &ending.suggestions, &step.1),
             };
             next.take_if(|(_, argv)| argv.get(1).is_some_and(|word| word == "doctor"));
-            // A person who wants an earlier time does not settle for the latest.
+            // A successful repair does not replace the return to an earlier time.
             if next.is_none()
                 && self.decisions.goes_back
                 && self.decisions.restored.is_none()

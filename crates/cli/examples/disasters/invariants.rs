@@ -165,7 +165,7 @@ impl Episode<'_> {
                 && !self.world.deployment.has_auto_recovery
             {
                 return Err(format!(
-                    "revision {revision} was restored, but is followed by {}",
+                    "revision {revision} was restored, but the next is {}",
                     history.describe(first)
                 ));
             }

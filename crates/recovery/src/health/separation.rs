@@ -45,7 +45,7 @@ pub(super) async fn separated_peers(
     endpoints
 }
 
-/// Counts a listed member as down if it serves reads as a leader, although another member that does
+/// Counts a listed member as down if it answers reads as leader, although another member that does
 /// not follow it has a higher revision. It then leads a cluster of its own, with older data.
 pub(super) fn mark_lone_leaders(members: &mut [ObservedMember]) {
     let listed = members.iter().filter(|member| member.is_listed());
