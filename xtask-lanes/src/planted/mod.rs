@@ -25,7 +25,7 @@ Copies the files tracked by git to target/planted, plants one bug at a time ther
 tests that must detect it. Fails if any bug goes undetected. With WORDs, plants only the bugs whose
 name contains one of them. Takes a few minutes to start, then about half a minute per bug.
 
---disasters plants faults of the recovery procedures instead, and runs up to three seeds of the
+--disasters plants faults of the recovery procedures instead, and runs up to five seeds of the
 disaster test that can reach each. It requires root, and takes a few minutes per bug.",
     run,
 };
@@ -116,19 +116,14 @@ impl Copy {
         found
     }
 
-    /// Returns whether the selected seeds fail with the copy's binary, and pass with the checkout's.
+    /// Returns whether a selected seed fails with the copy's binary, and passes with the checkout's.
     fn fail_seeds(&self, selection: &[&str]) -> Result<bool> {
         let mut build = self.cargo();
         build.args(["build", "--locked", "--quiet", "--bin", "rekindle"]).args(checkout::TESTED);
         checkout::run_quietly(&mut build)?;
-        let args = [selection, &["--seeds=3"]].concat();
-        if xtask::disasters::pass(&self.folder.join("target/debug/rekindle"), &args)? {
-            return Ok(false);
-        }
-        if !xtask::disasters::pass(&checkout::build_workspace("rekindle")?, &args)? {
-            bail!("these seeds fail without a planted bug: {}", args.join(" "));
-        }
-        Ok(true)
+        let control = format!("--control={}", checkout::build_workspace("rekindle")?.display());
+        let args = [selection, &["--seeds=5", "--fail-fast", &control]].concat();
+        Ok(!xtask::disasters::pass(&self.folder.join("target/debug/rekindle"), &args)?)
     }
 
     /// Returns whether the tests fail. A build failure is an error and does not count as a

@@ -124,9 +124,11 @@ impl<'a> Episode<'a> {
         for (host, fate) in fates() {
             damage(world, host, fate.disk);
         }
-        fates()
-            .filter(|(_, fate)| fate.has_new_address)
-            .for_each(|(host, _)| move_host(world, host));
+        for (host, _) in fates().filter(|(_, fate)| fate.has_new_address) {
+            move_host(world, host);
+            // An agent reads its configuration when it starts.
+            world.agents().into_iter().for_each(|host| world.restart_agent(host));
+        }
         world.apply_partition();
         self.struck_at = Instant::now();
         for (host, fate) in fates().filter(|(_, fate)| !is_off(fate)) {

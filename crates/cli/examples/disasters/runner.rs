@@ -36,6 +36,9 @@ pub struct Series {
     /// Start no more seeds after a failure
     #[arg(long)]
     fail_fast: bool,
+    /// A binary without the planted fault. A seed that fails must pass with it to count as failed
+    #[arg(long)]
+    control: Option<PathBuf>,
     /// Print the choices of the seeds, and run nothing
     #[arg(long)]
     list: bool,
@@ -63,7 +66,9 @@ impl Series {
             for _ in 0..self.at_once {
                 threads.spawn(|| {
                     for seed in std::iter::from_fn(&next) {
-                        let counter = if self.run_seed(rekindle, seed) { &passed } else { &failed };
+                        let has_failed = !self.run_seed(rekindle, seed)
+                            && self.control.iter().all(|control| self.run_seed(control, seed));
+                        let counter = if has_failed { &failed } else { &passed };
                         counter.fetch_add(1, Ordering::SeqCst);
                     }
                 });

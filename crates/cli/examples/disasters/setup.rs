@@ -292,8 +292,7 @@ pub fn forget_host(world: &World, gone: usize) {
         if config != before {
             fs::write(path, config.to_string()).unwrap();
             if world.agents().contains(&host) {
-                world.kill_agent(host);
-                world.start_agent(host);
+                world.restart_agent(host);
             }
         }
     }

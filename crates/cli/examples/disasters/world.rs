@@ -229,6 +229,11 @@ impl World {
         ));
     }
 
+    pub fn restart_agent(&self, host: usize) {
+        self.kill_agent(host);
+        self.start_agent(host);
+    }
+
     /// Kills all of the agent's processes at once, as systemd does.
     pub fn kill_agent(&self, host: usize) {
         self.node(host).wait_for(
