@@ -24,13 +24,14 @@ pub struct LogState {
     changes: VecDeque<(RaftIndex, Option<ConfChange>)>,
     /// The newest empty entries, at most [`CHANGES_MAX`]. A leader starts its term with one.
     empty: VecDeque<(RaftIndex, ())>,
-    fingerprints: BTreeMap<RaftIndex, u32>,
+    fingerprints: BTreeMap<RaftIndex, (RaftTerm, u32)>,
 }
 
 /// Limit of the tracked membership changes and empty entries. No cluster has this many members.
 const CHANGES_MAX: usize = 1024;
 /// Sampling interval for entry fingerprints. The first and the last this many entries all keep
-/// their fingerprint. Between them, only the multiples of this interval do.
+/// their fingerprint. Between them, only the multiples of this interval do, and the first entry of
+/// each term, because two histories that share a beginning differ from there on.
 const FINGERPRINT_INTERVAL: u64 = 64;
 
 impl LogState {
@@ -67,14 +68,15 @@ impl LogState {
         let is_kept =
             |index: u64| index < FINGERPRINT_INTERVAL || index.is_multiple_of(FINGERPRINT_INTERVAL);
         let left = RaftIndex(entry.index.0.saturating_sub(FINGERPRINT_INTERVAL));
-        if !is_kept(left.0) {
+        let mut terms = self.fingerprints.range(..=left).rev().map(|(_, (term, _))| term);
+        if !is_kept(left.0) && terms.next() == terms.next() {
             self.fingerprints.remove(&left);
         }
         if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
             let mut fingerprint = Crc32c::new();
             fingerprint.update(&entry.term.0.to_le_bytes());
             fingerprint.update(entry.data);
-            self.fingerprints.insert(entry.index, fingerprint.value());
+            self.fingerprints.insert(entry.index, (entry.term, fingerprint.value()));
         }
     }
 
@@ -82,7 +84,7 @@ impl LogState {
     /// fingerprint at every index that both have.
     pub fn fingerprints(&self) -> impl Iterator<Item = (RaftIndex, u32)> {
         let commit = self.hard_state.commit;
-        self.fingerprints.range(..=commit).map(|(index, fingerprint)| (*index, *fingerprint))
+        self.fingerprints.range(..=commit).map(|(index, (_, fingerprint))| (*index, *fingerprint))
     }
 
     /// The newest snapshot at or below the commit index. A snapshot above it was never completed
@@ -229,6 +231,20 @@ mod tests {
         let commit = RaftIndex(commit);
         state.add(&Record::HardState(HardState { commit, ..HardState::default() }));
         state
+    }
+
+    /// A quorum of disks was set back to index 80, and one member had committed up to index 112.
+    #[test]
+    fn logs_that_fork_between_two_samples_differ() {
+        let mut quorum = log_of(1..=80, 500, b"a");
+        for index in 81..=500 {
+            let (kind, term, index) = (EntryKind::Normal, RaftTerm(3), RaftIndex(index));
+            quorum.add(&Record::Entry(Entry { kind, term, index, data: b"b" }));
+        }
+        let quorum: BTreeMap<_, _> = quorum.fingerprints().collect();
+        let differs = |(index, own)| quorum.get(&index).is_some_and(|other| *other != own);
+        assert!(log_of(1..=112, 112, b"a").fingerprints().any(differs));
+        assert!(!log_of(1..=80, 80, b"a").fingerprints().any(differs));
     }
 
     #[test]

@@ -359,6 +359,9 @@ impl<'a> Administrator<'a> {
         let is_wanted = !self.decisions.goes_back
             || ending.output.contains(&format!("revision {}", self.wished_revision()));
         if let Some(revision) = revision.filter(|_| is_wanted) {
+            // The interrupted run may have started the cluster already.
+            let is_resumed = argv.iter().any(|word| word.starts_with("--resume"));
+            let began = if is_resumed { self.episode.struck_at } else { began };
             self.decisions.restored = Some((revision, began));
         }
     }

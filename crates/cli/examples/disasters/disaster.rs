@@ -88,7 +88,9 @@ impl<'a> Episode<'a> {
                 copies.push((applied, fate.power != Power::OffForAWhile && !fate.is_cut_off));
             }
             let stays_on = fate.power != Power::OffForAWhile && !fate.has_new_address;
-            if stays_on && world.deployment.has_change_log() && world.agents().contains(&host) {
+            // An agent that knows only a learner's endpoint cannot watch.
+            let is_capturing = world.agents().contains(&host) && host < world.deployment.voters;
+            if stays_on && world.deployment.has_change_log() && is_capturing {
                 wait_for_journal(world, host, last)?;
                 copies.push((last, false));
             }

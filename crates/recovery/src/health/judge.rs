@@ -242,8 +242,11 @@ impl Evaluator {
             }
             (Ok(status), Err(why)) if !status.is_learner => {
                 let message = format!("the member responds, but a linearizable read failed: {why}");
-                let remedy = "check the member's log, its disk and its network connection to its peers. \
-                     The member cannot reach a quorum";
+                let remedy = remedy![
+                    "check the member's log, its disk and its network connection to its peers. If \
+                     they show no cause, ",
+                    recover_cluster()
+                ];
                 self.add_finding(FindingKind::NotServing, Some(member), message, remedy);
             }
             (Ok(_), Ok(took)) if *took > SLOW_READ_THRESHOLD => {

@@ -15,6 +15,7 @@ use rekindle_etcd::Version;
 use rekindle_ops::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::text::escape_controls;
+use rekindle_protocol::exit::Code;
 use std::time::{Duration, Instant};
 
 /// Timeout for a new member to catch up with the cluster. It is the default of `replace`.
@@ -64,7 +65,7 @@ impl Recovery<'_> {
         // The cluster no longer lists a removed member, so the command must name its host.
         let keeps_serving = |failure: Failure| {
             let again = self.with_present_hosts();
-            let remedy = match failure.remedy.clone() {
+            let remedy = match failure.remedy.clone().filter(|_| failure.code != Code::Transient) {
                 Some(remedy) => advice!(remedy, ". Then continue with ", again),
                 None => advice!("continue with ", again),
             };
@@ -232,7 +233,9 @@ impl Recovery<'_> {
         }
         if remaining.filter(|member| member.is_voter).all(ObservedMember::is_serving) {
             for id in observed.corrupt_minority() {
-                self.calls.wait(clear_alarm_of_discarded(&client, id))?;
+                // If the leader was removed, requests are lost until a new one is elected.
+                let clear = || self.calls.wait(clear_alarm_of_discarded(&client, id)).map(drop);
+                change_membership(&self.calls, clear, || Ok(false))?;
             }
         }
         Ok(())

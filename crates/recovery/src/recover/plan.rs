@@ -103,7 +103,8 @@ impl Recovery<'_> {
                 // The data of running members is known only after they are stopped.
                 _ if reports.iter().any(|it| it.runs) => Ok(RecoverySource::Restart),
                 _ => Err(Failure::refused(
-                    "cannot use --from start: the members with intact data do not form a quorum",
+                    "cannot use --from start: the members with intact and current data do not \
+                     form a quorum",
                 )
                 .remedy("remove --from to use the source that loses the least data")),
             },

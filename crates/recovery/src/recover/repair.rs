@@ -155,7 +155,9 @@ impl Recovery<'_> {
                 }
                 (MemberRepair::Replace, Some(fault)) => format!("will be replaced ({fault})"),
                 (MemberRepair::Replace, None) => {
-                    "will be replaced, because its data does not belong to the cluster".to_owned()
+                    "will be replaced, because its data does not belong to the cluster. Writes \
+                     that only this member has will remain in its old data directory"
+                        .to_owned()
                 }
             };
             let (name, host) = (escape_controls(&report.name), self.hosts[*at].name());
