@@ -120,19 +120,17 @@ impl MemberData {
         if self.cluster != other.cluster {
             return false;
         }
-        let mut shared = self
-            .fingerprints
-            .iter()
-            .filter_map(|(at, print)| Some((print, other.fingerprints.get(at)?)));
-        match shared.next_back() {
-            Some((one, other)) => one == other,
-            // No shared entry is normal if neither has written yet, or if neither WAL starts at
-            // index 1. A member that restarted empty fits neither case.
-            None => {
-                let is_new = self.fingerprints.is_empty() && other.fingerprints.is_empty();
-                is_new || (self.first_index > 1 && other.first_index > 1)
-            }
+        // Equal ends prove nothing: raft appends to a foreign log if its last term and index fit.
+        let mut shared = (self.fingerprints.iter())
+            .filter_map(|(at, print)| Some(print == other.fingerprints.get(at)?))
+            .peekable();
+        if shared.peek().is_some() {
+            return shared.all(|is_equal| is_equal);
         }
+        // No shared entry is normal if neither has written yet, or if neither WAL starts at index 1.
+        // A member that restarted empty fits neither case.
+        let is_new = self.fingerprints.is_empty() && other.fingerprints.is_empty();
+        is_new || (self.first_index > 1 && other.first_index > 1)
     }
 
     /// Whether this member has started empty, as a cluster of its own. The log of a restored cluster
@@ -393,6 +391,14 @@ mod tests {
         let choose = |data| choose_source(&hosts(data), None);
         assert_eq!(choose([ends_at(80), newest(), ends_at(80)]), Ok(RecoverySource::Host(1)));
         assert_eq!(choose([ends_at(80), newest(), ends_at(90)]), Ok(RecoverySource::Restart));
+    }
+
+    #[test]
+    fn a_log_that_another_cluster_has_continued_is_another_history() {
+        let fingerprints = BTreeMap::from([(5, 9), (64, 2)]);
+        let old = MemberData { fingerprints, revision: 55, ..data() };
+        let hosts = hosts([Some(data()), Some(data()), Some(old)]);
+        assert_eq!(choose_source(&hosts, None), Ok(RecoverySource::Host(2)));
     }
 
     #[test]
