@@ -80,6 +80,8 @@ impl<'a> Administrator<'a> {
                 Err(Outcome::Healthy)
                     if self.decisions.goes_back && self.decisions.restored.is_none() =>
                 {
+                    // The cluster is recovered, and the return to an earlier time is a new task.
+                    count = 0;
                     self.wish(host)
                 }
                 Err(outcome) => return Ok(outcome),

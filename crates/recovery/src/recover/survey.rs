@@ -82,7 +82,7 @@ impl Recovery<'_> {
         }
         self.add_advertised_endpoints(&reports);
         self.is_activated.fetch_or(reports.iter().any(|report| report.opened), Ordering::Relaxed);
-        if self.needs_delivery(&reports, opened(&backup)) {
+        if self.archive_may_advance(&reports, opened(&backup)) {
             let delivery = self.deliver_journals(&reports);
             backup = self.find_backup(has_nothing, &mut unread)?;
             unread.extend(delivery.err().map(|it| with_subject("a journal was not uploaded", it)));
@@ -171,12 +171,14 @@ impl Recovery<'_> {
         }
     }
 
-    /// Whether a host's journal has writes that the choice of a restore point must see.
-    fn needs_delivery(&self, reports: &[HostReport], backup: Option<&RecoveryBackup>) -> bool {
+    /// Whether the restore point must be chosen again. A host's journal may have later writes, and an
+    /// agent may have uploaded some between the listing of the archive and its host's report.
+    fn archive_may_advance(&self, reports: &[HostReport], backup: Option<&RecoveryBackup>) -> bool {
         backup.is_some_and(RecoveryBackup::is_archive)
             && self.options.interrupted.source_label.is_none()
             && reports.iter().all(|report| report.restored_from.is_none())
-            && reports.iter().any(|report| report.has_journal)
+            && (reports.iter().any(|report| report.has_journal)
+                || backup.is_some_and(|backup| !backup.is_explicit))
     }
 
     fn deliver_journals(&self, reports: &[HostReport]) -> Result<(), Failure> {
