@@ -39,6 +39,7 @@ mod write;
 pub use catalog::dispute::Dispute;
 pub use catalog::host_files::HostFilesEntry;
 pub use catalog::marks::GRACE_PERIOD_MS;
+pub use catalog::point_names::NamedPoint;
 pub use catalog::verified::{ArchiveCheck, VerificationHistory, VerificationRecord};
 pub use catalog::witness::{MemberHash, WitnessEntry};
 pub use catalog::{Archive, Listing};

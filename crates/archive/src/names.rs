@@ -12,6 +12,7 @@
 //! timelines/<id>/bases/<revision>-<raft index>-<id>.base      a base backup
 //! timelines/<id>/witnesses/<revision>-<id>.witness            a member hash
 //! host/<host>/<time>-<id>.files                               host files
+//! names/<name>.json                                           the name of a base backup
 //! prune/<id>.json                                             a deletion mark
 //! verified/<id>.json                                          verification results
 //! ```
@@ -36,7 +37,7 @@ pub(crate) const TIMELINES: &str = "timelines";
 pub fn is_archive_folder(folder: &str) -> bool {
     let parts: Vec<_> = folder.split('/').collect();
     match parts[..] {
-        [KEYS | PRUNE | VERIFIED | HOSTS | TIMELINES | "probe"] | [HOSTS, _] => true,
+        [KEYS | POINT_NAMES | PRUNE | VERIFIED | HOSTS | TIMELINES | "probe"] | [HOSTS, _] => true,
         [TIMELINES, id, ref below @ ..] if TimelineId::parse(id).is_some() => match below {
             [] | ["bases" | "log" | "packs" | "witnesses" | "writers"] => true,
             ["log", level] => level.parse::<u8>().is_ok(),
@@ -97,6 +98,19 @@ pub(crate) fn packs(timeline: TimelineId) -> String {
 
 pub(crate) fn pack(timeline: TimelineId, id: ObjectId) -> String {
     format!("{}/{id}.pack", packs(timeline))
+}
+
+/// The directory of the names of restore points.
+pub(crate) const POINT_NAMES: &str = "names";
+
+pub(crate) fn point_name(name: &str) -> String {
+    format!("{POINT_NAMES}/{name}.json")
+}
+
+/// Parses a name built by [`point_name`].
+pub(crate) fn parse_point_name(object: &str) -> Option<&str> {
+    let name = object.strip_prefix(POINT_NAMES)?.strip_prefix('/')?.strip_suffix(".json")?;
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)).then_some(name)
 }
 
 /// The directory of deletion marks.

@@ -11,7 +11,8 @@
 //!   [`Differences`].
 //!
 //! [`KeyFilter`] selects keys, and [`Selection`] selects Kubernetes objects. [`StoredValue`] shows a value
-//! and its changes, hiding the contents of Secrets. [`ObjectRestore`] plans the restore of objects.
+//! and its changes, hiding the contents of Secrets. [`ObjectRestore`] plans the restore of objects,
+//! and [`undo`] the undo of a deletion.
 //! [`printable`] escapes a key so that it contains no terminal control characters.
 //!
 //! This crate does no I/O, uses no clock or randomness, and never panics on any input.
@@ -30,6 +31,7 @@
 
 mod changes;
 mod compare;
+mod consequences;
 mod differences;
 mod digest;
 mod group;
@@ -41,10 +43,12 @@ mod put_back;
 mod selection;
 mod text;
 mod tree;
+pub mod undo;
 mod value;
 
 pub use changes::FieldChange;
 pub use compare::{Comparison, DifferingKeys, DigestSeed};
+pub use consequences::{LaterChange, describe_consequences, is_mostly_deleted};
 pub use differences::{ChangeKind, DiffTotals, Difference, Differences, KeyMetadata, RevisionDiff};
 pub use group::{KeyGroup, KeyGrouper};
 pub use history::{KeyHistory, KeyVersion};
@@ -53,7 +57,7 @@ pub use keyspace::{Entry, Keyspace};
 pub use labels::{InvalidSelector, LabelSelector};
 pub use put_back::{
     FIELD_MANAGER, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, SkipReason,
-    field_managers, managers_patch, skip_reason, without_server_fields,
+    field_managers, managers_patch, released_claim, skip_reason, without_server_fields,
 };
 pub use selection::{Namespaces, Selection, Target};
 pub use text::{printable, printable_json, printable_text};

@@ -7,12 +7,14 @@ mod managers;
 mod reason;
 
 use crate::changes::{FieldChange, object_changes};
+use crate::undo::containers_of;
 use crate::value::Secrets;
 use rekindle_k8s::{Object, ObjectKey, Owner, Resource};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use managers::field_managers;
+pub(crate) use reason::has_finished;
 pub use reason::{SkipReason, skip_reason};
 
 /// Rekindle's field manager name, which the API server records for each field that it writes.
@@ -124,25 +126,7 @@ impl ObjectRestore<'_> {
     /// not selected.
     #[must_use]
     pub fn prerequisites(&self) -> BTreeSet<ObjectKey> {
-        let cluster_wide = |resource: &str, group: Option<&str>, name: String| ObjectKey {
-            resource: resource.to_owned(),
-            group: group.map(str::to_owned),
-            namespace: None,
-            name,
-        };
-        let of_object = |key: &ObjectKey| {
-            let namespace =
-                key.namespace.clone().map(|name| cluster_wide("namespaces", None, name));
-            let is_built_in = |it: &Resource| it.plural == key.resource && it.group == key.group;
-            let group =
-                key.group.as_ref().filter(|_| !Resource::built_in().any(|it| is_built_in(&it)));
-            let definition = group.map(|group| {
-                let name = format!("{}.{group}", key.resource);
-                cluster_wide("customresourcedefinitions", Some("apiextensions.k8s.io"), name)
-            });
-            namespace.into_iter().chain(definition)
-        };
-        let needed = self.backed_up.keys().flat_map(of_object);
+        let needed = self.backed_up.keys().flat_map(containers_of);
         needed.filter(|key| !self.backed_up.contains_key(key)).collect()
     }
 
@@ -163,10 +147,7 @@ impl ObjectRestore<'_> {
     }
 
     fn owner_key(&self, owner: &Owner, of: &Object) -> Option<ObjectKey> {
-        let group = owner.api_version.split_once('/').map(|(group, _)| group);
-        let mut resources = self.resources.iter();
-        let resource =
-            resources.find(|it| it.kind == owner.kind && it.group.as_deref() == group)?;
+        let resource = self.resources.iter().find(|resource| resource.is_type_of(owner))?;
         Some(ObjectKey {
             resource: resource.plural.clone(),
             group: resource.group.clone(),
@@ -285,7 +266,7 @@ impl ObjectRestore<'_> {
         uids: &BTreeMap<ObjectKey, String>,
     ) -> Value {
         let mut wanted = self.with_owner_uids(step, uids);
-        let mut current = without_server_fields(live).value;
+        let mut current = comparable(live).value;
         for value in [&mut wanted, &mut current] {
             value.as_object_mut().map(|fields| fields.remove("status"));
         }
@@ -346,6 +327,25 @@ pub fn without_server_fields(object: &Object) -> Object {
     object
 }
 
+/// Returns an object of the cluster without the fields that a restore ignores. A released volume
+/// keeps the UID of its deleted claim, because it binds again only after that is removed.
+fn comparable(live: &Object) -> Object {
+    let mut object = without_server_fields(live);
+    let claim = live.value.pointer("/spec/claimRef").filter(|_| released_claim(live).is_some());
+    if let Some((own, claim)) = object.value.pointer_mut("/spec/claimRef").zip(claim) {
+        own.clone_from(claim);
+    }
+    object
+}
+
+/// The namespace and name of the deleted claim that a released volume is still reserved for.
+#[must_use]
+pub fn released_claim(volume: &Object) -> Option<(&str, &str)> {
+    let text = |pointer: &str| volume.value.pointer(pointer)?.as_str();
+    let is_released = volume.kind == "PersistentVolume" && text("/status/phase")? == "Released";
+    text("/spec/claimRef/namespace").zip(text("/spec/claimRef/name")).filter(|_| is_released)
+}
+
 /// Type of a Secret that holds a service account token.
 const TOKEN_SECRET_TYPE: &str = "kubernetes.io/service-account-token";
 
@@ -382,15 +382,12 @@ fn strip_job_selector(job: &mut Value) {
 
 /// Chooses the action for an object that exists in the cluster.
 fn choose_action(object: &Object, then: &Object, live: &Object) -> ObjectAction {
-    if live.value.pointer("/metadata/deletionTimestamp").is_some() {
+    if live.is_terminating() {
         return ObjectAction::Skip(SkipReason::IsTerminating);
     }
     // Secrets are compared in full, and their values are masked in the result.
-    let differ = object_changes(
-        &normalize(without_server_fields(live)),
-        &normalize(object.clone()),
-        Secrets::Hidden,
-    );
+    let differ =
+        object_changes(&normalize(comparable(live)), &normalize(object.clone()), Secrets::Hidden);
     if !differ.is_empty() {
         return ObjectAction::Update(differ);
     }
@@ -459,7 +456,7 @@ fn merged_managers(then: &Object, live: Option<&Object>) -> Vec<Value> {
     all
 }
 
-fn restore_rank(key: &ObjectKey) -> usize {
+pub(crate) fn restore_rank(key: &ObjectKey) -> usize {
     let is_it = |names: &&[&str]| names.contains(&key.resource.as_str());
     match RESTORED_FIRST.iter().position(is_it) {
         Some(place) => place,
@@ -556,6 +553,22 @@ mod tests {
             json!({"metadata": {"name": "x"}, "spec": {"template": {"metadata": metadata}}})
         };
         check("Deployment", template(Some(Value::Null)), template(None), &[]);
+    }
+
+    #[test]
+    fn a_released_volume_forgets_its_deleted_claim() {
+        let volume = |phase: &str| {
+            let claim = json!({"namespace": "shop", "name": "c", "uid": "1"});
+            let value =
+                json!({"metadata": {}, "spec": {"claimRef": claim}, "status": {"phase": phase}});
+            make_object("v1", "PersistentVolume", value)
+        };
+        let put_back = make_restore(&[], [("persistentvolumes/x", volume("Bound"))]);
+        let live = volume("Released");
+        let step = &put_back.plan(&BTreeMap::from([(key("persistentvolumes/x"), live.clone())]))[0];
+        assert!(matches!(step.action, ObjectAction::Update(_)), "{:?}", step.action);
+        let patch = put_back.patch(step, &live, &BTreeMap::new());
+        assert_eq!(patch["spec"], json!({"claimRef": {"uid": null}}));
     }
 
     #[test]

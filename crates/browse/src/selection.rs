@@ -23,6 +23,16 @@ pub struct Target {
     pub name: Option<String>,
 }
 
+impl Target {
+    /// Whether an object has this type and, if the target has one, this name.
+    #[must_use]
+    pub fn matches(&self, object: &ObjectKey) -> bool {
+        self.resource.plural == object.resource
+            && self.resource.group == object.group
+            && self.name.as_ref().is_none_or(|name| *name == object.name)
+    }
+}
+
 /// A selection of Kubernetes objects.
 #[derive(Clone, Debug)]
 pub struct Selection {
@@ -74,12 +84,8 @@ impl Selection {
             (Namespaces::One(wanted), Some(own)) => own == wanted,
             (Namespaces::One(_), None) => !self.targets.is_empty(),
         };
-        let is_it = |target: &Target| {
-            target.resource.plural == object.resource
-                && target.resource.group == object.group
-                && target.name.as_ref().is_none_or(|name| *name == object.name)
-        };
-        let is_meant = in_namespace && (self.targets.is_empty() || self.targets.iter().any(is_it));
+        let is_meant = in_namespace
+            && (self.targets.is_empty() || self.targets.iter().any(|it| it.matches(&object)));
         is_meant.then_some(object)
     }
 

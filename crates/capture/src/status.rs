@@ -168,6 +168,8 @@ pub struct WriteActivity {
     pub puts: u64,
     /// Number of keys that were deleted.
     pub deletes: u64,
+    /// Number of deleted Kubernetes objects, apart from routine ones such as pods and events.
+    pub object_deletes: u64,
     /// The first revision of the period that deleted a key.
     pub first_delete: Option<FirstDelete>,
 }

@@ -157,6 +157,7 @@ fn dispatch(
         Command::Get(args) => commands::browse::get(context, &args),
         Command::History(args) => commands::browse::history(context, &args),
         Command::Diff(args) => commands::browse::diff(context, &args),
+        Command::Undo(args) => rekindle_ops::undo::run(context, &args.options),
         Command::PutBack(args) => commands::put_back::run(context, &args),
         Command::Archive(args) => commands::archive::run(context, &args),
         Command::Drill(args) => commands::drill::run(context, &args),

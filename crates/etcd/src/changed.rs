@@ -19,15 +19,15 @@ pub struct Changed {
     pub created: Vec<Vec<u8>>,
     /// The keys that existed at the start and do not exist at the end, in ascending order.
     pub deleted: Vec<Vec<u8>>,
-    /// Number of keys that existed both before and at the end, and were modified in between.
-    pub written: u64,
+    /// The keys that existed throughout and were modified, in ascending order.
+    pub modified: Vec<Vec<u8>>,
 }
 
 impl Changed {
     /// Whether nothing was changed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.created.is_empty() && self.deleted.is_empty() && self.written == 0
+        self.created.is_empty() && self.deleted.is_empty() && self.modified.is_empty()
     }
 }
 
@@ -73,7 +73,7 @@ impl Changes {
             match (key.existed, key.exists) {
                 (false, true) => changed.created.push(name),
                 (true, false) => changed.deleted.push(name),
-                (true, true) => changed.written += 1,
+                (true, true) => changed.modified.push(name),
                 (false, false) => {}
             }
         }
@@ -195,7 +195,7 @@ mod tests {
         let changed = changes.finish(Revision::new(18).unwrap());
         assert_eq!(changed.created, [b"new"]);
         assert_eq!(changed.deleted, [b"gone"]);
-        assert_eq!(changed.written, 2);
+        assert_eq!(changed.modified.len(), 2);
     }
 
     #[test]

@@ -4,7 +4,9 @@ use rekindle_etcd::wire::Fields;
 use serde_json::{Map, Value};
 
 use crate::conversion::as_served;
+use crate::key::API_SERVER_STATE;
 use crate::protobuf::{Reader, text};
+use crate::resource::BUILT_IN;
 use crate::{Fault, Keys, Object, ObjectKey, scalar};
 
 /// The prefix of values that Kubernetes stores as protobuf.
@@ -12,6 +14,9 @@ pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 
 /// The prefix of self-described CBOR.
 pub(crate) const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
+
+/// The number of `deletionTimestamp` in the protobuf message `ObjectMeta`.
+const DELETION_TIMESTAMP_FIELD: u32 = 9;
 
 /// Decodes the keys and values of one Kubernetes cluster.
 #[derive(Clone, Debug)]
@@ -53,6 +58,39 @@ impl Decoder {
         ObjectKey::parse(key, &self.prefix)
     }
 
+    /// Whether `key` holds an API server's own state, such as its lease.
+    #[must_use]
+    pub fn is_internal(&self, key: &[u8]) -> bool {
+        let mut parts =
+            key.strip_prefix(self.prefix.as_bytes()).unwrap_or_default().split(|it| *it == b'/');
+        parts.nth(1).is_some_and(|first| API_SERVER_STATE.iter().any(|it| it.as_bytes() == first))
+    }
+
+    /// The `--etcd-prefix` of the API server that wrote a record, if the record is a built-in object
+    /// that shows it.
+    #[must_use]
+    pub fn find_prefix(key: &[u8], value: &[u8]) -> Option<String> {
+        let object = Self::default().decode(key, value, 0).ok()?;
+        let resource = BUILT_IN.iter().find(|resource| resource.kind == object.kind)?;
+        let path = resource.key_prefix("", object.namespace()) + object.name();
+        Some(std::str::from_utf8(key).ok()?.strip_suffix(&path)?.to_owned())
+    }
+
+    /// Whether a value is an object that is marked for deletion. It is much faster than decoding.
+    /// `None` if the value cannot be read.
+    #[must_use]
+    pub fn is_terminating(&self, key: &[u8], value: &[u8]) -> Option<bool> {
+        let decrypted = self.keys.decrypt(key, value).ok()?;
+        let value = decrypted.as_deref().unwrap_or(value);
+        let Some(envelope) = value.strip_prefix(PROTOBUF) else {
+            let has_name = std::str::from_utf8(value).ok()?.contains("\"deletionTimestamp\"");
+            return Some(has_name && decode_json(value).ok()?.is_terminating());
+        };
+        // The object is field 2 of the envelope, and has its metadata in field 1.
+        let metadata = find_field(find_field(envelope, 2)?, 1)?;
+        Some(find_field(metadata, DELETION_TIMESTAMP_FIELD).is_some())
+    }
+
     /// Decodes the value of `key`. `mod_revision` becomes the object's resourceVersion, as in the
     /// API.
     ///
@@ -75,6 +113,11 @@ impl Decoder {
         object.value.sort_all_objects();
         Ok(object)
     }
+}
+
+/// The bytes of a length-delimited field.
+fn find_field(message: &[u8], number: u32) -> Option<&[u8]> {
+    Fields::of(message).map_while(Result::ok).find(|field| field.number == number)?.bytes().ok()
 }
 
 fn decode_json(value: &[u8]) -> Result<Object, Fault> {

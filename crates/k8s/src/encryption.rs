@@ -77,7 +77,26 @@ pub enum KeysFault {
     },
 }
 
+/// The provider and the key name of a value that is encrypted at rest, as in `aescbc:key1`.
+#[must_use]
+pub fn encryption_key_of(value: &[u8]) -> Option<String> {
+    let mut parts = value.strip_prefix(ENCRYPTED_PREFIX)?.split(|&byte| byte == b':');
+    let (provider, name) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or_default());
+    Some(String::from_utf8_lossy(&[provider, name].join(&b':')).into_owned())
+}
+
 impl Keys {
+    /// Whether this configuration has every key of another.
+    #[must_use]
+    pub fn has_all(&self, other: &Self) -> bool {
+        other.all.iter().all(|key| self.all.contains(key))
+    }
+
+    /// Adds the keys of another configuration.
+    pub fn extend(&mut self, other: Self) {
+        self.all.extend(other.all);
+    }
+
     /// Reads the keys of an EncryptionConfiguration, the file that an API server's
     /// `--encryption-provider-config` names. KMS providers are skipped: their keys are not in the
     /// file.

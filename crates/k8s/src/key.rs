@@ -1,6 +1,7 @@
 //! Parses the etcd keys of Kubernetes objects.
 
 use crate::Resource;
+use crate::resource::BUILT_IN;
 
 /// The object that an etcd key names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,11 +35,18 @@ impl ObjectKey {
         let named = !name.is_empty() && !name.contains('/') && namespace.as_deref() != Some("");
         named.then(|| Self { resource, group, namespace, name: name.to_owned() })
     }
+
+    /// Whether a CustomResourceDefinition defines the object's resource.
+    #[must_use]
+    pub fn is_custom(&self) -> bool {
+        let is_own = |it: &Resource| it.plural == self.resource && it.group == self.group;
+        self.group.is_some() && !BUILT_IN.iter().any(is_own)
+    }
 }
 
 /// The internal state of API servers: their leases, and the allocated IP addresses and ports. These
 /// keys are not API objects.
-const API_SERVER_STATE: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
+pub(crate) const API_SERVER_STATE: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
 
 /// Splits the path of a resource that is not built in. A custom resource is stored as
 /// `GROUP/RESOURCE/…`. Its group must contain a dot, and no built-in resource name does.

@@ -16,6 +16,7 @@
     )
 )]
 
+mod churn;
 mod conversion;
 mod decode;
 mod encryption;
@@ -28,8 +29,9 @@ mod scalar;
 mod schema;
 mod yaml;
 
+pub use churn::{is_routine, is_transient};
 pub use decode::Decoder;
-pub use encryption::{Keys, KeysFault};
+pub use encryption::{Keys, KeysFault, encryption_key_of};
 pub use error::Fault;
 pub use key::ObjectKey;
 pub use object::{Object, Owner};

@@ -60,6 +60,12 @@ impl Object {
         self.metadata("uid")
     }
 
+    /// Whether the object is marked for deletion.
+    #[must_use]
+    pub fn is_terminating(&self) -> bool {
+        self.metadata("deletionTimestamp").is_some()
+    }
+
     /// A label's value.
     #[must_use]
     pub fn label(&self, name: &str) -> Option<&str> {

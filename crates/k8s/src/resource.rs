@@ -1,6 +1,6 @@
 //! Kubernetes resources: their names in the API and in kubectl, and their paths in etcd.
 
-use crate::Object;
+use crate::{Object, Owner};
 use std::sync::LazyLock;
 
 /// A resource, built in or custom.
@@ -26,6 +26,9 @@ pub struct Resource {
 /// group and the path (`=` if it equals the plural). The singular is the kind in lower case.
 const NAMESPACED: &str = include_str!("resources/namespaced.txt");
 const CLUSTER_SCOPED: &str = include_str!("resources/cluster.txt");
+
+pub(crate) static BUILT_IN: LazyLock<Vec<Resource>> =
+    LazyLock::new(|| Resource::built_in().collect());
 
 impl Resource {
     /// All built-in resources, including those that only some Kubernetes versions have.
@@ -94,6 +97,13 @@ impl Resource {
         named && in_group
     }
 
+    /// Whether an owner reference names an object of this resource.
+    #[must_use]
+    pub fn is_type_of(&self, owner: &Owner) -> bool {
+        let group = owner.api_version.split_once('/').map(|(group, _)| group);
+        self.kind == owner.kind && self.group.as_deref() == group
+    }
+
     /// The prefix of the resource's keys under `prefix` (usually `/registry`), optionally limited
     /// to one namespace.
     #[must_use]
@@ -107,7 +117,6 @@ impl Resource {
 
     /// Splits a path under the etcd prefix into its built-in resource and the rest of the path.
     pub(crate) fn at(path: &str) -> Option<(Self, &str)> {
-        static BUILT_IN: LazyLock<Vec<Resource>> = LazyLock::new(|| Resource::built_in().collect());
         BUILT_IN.iter().find_map(|resource| {
             let rest = path.strip_prefix(resource.path.as_str())?.strip_prefix('/')?;
             Some((resource.clone(), rest))

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod archive;
 pub mod arguments;
+pub mod at_rest;
 pub mod browse;
 pub mod calls;
 pub mod capture;
@@ -41,5 +42,6 @@ pub mod text;
 pub mod time;
 pub mod ui;
 pub mod undelete;
+pub mod undo;
 
 pub use rekindle_capture::hashes as member_hashes;

@@ -113,6 +113,9 @@ pub struct ActivityLine {
     pub puts: u64,
     /// Number of keys that were deleted.
     pub deletes: u64,
+    /// Number of deleted Kubernetes objects, apart from routine ones such as pods and events.
+    #[serde(default)]
+    pub object_deletes: u64,
     /// The first revision of the period that deleted a key.
     pub first_delete: Option<FirstDeleteLine>,
 }

@@ -35,6 +35,7 @@ pub(super) static MONTH: LazyLock<Arc<Activity>> = LazyLock::new(|| {
         let revision = 1000 + 2 * (MINUTES * 60 - age);
         let id = if age / 60 < OUTAGE.start { "435a46320ea24dee" } else { "cf4dadd9dd0de35c" };
         activity.record(&ActivityLine {
+            object_deletes: 0,
             observed_since: Some(since),
             until,
             cluster_id: Some(id.to_owned()),

@@ -370,16 +370,20 @@ pub(super) fn moment_view(
 ) -> Result<Option<MomentView>, Reply> {
     let Some(restorable) = points.at(at.unwrap_or(Timestamp::MAX)) else { return Ok(None) };
     let selected = super::activity::selected_deletion(server, req, points)?;
+    let began = selected.as_ref().map(|it| it.deletion.began);
     let exact = selected.and_then(|it| Some((it.point?, it.deletion.revision_before)));
     let (restorable, commands) = server.with_cluster(req, |_, state| {
         let around = state.capture.as_ref().map(|capture| capture.revisions_around(restorable.at));
         let commands = ClusterCommands::new(server, state);
+        let undo = commands.zip(began).and_then(|(it, began)| it.undo(archive, began));
+        let with_undo =
+            |others: Option<Vec<_>>| undo.into_iter().chain(others.unwrap_or_default()).collect();
         if let Some((point, revision)) = exact {
             let commands = commands.map(|it| it.restore_point(archive, Some(&point)));
             let restorable = Restorable { revision, revision_max: revision, ..restorable };
-            return (restorable, commands.unwrap_or_default());
+            return (restorable, with_undo(commands));
         }
-        let commands = commands.map(|it| it.restore(archive, at)).unwrap_or_default();
+        let commands = with_undo(commands.map(|it| it.restore(archive, at)));
         (restorable.narrowed_to(around.unwrap_or_default()), commands)
     })?;
     Ok(Some(MomentView { restorable, commands }))
@@ -467,7 +471,8 @@ pub(super) fn run_now(server: &Server, req: &ApiRequest) -> Result<RunView, Repl
             "wait for the job to finish, then check the job history",
         ));
     }
-    let request = JobRequest { asked: records::now(), job: Some(job.clone()), jobs: Vec::new() };
+    let request =
+        JobRequest { asked: records::now(), job: Some(job.clone()), ..JobRequest::default() };
     let state = server.settings.state.join("clusters").join(name);
     request.submit(&state).map_err(|error| {
         Reply::error(

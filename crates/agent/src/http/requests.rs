@@ -6,7 +6,8 @@ use super::request::ApiRequest;
 use super::response::Reply;
 use crate::jobs::records::{self, Record};
 use crate::jobs::{Lane, jobs_of};
-use crate::supervisor::JobRequest;
+use crate::supervisor::{JobRequest, PointName};
+use rekindle_config::{parse_duration, parse_point_name};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -47,10 +48,13 @@ pub(super) fn poll(server: &Server, req: &ApiRequest) -> Result<Reply, Reply> {
             names.push(job.name.clone());
         }
     }
+    let point_name =
+        point_name(req, id).map_err(|why| Reply::error(400, why, "correct name or keepFor"))?;
     let state = server.settings.state.join("clusters").join(name);
     let mut view = RequestView::default();
     for (lane, jobs) in lanes {
-        let request = JobRequest { asked: records::now(), job: None, jobs };
+        let request =
+            JobRequest { asked: records::now(), job: None, jobs, name: point_name.clone() };
         let polled = request.poll(&state, &format!("{lane:?}-{id}")).map_err(|error| {
             let remedy = "check the agent's state directory and its disk";
             Reply::error(503, format!("cannot queue the job: {error}"), remedy)
@@ -61,4 +65,13 @@ pub(super) fn poll(server: &Server, req: &ApiRequest) -> Result<Reply, Reply> {
         }
     }
     Ok(Reply::json(&view))
+}
+
+/// The name that the request gives to its base backups.
+fn point_name(req: &ApiRequest, id: &str) -> Result<Option<PointName>, String> {
+    let Some(name) = req.field("name") else { return Ok(None) };
+    let name = parse_point_name(name).map_err(|why| format!("invalid name: {why}"))?;
+    let keep_for = req.field("keepFor").map(parse_duration).transpose();
+    let keep_for = keep_for.map_err(|why| format!("invalid keepFor: {why}"))?;
+    Ok(Some(PointName { name, keep_for, request: Some(id.to_owned()) }))
 }

@@ -78,6 +78,18 @@ impl<'a> ClusterCommands<'a> {
         self.restore_point(archive, at.map(format_rfc3339).as_deref())
     }
 
+    /// Returns the command that undoes the deletions of the minute from `began` on. It needs a
+    /// cluster that is serving requests.
+    pub(super) fn undo(&self, archive: &Archive, began: Timestamp) -> Option<Command> {
+        let end = began.checked_add(jiff::SignedDuration::from_mins(1)).ok()?;
+        let undo = ShellCommand::rekindle("undo").location(&archive.place);
+        let undo = crate::state::mass_deletion::undo_between(undo, began, end);
+        let does = "Undo only this deletion, without downtime. Other keys are not changed. The \
+                    command prints its plan and asks for confirmation.";
+        let command = self.reading(archive, undo).to_string();
+        self.state.health.outage().is_none().then_some(Command { does, command })
+    }
+
     /// Like [`Self::restore`], for a restore point in the form that follows the `@`.
     pub(super) fn restore_point(&self, archive: &Archive, at: Option<&str>) -> Vec<Command> {
         let point = format!("{}@{}", archive.place, at.unwrap_or("latest"));

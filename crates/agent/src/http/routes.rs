@@ -259,7 +259,7 @@ pub(super) const ROUTES: &[Route] = &[
     operate(
         "/api/v1/clusters/{cluster}/requests",
         "Run jobs once for an ID. Repeat the call to get their results, which are kept for a day.",
-        &["id", "jobs"],
+        &["id", "jobs", "name", "keepFor"],
         ResponseType::Json(schema::<super::requests::RequestView>),
         Handler::Blocking(super::requests::poll),
     ),

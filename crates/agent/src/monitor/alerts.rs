@@ -5,6 +5,7 @@ use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
 use crate::state::gaps::GAP_ALERT_DURATION;
 use crate::state::health::Health;
+use crate::state::mass_deletion::{MassDeletion, undo_between};
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
@@ -29,6 +30,8 @@ const SHARED_RUN_DELAY: Duration = Duration::from_secs(60);
 const NOT_READY_GRACE_PERIOD: Duration = Duration::from_secs(1800);
 /// Time for which `AnotherHistory` fires after a new timeline starts.
 const NEW_TIMELINE_ALERT_DURATION: Duration = Duration::from_secs(86_400);
+/// Time for which `MassDeletion` fires after the last deletion.
+const MASS_DELETION_ALERT_DURATION: Duration = Duration::from_secs(3600);
 
 /// Renders [`ALERTS`] as a Markdown table for the configuration reference.
 #[must_use]
@@ -190,6 +193,19 @@ impl AlertEvaluator<'_> {
         }
     }
 
+    fn check_deletions(&mut self, state: &ClusterState) {
+        let is_recent =
+            |it: &MassDeletion| self.elapsed_since(it.last) < MASS_DELETION_ALERT_DURATION;
+        let Some(deletion) = state.deletions.newest.filter(is_recent) else { return };
+        let undo = state.archives.keys().take(1).fold(self.command("undo"), ShellCommand::location);
+        let remedy = format!(
+            "if that was not intended, run `{}`. It prints its plan and asks for confirmation",
+            undo_between(undo, deletion.first, deletion.last)
+        );
+        let summary = format!("{} Kubernetes objects were deleted", deletion.objects);
+        self.raise(AlertName::MassDeletion, "", &summary, &remedy, deletion.first);
+    }
+
     fn elapsed_since(&self, at: Timestamp) -> Duration {
         Duration::try_from(self.now.duration_since(at)).unwrap_or_default()
     }
@@ -210,6 +226,7 @@ impl AlertEvaluator<'_> {
         }
         if let Some(capture) = &state.capture {
             self.check_capture(capture, state);
+            self.check_deletions(state);
         }
         if let Some(standing) = &state.auto_recovery {
             self.check_auto_recovery(standing);

@@ -118,6 +118,9 @@ alerts! {
         "A base backup failed. Resolves when a base backup succeeds.";
     AnotherHistory: Event, [Warning],
         "The cluster was restored or replaced, so a new timeline started. Fires for one day.";
+    MassDeletion: Event, [Warning],
+        "At least 25 Kubernetes objects were deleted within a minute. Events, pods and other \
+         objects that come and go in normal operation do not count. Fires for one hour.";
     JobFailed: FailedJob, [Critical, Warning],
         "Critical: a job was refused, so a retry will not help. Warning: a scheduled run of a job \
          failed three times. Resolves when the job succeeds on any agent that shares it.";

@@ -7,6 +7,7 @@ pub mod disk;
 pub mod gaps;
 pub mod health;
 pub mod known_members;
+pub mod mass_deletion;
 pub mod restore_points;
 pub(crate) mod shared_work;
 pub mod trends;
@@ -71,6 +72,8 @@ pub struct ClusterState {
     pub capture: Option<CaptureState>,
     /// Puts and deletes over time, as continuous backup saw them.
     pub activity: Arc<Activity>,
+    /// The recent deletions of Kubernetes objects.
+    pub deletions: mass_deletion::RecentDeletions,
     /// Continuous backup progress of each archive, by configured URL.
     pub archives: BTreeMap<String, ArchiveState>,
     /// Last listing of each archive, by configured URL.
@@ -333,6 +336,7 @@ impl ClusterState {
         if !before.activity.is_empty() {
             self.activity = std::mem::take(&mut before.activity);
         }
+        self.deletions = std::mem::take(&mut before.deletions);
         let mut holdings = std::mem::take(&mut before.listings);
         let archives = self.cluster.iter().flat_map(|cluster| &cluster.archives);
         let known = archives.filter_map(|archive| holdings.remove_entry(&archive.place));
@@ -389,6 +393,7 @@ impl ClusterState {
             CaptureLine::Status { head, behind, silent_seconds, archives, activity, .. } => {
                 if let Some(line) = activity {
                     Arc::make_mut(&mut self.activity).record(&line);
+                    self.deletions.record(line.until, line.object_deletes);
                 }
                 (capture.head, capture.lag_revisions) = (head, behind);
                 let ago = silent_seconds.map(SignedDuration::try_from_secs_f64);

@@ -14,6 +14,8 @@ pub struct ArchivePoints {
     /// Continuously restorable ranges, oldest first. Between two ranges, only base backups can be
     /// restored.
     pub spans: Vec<Span>,
+    /// The names of base backups, each with the object name of its backup.
+    pub names: Vec<rekindle_archive::NamedPoint>,
     /// Stored bytes of the archive, by object type.
     pub stored: Stored,
     /// Number of objects that could not be read.

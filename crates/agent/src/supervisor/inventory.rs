@@ -292,7 +292,8 @@ fn list_restore_points(
     });
     let (unreadable, sealed) = (new.unreadable.len(), archive.is_encrypted());
     let bases = Arc::new(bases);
-    Ok((ArchivePoints { bases, spans, stored, unreadable, is_encrypted: sealed }, histories))
+    let names = archive.named_points().unwrap_or_default();
+    Ok((ArchivePoints { bases, spans, names, stored, unreadable, is_encrypted: sealed }, histories))
 }
 
 /// The revisions that the base backups and the change log contain, by history.

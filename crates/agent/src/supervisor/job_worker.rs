@@ -65,6 +65,7 @@ pub(super) fn run(context: &Arc<ClusterContext>, lane: Lane) {
     while !context.stop.wait(POLL_INTERVAL) {
         if lane == Lane::Maintenance {
             worker.record_sync.run_due(context);
+            worker.save_changed_at_rest_keys(&jobs);
         }
         if lane == Lane::Base {
             super::capture::save_unrequested_bases(context);
@@ -601,6 +602,29 @@ impl<'a> JobWorker<'a> {
         Some(Record { reason, output, ..record })
     }
 
+    /// Saves the host's files at once if Kubernetes' at-rest keys have changed since the last attempt.
+    /// A backup of values under a new key is useless without it.
+    fn save_changed_at_rest_keys(&self, jobs: &[&Job]) {
+        let mut jobs = jobs.iter().filter(|job| job.name.starts_with("files-")).peekable();
+        let path = jobs.peek().and_then(|_| rekindle_config::risks::at_rest_config());
+        let modified = path.and_then(|path| std::fs::metadata(path).ok()?.modified().ok());
+        let modified = modified.and_then(|time| Timestamp::try_from(time).ok());
+        let Some(modified) = modified.filter(|time| *time < now()) else { return };
+        for job in jobs {
+            let is_saved = self.context.with_state(|state| {
+                let last = state.jobs.get(&job.name).and_then(|it| it.last_run.as_ref());
+                state.paused.is_some() || last.is_some_and(|record| record.began > modified)
+            });
+            if !is_saved {
+                let cluster = self.context.cluster.name.clone();
+                self.run_job(
+                    job,
+                    &JobRun { cluster, job: job.name.clone(), slot: now(), attempt: 1 },
+                );
+            }
+        }
+    }
+
     /// Runs a job that was requested on demand, regardless of the schedule.
     fn serve_request(&mut self, lane: Lane) {
         let context = self.context;
@@ -631,7 +655,10 @@ impl<'a> JobWorker<'a> {
             // The job history may have a repeated request, or another one with the same time.
             let earlier = self.attempts(&run, None).pop_last();
             run.attempt = earlier.map_or(1, |(number, _)| number.saturating_add(1));
-            let made = self.run_job(job, &run);
+            let made = self.run_job(job, &run).map(|record| match &request.name {
+                Some(name) => super::naming::name_backups(context, job, name, record),
+                None => record,
+            });
             done.push(made.unwrap_or_else(|| {
                 // The same request can succeed on the host that writes to the archives.
                 let why = self.context.with_state(|state| {

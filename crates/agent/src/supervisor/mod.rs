@@ -9,6 +9,7 @@ mod gaps;
 mod health;
 mod inventory;
 mod job_worker;
+mod naming;
 mod opener;
 mod recheck;
 mod record_sync;
@@ -22,13 +23,14 @@ mod unattended;
 
 pub use opener::OpenArchive;
 pub use recheck::ParseCertificates;
-pub use requests::{JobRequest, pause, resume};
+pub use requests::{JobRequest, PointName, pause, resume};
 pub use state_dir::saved_config_path;
 
 use crate::jobs::{Job, Lane, jobs_of, records};
 use crate::log::{Level, Log, LogLine};
 use crate::monitor::alerts::{ConfigFiles, firing_alerts};
 use crate::monitor::notify::Notifier;
+use crate::state::mass_deletion::RecentDeletions;
 use crate::state::alert::{Alarm, AlertKey, RECHECK_INTERVAL};
 use crate::state::health::Health;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState, SharedState};
@@ -520,6 +522,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
         pause_files: crate::state::disk::PauseFiles::default(),
         disk: crate::state::disk::DiskStatus::default(),
         gaps: gaps::load(context),
+        deletions: RecentDeletions::default(),
         capture: cluster.has_capture().then(|| CaptureState::new(now)),
         archives: cluster
             .archives

@@ -224,7 +224,7 @@ impl ArchiveWatcher<'_> {
                 continue;
             };
             let request =
-                JobRequest { asked: now(), job: Some(job.name.clone()), jobs: Vec::new() };
+                JobRequest { asked: now(), job: Some(job.name.clone()), ..JobRequest::default() };
             // A failing disk has its own alert, and the next check repeats the request.
             if request.submit(&context.directory).is_ok() {
                 self.retried.insert(&job.name, passed);

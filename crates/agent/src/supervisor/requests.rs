@@ -46,7 +46,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 /// A request to run a job now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRequest {
     /// Time of the request, which becomes the scheduled time of the job run.
     pub asked: Timestamp,
@@ -56,6 +56,21 @@ pub struct JobRequest {
     /// Instead of `job`: the jobs of a named request, which are in one lane and run together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<String>,
+    /// The name to give to the new base backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<PointName>,
+}
+
+/// The name of a requested restore point.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PointName {
+    /// The name.
+    pub name: String,
+    /// The time for which prune keeps the backup. `None` keeps it until the name is removed.
+    pub keep_for: Option<Duration>,
+    /// The ID under which several agents receive the request.
+    pub request: Option<String>,
 }
 
 /// The queue of run-now requests for one cluster.
@@ -163,7 +178,7 @@ mod tests {
     }
 
     fn backup(second: i64) -> JobRequest {
-        JobRequest { asked: at(second), job: None, jobs: Vec::new() }
+        JobRequest { asked: at(second), ..JobRequest::default() }
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod inventory;
 pub(crate) mod marks;
 pub(crate) mod object;
 mod old_versions;
+pub(crate) mod point_names;
 pub(crate) mod timeline;
 pub(crate) mod verified;
 pub(crate) mod witness;

@@ -96,6 +96,8 @@ pub enum RetentionReason {
     NewestReadable,
     /// Kept: the backup is within the limits, and no rule is set.
     NoRule,
+    /// Kept: the backup has this name.
+    Named(String),
     /// Kept by [`RetentionPolicy::last`].
     Last,
     /// Kept by [`RetentionPolicy::within`].
@@ -198,6 +200,7 @@ impl fmt::Display for RetentionReason {
             Self::Captured => f.write_str("required for the changes that capture writes next"),
             Self::NewestReadable => f.write_str("newest readable backup"),
             Self::NoRule => f.write_str("within the retention limits"),
+            Self::Named(name) => write!(f, "named {name}"),
             Self::Last => f.write_str("among the most recent backups"),
             Self::Within => f.write_str("within the retention period"),
             Self::PitrWindow => f.write_str("required for point-in-time recovery"),

@@ -10,6 +10,7 @@
 //!
 //! - The backups that retention always keeps are never deleted: a cluster's newest, its newest
 //!   verified, its newest complete, and the newest of a timeline that reached a higher revision.
+//! - A backup with a name that has not expired is never deleted.
 //! - A cluster counts as replaced only if its backups and those of its successor prove it.
 //! - Data that an existing or unfinished base backup may need is never deleted.
 //! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
@@ -21,6 +22,7 @@ mod successors;
 use crate::catalog::marks::{
     DeletionMark, GRACE_PERIOD_MS, age, remove, remove_void_mark, write_mark,
 };
+use crate::catalog::point_names::NamedPoint;
 use crate::catalog::{Archive, host_files, object};
 use crate::error::Error;
 use crate::format::base::Base;
@@ -72,6 +74,8 @@ pub struct PrunePlan {
     pub files: Vec<ListedObject>,
     /// The number of unfinished files in a directory store that are older than the grace period.
     pub staged: usize,
+    /// The names that no longer keep their backups.
+    expired_names: Vec<NamedPoint>,
     /// The objects that any base backup needed when the plan was created.
     needed_before: BTreeSet<String>,
     /// The deletion marks that list any object in `needed_before`, and are therefore void. Each
@@ -145,6 +149,19 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
             *reason = RetentionReason::Replaced;
         }
     }
+    let (expired_names, named): (Vec<_>, Vec<_>) =
+        archive.named_points()?.into_iter().partition(|point| point.has_expired(request.now));
+    for point in named {
+        let base = point.find(&state.bases);
+        let index =
+            state.bases.iter().position(|other| Some(&other.name) == base.map(|it| &it.name));
+        if let Some(reason) = index
+            .and_then(|index| reasons.get_mut(index))
+            .filter(|it| **it != RetentionReason::Replaced)
+        {
+            *reason = RetentionReason::Named(point.name);
+        }
+    }
     let postponed = postpone_excess(&mut reasons, request.max_deletions);
     let bases: Vec<_> = state.bases.iter().cloned().zip(reasons).collect();
     let stays = |name: &String| bases.iter().any(|(base, it)| base.name == *name && it.is_kept());
@@ -187,6 +204,7 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
         undated,
         files,
         staged,
+        expired_names,
         needed_before: before,
         void_marks: void,
         parts,
@@ -245,6 +263,12 @@ impl PrunePlan {
         let deleted = self.remove_bases(archive, store_now, is_full, &mut done)?;
         for found in &self.files {
             done.collect(archive, found)?;
+        }
+        for point in &self.expired_names {
+            // A new backup may have taken the name since planning.
+            if archive.named_point(&point.name)?.as_ref() == Some(point) {
+                remove(archive, &names::point_name(&point.name))?;
+            }
         }
         let Self { parts, request, needed_before: before, .. } = self;
         let state = PruneState::load(archive, &request, parts)?;

@@ -29,8 +29,8 @@ impl RecordSet {
 }
 
 impl Archive {
-    /// Calls `visit` once for each version of the wanted keys in these timelines, each up to the
-    /// given revision. The change logs come first, in order. Then come the records that only base
+    /// Calls `visit` once for each version of the wanted keys in these timelines, each from
+    /// `from` up to the given revision. The change logs come first, in order. Then come the records that only base
     /// backups have, which are in order only within each pack.
     ///
     /// Returns the errors of objects that are corrupt, undecryptable or in conflict.
@@ -40,15 +40,17 @@ impl Archive {
     pub fn scan_versions(
         &self,
         timelines: &[(TimelineId, Revision)],
+        from: Revision,
         is_wanted: impl Fn(&[u8]) -> bool,
         mut visit: impl FnMut(RecordKey, &KeyValue<'_>, WriteTime),
     ) -> Result<Vec<Error>, Error> {
         let (mut segments, mut packs, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
-        for &(timeline, to) in timelines {
+        for &(timeline, to) in timelines.iter().filter(|(_, to)| *to >= from) {
             let (own_packs, log) = self.record_objects(timeline)?;
-            packs.extend(own_packs.into_iter().map(|pack| ((Revision::default(), to), pack)));
-            segments.extend(log.into_iter().filter(|segment| segment.first <= to).map(|segment| {
-                let span = (segment.first, segment.last.min(to));
+            packs.extend(own_packs.into_iter().map(|pack| ((from, to), pack)));
+            let log = log.into_iter().filter(|segment| segment.first <= to && segment.last >= from);
+            segments.extend(log.map(|segment| {
+                let span = (segment.first.max(from), segment.last.min(to));
                 (span, ListedObject { name: segment.name, bytes: segment.bytes })
             }));
             let conflicts = self.conflicts_in(timeline, &[(Revision::default(), to)])?;

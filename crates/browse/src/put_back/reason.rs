@@ -28,8 +28,7 @@ pub fn skip_reason(object: &Object, extent: RestoreScope) -> Option<SkipReason> 
         return Some(SkipReason::Unreadable);
     }
     // A terminating Namespace is still restored, because its objects need it.
-    let is_going = object.value.pointer("/metadata/deletionTimestamp").is_some();
-    if is_going && object.kind != "Namespace" {
+    if object.is_terminating() && object.kind != "Namespace" {
         return Some(SkipReason::WasTerminating);
     }
     if extent == RestoreScope::All {
@@ -44,7 +43,7 @@ pub fn skip_reason(object: &Object, extent: RestoreScope) -> Option<SkipReason> 
     is_recreated(object).then_some(SkipReason::Recreated)
 }
 
-fn has_finished(object: &Object) -> bool {
+pub(crate) fn has_finished(object: &Object) -> bool {
     let status = |name: &str| object.value.get("status").and_then(|status| status.get(name));
     match object.kind.as_str() {
         "Pod" => status("phase").is_some_and(|phase| phase == "Succeeded" || phase == "Failed"),

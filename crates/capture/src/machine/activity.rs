@@ -5,6 +5,8 @@ use super::events::EventTime;
 use crate::status::{FirstDelete, WriteActivity};
 use rekindle_archive::Change;
 use rekindle_etcd::Revision;
+use rekindle_etcd::schema::KUBERNETES_PREFIXES;
+use rekindle_k8s::{ObjectKey, is_routine, is_transient};
 
 impl WriteActivity {
     /// Counts the changes of a revision. `is_delayed` means that it was written before `now`.
@@ -18,10 +20,22 @@ impl WriteActivity {
         let deletes = changes.iter().filter(|change| change.is_delete).count();
         self.puts += (changes.len() - deletes) as u64;
         self.deletes += deletes as u64;
+        // After a pause of the watch, old deletions arrive at once and would look like a burst.
+        let timely = changes.iter().filter(|change| change.is_delete && !is_delayed);
+        self.object_deletes +=
+            timely.filter(|change| is_lasting_object(change.kv.key)).count() as u64;
         if deletes > 0 {
             self.first_delete.get_or_insert(FirstDelete { at: now.wall, revision, is_delayed });
         }
     }
+}
+
+/// Whether `key` is a Kubernetes object that is not deleted in normal operation.
+fn is_lasting_object(key: &[u8]) -> bool {
+    let mut prefixes =
+        KUBERNETES_PREFIXES.iter().filter_map(|prefix| std::str::from_utf8(prefix).ok());
+    let name = prefixes.find_map(|prefix| ObjectKey::parse(key, prefix));
+    name.is_some_and(|name| !is_routine(&name) && !is_transient(&name))
 }
 
 impl Machine {
@@ -40,5 +54,20 @@ impl Machine {
         let ended = std::mem::replace(&mut self.activity, next);
         self.track_observation(now);
         WriteActivity { until: Some(now.wall), ..ended }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routine_churn_is_not_counted() {
+        let counts = |path: &str| is_lasting_object(format!("/registry/{path}").as_bytes());
+        assert!(
+            ["secrets/a/b", "namespaces/a", "shop.example/widgets/a/b"].into_iter().all(counts)
+        );
+        let churn = ["events/a/b", "pods/a/b", "replicasets/a/b", "leases/a/b", "masterleases/a"];
+        assert!(!churn.into_iter().any(counts));
     }
 }

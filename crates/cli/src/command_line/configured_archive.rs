@@ -79,7 +79,7 @@ fn is_point(argument: Option<&OsString>) -> bool {
 }
 
 /// Whether an argument names a backup or a cluster, as opposed to a key or a Kubernetes object.
-fn is_source(argument: &OsStr) -> bool {
+pub(super) fn is_source(argument: &OsStr) -> bool {
     let text = argument.to_string_lossy();
     let before_point = text.split('@').next().unwrap_or_default();
     text.contains("://")

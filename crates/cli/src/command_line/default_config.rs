@@ -83,7 +83,12 @@ fn choose_cluster<'a>(config: &'a Config, invocation: &Invocation) -> Option<&'a
     let name = invocation.value("config-cluster");
     let mut clusters =
         config.clusters.iter().filter(|it| name.is_none_or(|name| *name == *it.name));
-    let source = invocation.positionals.first().map(|it| it.to_string_lossy()).unwrap_or_default();
+    // The first argument of `undo` may be an object.
+    let is_object = |argument: &&std::ffi::OsString| {
+        invocation.command == "undo" && !super::configured_archive::is_source(argument)
+    };
+    let source = invocation.positionals.first().filter(|it| !is_object(it));
+    let source = source.map(|it| it.to_string_lossy()).unwrap_or_default();
     let archive = source.rsplit_once('@').map_or(&*source, |(archive, _)| archive);
     if !archive.is_empty() {
         return clusters.find(|cluster| {
@@ -130,6 +135,8 @@ mod tests {
             (&[SYSTEM, OPERATOR], "doctor", Some("own")),
             (&[SYSTEM, OPERATOR], "recover /b/two@latest", Some("two")),
             (&[OPERATOR], "put-back /b/two@10m -n shop", Some("two")),
+            (&[SYSTEM], "undo deploy/web -n shop", Some("own")),
+            (&[SYSTEM], "undo s3://elsewhere/etcd", None),
             (&[OPERATOR], "put-back @10m -n shop", Some("one")),
             (&[OPERATOR], "recover /f/20260101-120000.db", Some("files")),
             (&[OPERATOR], "recover /elsewhere@latest", None),

@@ -50,6 +50,9 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("operator pod"),
     Row::new("operator discovery"),
     Row::new("operator restore-job"),
+    Row::listed("undo", RESTORE, "Undo a deletion in a running cluster")
+        .archive(BeforeOptionalKey)
+        .traits(&[ReadsBackup, DescribesHost]),
     Row::listed("restore", RESTORE, "Restore a backup into new data directories").archive(Only),
     Row::listed("recover", RESTORE, "Recover a cluster that has lost members or data")
         .archive(IfBackupIsChosen)
@@ -104,6 +107,7 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("archive undelete").archive(Only).traits(&[RestoresOldVersions]),
     Row::new("archive rekey").archive(Only).traits(&[Writes]),
     Row::new("archive prune").archive(Only).traits(&[Writes]),
+    Row::new("archive remove-name").archive(BeforeKey).traits(&[Writes]),
     Row::new("archive forget").archive(BeforeKey).traits(&[Writes]),
     Row::new("archive import").archive(Second).traits(&[Writes, TakesNoPoint]),
     Row::listed("prune-snapshots", MAINTAIN, "Delete old snapshot files").traits(&[Writes]),

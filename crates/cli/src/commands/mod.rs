@@ -29,6 +29,7 @@ pub(crate) mod save;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod unattended;
+pub(crate) mod undo;
 
 use agent::AgentArgs;
 use archive::ArchiveArgs;
@@ -61,6 +62,7 @@ use status::StatusArgs;
 use std::path::PathBuf;
 use top::TopArgs;
 use unattended::UnattendedArgs;
+use undo::UndoArgs;
 
 /// Backup, point-in-time recovery and disaster recovery for etcd.
 #[derive(Debug, Parser)]
@@ -98,6 +100,7 @@ pub(crate) enum Command {
     Get(Box<GetArgs>),
     History(Box<HistoryArgs>),
     Diff(Box<DiffArgs>),
+    Undo(Box<UndoArgs>),
     PutBack(Box<PutBackArgs>),
     Archive(ArchiveArgs),
     Drill(Box<DrillArgs>),

@@ -114,12 +114,12 @@ impl Agents {
         agent: &str,
         cluster: &str,
         id: &str,
-        jobs: &[String],
+        (jobs, naming): (&[String], &str),
     ) -> Result<AgentProgress, String> {
         let Some(Poller { client, .. }) = self.pollers.get(agent) else {
             return Err("the agent is no longer running".to_owned());
         };
-        let path = format!("clusters/{cluster}/requests?id={id}&jobs={}", jobs.join(","));
+        let path = format!("clusters/{cluster}/requests?id={id}&jobs={}{naming}", jobs.join(","));
         client.call(Method::POST, &path).await
     }
 

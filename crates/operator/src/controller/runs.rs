@@ -57,7 +57,7 @@ impl ActiveRequest {
     async fn poll(
         &mut self,
         id: &str,
-        (cluster, jobs): (&str, &[String]),
+        (cluster, jobs, naming): (&str, &[String], &str),
         workload: Option<&str>,
         context: &RequestContext<'_>,
     ) {
@@ -67,7 +67,7 @@ impl ActiveRequest {
             let reply = match (before.remove(name), &agent.poll_error) {
                 (Some(Ok(reply)), _) if reply.pending.is_empty() => Ok(reply),
                 (_, Some(why)) => Err(why.clone()),
-                _ => context.agents.poll_request(name, cluster, id, jobs).await,
+                _ => context.agents.poll_request(name, cluster, id, (jobs, naming)).await,
             };
             self.state.replies.insert(name.clone(), reply);
         }
@@ -106,7 +106,12 @@ impl OnDemandRequests {
         }
         let context = RequestContext { watched, desired, statuses, agents };
         for backup in backups {
-            let of = (&*backup.spec.configuration, &["base", "snapshot-"][..]);
+            // The schema allows no character that a query must escape.
+            let fields = [("name", &backup.spec.point_name), ("keepFor", &backup.spec.keep_for)];
+            let field =
+                |(key, value): (&str, &Option<String>)| Some(format!("&{key}={}", value.as_ref()?));
+            let naming: String = fields.into_iter().filter_map(field).collect();
+            let of = (&*backup.spec.configuration, &["base", "snapshot-"][..], &*naming);
             let ttl = backup.spec.ttl_seconds_after_finished;
             let status = backup.status.as_ref();
             result = result.and(match is_expired(status, ttl) {
@@ -116,7 +121,7 @@ impl OnDemandRequests {
         }
         for drill in drills {
             let drill: &EtcdDrill = &drill;
-            let of = (&*drill.spec.configuration, &["drill-"][..]);
+            let of = (&*drill.spec.configuration, &["drill-"][..], "");
             let status = drill.status.as_ref();
             result = result.and(match is_expired(status, drill.spec.ttl_seconds_after_finished) {
                 true => self.delete(drill).await,
@@ -139,7 +144,11 @@ impl OnDemandRequests {
         (value, configuration.uid()).hash(&mut hasher);
         let name = configuration.name_any();
         let ttl_seconds_after_finished = Some(ANNOTATION_BACKUP_TTL_SECS);
-        let spec = EtcdBackupSpec { configuration: name.clone(), ttl_seconds_after_finished };
+        let spec = EtcdBackupSpec {
+            configuration: name.clone(),
+            ttl_seconds_after_finished,
+            ..Default::default()
+        };
         let mut own = format!("{name}-{:016x}", hasher.finish());
         let before = watched.backups.state();
         let is_done = |it: &Arc<EtcdBackup>| {
@@ -192,7 +201,7 @@ impl OnDemandRequests {
         &mut self,
         object: &K,
         before: Option<&RunStatus>,
-        (configuration, jobs): (&str, &[&str]),
+        (configuration, jobs, naming): (&str, &[&str], &str),
         context: &RequestContext<'_>,
     ) -> Result<(), kube::Error>
     where
@@ -210,7 +219,7 @@ impl OnDemandRequests {
         if Instant::now() < request.next_poll {
             return Ok(());
         }
-        request.poll(&uid, (configuration, &jobs), workload, context).await;
+        request.poll(&uid, (configuration, &jobs, naming), workload, context).await;
         let mut status = request.state.status(workload.map(|_| jobs.len()), Timestamp::now());
         let configurations = context.watched.configurations();
         if status.phase == Phase::Failed

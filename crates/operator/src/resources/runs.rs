@@ -30,6 +30,15 @@ pub struct EtcdBackupSpec {
     /// Name of the EtcdBackupConfiguration to take a backup for.
     #[schemars(length(min = 1, max = 63))]
     pub configuration: String,
+    /// Name of the new restore point in each archive. ARCHIVE@NAME selects it, and prune keeps it.
+    #[schemars(regex(pattern = r"^[a-z][a-z0-9.-]{0,62}$"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub point_name: Option<String>,
+    /// Duration for which prune keeps the named restore point, such as 30d. If omitted, it is kept
+    /// until its name is removed.
+    #[schemars(regex(pattern = r"^([0-9]{1,4}[smhd]){1,4}$"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_for: Option<String>,
     /// Seconds after completion until this EtcdBackup is deleted, as for a Job. The backup itself
     /// is kept. If omitted, the resource is never deleted automatically.
     #[schemars(range(min = 0, max = 2_147_483_647))]

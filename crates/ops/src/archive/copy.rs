@@ -84,6 +84,13 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
     let request = VerifyRequest { level: VerificationLevel::Listed, only, now: now() };
     let transfer = Transfer::copy(&from, to.store(), &request)?;
     let done = run_transfer(context, "copying", transfer)?;
+    let names = from.named_points()?;
+    let copied = if names.is_empty() { Vec::new() } else { to.list()?.bases };
+    for point in names.iter().filter(|it| !it.has_expired(now()) && it.find(&copied).is_some()) {
+        if !to.add_name(point, now())? {
+            context.warn(format!("the copy has another restore point named {}", point.name));
+        }
+    }
     let report = TransferReport { done: &done, verb: "copied", location: to.store().location() };
     let status = ensure_all_copied(&done, from.store());
     Ok(Outcome::new(&report, status))

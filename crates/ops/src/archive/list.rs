@@ -13,7 +13,7 @@ use crate::text::group_digits;
 use crate::time::format_time;
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{
-    Archive, BaseEntry, Dispute, Histories, Listing, LogRange, VerificationRecord,
+    Archive, BaseEntry, Dispute, Histories, Listing, LogRange, NamedPoint, VerificationRecord,
 };
 use rekindle_etcd::Revision;
 use rekindle_protocol::exit::Code;
@@ -73,7 +73,20 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
     let listing = catalog.listing();
     let mut log = summarize_log(&catalog)?;
     log.rows.extend(restart_rows(&catalog, locked)?);
+    let mut names = archive.named_points().unwrap_or_else(|error| {
+        context.warn(format!("cannot show the names of restore points: {error}"));
+        Vec::new()
+    });
+    names.retain(|point| !point.has_expired(crate::time::now()));
+    let names: Vec<_> =
+        names.iter().filter_map(|it| Some((it, it.find(&listing.bases)?))).collect();
+    log.rows.extend(names.iter().map(|(point, base)| {
+        let until = point.expires.map_or("its name is removed".to_owned(), format_time);
+        let (revision, time) = (group_digits(base.revision()), format_time(base.time()));
+        ("name", format!("{}: revision {revision} of {time}, kept until {until}", point.name))
+    }));
     let report = ListReport {
+        names: &names,
         archive: &archive,
         listing,
         histories: catalog.histories()?,
@@ -236,6 +249,7 @@ fn restart_rows(
 
 /// The base backups and the change log of an archive.
 struct ListReport<'a> {
+    names: &'a [(&'a NamedPoint, &'a BaseEntry)],
     archive: &'a Archive,
     listing: &'a Listing,
     histories: &'a Histories,
@@ -255,6 +269,16 @@ struct ListJson<'a> {
     encrypted: bool,
     signed: bool,
     fingerprint: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    names: Vec<NameJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct NameJson<'a> {
+    name: &'a str,
+    object: &'a str,
+    revision: i64,
+    expires: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -304,6 +328,12 @@ impl Report for ListReport<'_> {
             encrypted: self.archive.is_encrypted(),
             signed: !self.archive.signers().is_empty(),
             fingerprint: self.archive.fingerprint().to_string(),
+            names: Vec::from_iter(self.names.iter().map(|(point, base)| NameJson {
+                name: &point.name,
+                object: &base.name,
+                revision: base.revision().get(),
+                expires: point.expires.map(format_time),
+            })),
         }
     }
 

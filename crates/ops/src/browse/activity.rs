@@ -28,7 +28,7 @@ pub struct ChangePoint {
 
 impl ChangePoint {
     /// The time in milliseconds, unless only an upper bound is known.
-    fn millisecond(self) -> Option<i64> {
+    pub(super) fn millisecond(self) -> Option<i64> {
         match self.time? {
             WriteTime::Observed(at) | WriteTime::Estimated(at) => Some(at.0),
             WriteTime::NotAfter(_) => None,

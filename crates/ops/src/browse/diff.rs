@@ -81,7 +81,7 @@ pub fn run(
     let kubernetes = &options.kubernetes;
     let report = DiffReport {
         options,
-        decoder: kubernetes.decoder()?,
+        decoder: kubernetes.decoder(&a)?,
         secrets: kubernetes.secrets(),
         differences: &differences,
         changed_entries: values,

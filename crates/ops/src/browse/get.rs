@@ -91,10 +91,11 @@ pub fn run(
         )));
     }
     let kubernetes = &options.kubernetes;
+    let source = access.open(context, &options.source, &options.store)?;
     let get = GetCommand {
         filter: options.filter.clone(),
-        source: &access.open(context, &options.source, &options.store)?,
-        decoder: kubernetes.decoder()?,
+        source: &source,
+        decoder: kubernetes.decoder(&source)?,
         secrets: kubernetes.secrets(),
         options,
         format,

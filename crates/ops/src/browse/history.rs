@@ -14,7 +14,7 @@ use crate::source::ArchivePoint;
 use crate::text::format_bytes;
 use crate::time::format_time;
 use rekindle_archive::format::TimelineId;
-use rekindle_archive::format::header::ObjectFacts;
+use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{HistoryReader, LogRange, WriteTime};
 use rekindle_browse::{
@@ -79,7 +79,7 @@ impl HistoryOptions {
 /// The versions of a key, their known times, and any errors that make the list incomplete or
 /// ambiguous.
 #[derive(Default)]
-pub(super) struct HistoryReport {
+pub(crate) struct HistoryReport {
     versions: Vec<KeyVersion>,
     times: BTreeMap<RecordKey, WriteTime>,
     pub errors: Vec<rekindle_archive::Error>,
@@ -125,7 +125,7 @@ pub fn run(
         return super::prefix_history::run(context, options, &source, format, lines);
     }
     let argument = key_bytes(&options.key);
-    let decoder = options.kubernetes.decoder()?;
+    let decoder = options.kubernetes.decoder(&source)?;
     let object = object_key(&options.key, options.namespace.as_deref(), &source, &decoder)?;
     let (key, key_history) = match object
         .map(|key| read_history(&source, &key).map(|key_history| (key, key_history)))
@@ -239,10 +239,13 @@ fn object_key(
     let Some(names) = objects::parse_resource_args(std::slice::from_ref(argument)) else {
         return Ok(None);
     };
-    let targets = match namespace {
-        Some(_) => objects::resolve_targets_with_crds(&names, source, decoder)?,
-        None => objects::resolve_targets(&names, &Resource::built_in().collect::<Vec<_>>()),
-    };
+    // Without a namespace, the argument may well be the key of another application.
+    let targets =
+        if namespace.is_some() || source.archived().is_some_and(|it| it.base.is_kubernetes) {
+            objects::resolve_targets_in_history(&names, source, decoder)?
+        } else {
+            objects::resolve_targets(&names, &Resource::built_in().collect::<Vec<_>>())
+        };
     let target = targets.and_then(|targets| targets.into_iter().next());
     let namespace = namespace.unwrap_or("default");
     Ok(target
@@ -277,7 +280,7 @@ fn read_history(source: &BrowseSource, key: &[u8]) -> Result<HistoryReport, Fail
 
 impl HistoryReport {
     /// A report without versions, which says what the history of `point` does not cover.
-    pub(super) fn of_point(point: &ArchivePoint, catalog: &Catalog<'_>) -> Result<Self, Failure> {
+    pub(crate) fn of_point(point: &ArchivePoint, catalog: &Catalog<'_>) -> Result<Self, Failure> {
         let histories = catalog.histories()?;
         let own = point.entry.timeline();
         let timelines: Vec<_> = histories.back_from(own).collect();
@@ -301,13 +304,32 @@ impl HistoryReport {
         Ok(Self { gaps, timelines, bases, location, others, unconfirmed_after, ..Self::default() })
     }
 
+    /// The revision of the last base backup before a time, from which a scan covers that time.
+    pub(crate) fn revision_before(&self, time: Moment) -> Revision {
+        self.bases
+            .iter()
+            .rfind(|facts| facts.state_at < time)
+            .map(|facts| facts.last)
+            .unwrap_or_default()
+    }
+
+    /// The archive's location, with the timeline if the archive has several histories.
+    pub(super) fn source(&self) -> String {
+        let newest =
+            self.timelines.iter().max_by_key(|(_, to)| *to).filter(|_| !self.others.is_empty());
+        newest.map_or_else(
+            || self.location.clone(),
+            |(timeline, _)| format!("{}@{timeline}", self.location),
+        )
+    }
+
     /// The gap that contains a revision.
     pub(super) fn gap_at(&self, revision: Revision) -> Option<&LogRange> {
         self.gaps.iter().find(|gap| (gap.first..=gap.last).contains(&revision))
     }
 
     /// The source argument for this history's last restore point at or before `revision`.
-    pub(super) fn source_at(&self, revision: Revision) -> Option<String> {
+    pub(crate) fn source_at(&self, revision: Revision) -> Option<String> {
         let revision = match self.gap_at(revision) {
             Some(gap) => Revision::new(gap.first.get() - 1)?,
             None => revision,
@@ -372,7 +394,7 @@ impl HistoryReport {
     }
 }
 
-pub(super) fn format_gap(gap: &LogRange) -> String {
+pub(crate) fn format_gap(gap: &LogRange) -> String {
     format!("revisions {} to {} were not captured, or were pruned", gap.first, gap.last)
 }
 

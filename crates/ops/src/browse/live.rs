@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ConnectOptions;
 use rekindle_browse::KeyFilter;
-use rekindle_client::{Client, Error, EtcdFault, Keys, Range};
+use rekindle_client::{Client, Error, EtcdFault, Keys, Range, Txn};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_protocol::exit::Code;
 use std::cell::Cell;
@@ -48,6 +48,25 @@ impl LiveCluster {
     /// The revision at which the keys are read.
     pub fn revision(&self) -> Revision {
         Revision::new(self.revision.get()).unwrap_or_default()
+    }
+
+    /// Makes later reads see the current revision.
+    pub(crate) fn refresh(&self) {
+        self.revision.set(0);
+    }
+
+    /// The first endpoint, for messages.
+    pub(crate) fn endpoint(&self) -> String {
+        self.client
+            .members()
+            .first()
+            .map(|member| member.endpoint().to_string())
+            .unwrap_or_default()
+    }
+
+    /// Runs a transaction, and returns whether its comparisons held.
+    pub(crate) fn commit(&self, txn: Txn) -> Result<bool, Failure> {
+        Ok(self.calls.wait(async { self.client.txn(txn).await.map_err(explain) })?.succeeded)
     }
 
     /// Visits every key that matches the filter.

@@ -1,54 +1,89 @@
 //! Parses kubectl-style object arguments, and configures the object decoder.
 
-use super::halt::ignore_early_stop;
+use super::halt::{Halt, ignore_early_stop};
 use super::open::BrowseSource;
+use crate::at_rest;
 use crate::error::Failure;
 use clap::Args;
+use rekindle_archive::HistoryReader;
+use rekindle_archive::points::Catalog;
 use rekindle_browse::{KeyFilter, Keyspace, Secrets, StoredValue, Target};
+use rekindle_etcd::{KeyValue, Revision};
 use rekindle_k8s::{Decoder, Keys, Resource};
 use rekindle_protocol::exit::Code;
-use serde_json::Value;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Key prefix of CustomResourceDefinitions, relative to the API server's etcd prefix.
 const CRD_PREFIX: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 
+/// Number of records in which the key prefix is looked for. An API server's first objects come first.
+const SAMPLED_RECORDS: usize = 150;
+
 /// Controls how Kubernetes objects are decoded.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Kubernetes")]
 pub struct KubernetesOptions {
-    /// Key prefix under which the API server stores objects (its --etcd-prefix flag).
-    #[arg(long, value_name = "PREFIX", default_value = "/registry")]
-    pub etcd_prefix: String,
+    /// Key prefix under which the API server stores objects (its --etcd-prefix flag) [default:
+    /// found in the data]
+    #[arg(long, value_name = "PREFIX")]
+    pub etcd_prefix: Option<String>,
     /// Print the contents of Secrets.
     #[arg(long)]
     pub show_secrets: bool,
     /// The API server's EncryptionConfiguration file, to decrypt objects that are encrypted at
-    /// rest.
+    /// rest [default: that of this host's API server, and the one in the archive's host files]
     #[arg(long, value_name = "FILE")]
     pub encryption_config: Option<PathBuf>,
 }
 
 impl KubernetesOptions {
-    /// Builds the decoder, with the keys for encryption at rest if there are any.
-    pub fn decoder(&self) -> Result<Decoder, Failure> {
-        let decoder = Decoder::new(&self.etcd_prefix);
-        let Some(path) = &self.encryption_config else { return Ok(decoder) };
-        let text = rekindle_os::fs::read_small_text(path)
-            .map_err(|error| Failure::io("reading", path, &error))?;
-        // Do not include the parser's error, which could quote an encryption key.
-        let invalid = |what: &str| Failure::usage(format!("{}: {what}", path.display()));
-        let value: Value =
-            serde_saphyr::from_str(&text).map_err(|_| invalid("the file is not valid YAML"))?;
-        let keys = Keys::of_configuration(&value).map_err(|fault| invalid(&fault.to_string()))?;
-        Ok(decoder.with_keys(keys))
+    /// Builds the decoder for a source. It finds the settings that the flags do not give.
+    pub fn decoder(&self, source: &BrowseSource) -> Result<Decoder, Failure> {
+        let archived = source.archived();
+        let is_kubernetes = archived.is_none_or(|point| point.base.is_kubernetes);
+        let prefix =
+            self.etcd_prefix.clone().or_else(|| is_kubernetes.then(|| find_prefix(source))?);
+        let mut keys = self.present_keys()?;
+        if let Some(point) = archived.filter(|_| is_kubernetes && self.encryption_config.is_none())
+        {
+            at_rest::archived_keys(point).take(2).for_each(|(_, more)| keys.extend(more));
+        }
+        Ok(prefix.as_deref().map_or_else(Decoder::default, Decoder::new).with_keys(keys))
+    }
+
+    /// The encryption keys that the API server has now, as far as they are known.
+    pub(crate) fn present_keys(&self) -> Result<Keys, Failure> {
+        match &self.encryption_config {
+            Some(path) => at_rest::read_keys(path),
+            None => Ok(at_rest::keys_of_host().unwrap_or_default()),
+        }
     }
 
     /// Whether Secrets are shown or masked.
     pub fn secrets(&self) -> Secrets {
         if self.show_secrets { Secrets::Shown } else { Secrets::Hidden }
     }
+}
+
+/// The key prefix of the first Kubernetes object, unless a cluster uses the default prefix. Read
+/// errors are ignored, because the command's own reads report them.
+fn find_prefix(source: &BrowseSource) -> Option<String> {
+    let (default, mut found, mut count) = (Decoder::default(), None, 0);
+    let _ = source.for_each(&KeyFilter::prefix(b""), &mut |_, kv| {
+        count += 1;
+        found = Decoder::find_prefix(kv.key, kv.value);
+        let is_done = found.is_some() || default.key(kv.key).is_some() || count == SAMPLED_RECORDS;
+        if is_done { Err(Halt::Stopped) } else { Ok(()) }
+    });
+    let mut found = Some(found.filter(|prefix| prefix != default.prefix())?);
+    // Several API servers can share one etcd.
+    let key = format!("{}/namespaces/kube-system", default.prefix());
+    let _ = source.for_each(&KeyFilter::single(key.as_bytes()), &mut |_, kv| {
+        found.take_if(|_| kv.key == key.as_bytes());
+        Ok(())
+    });
+    found
 }
 
 /// A resource type as the user typed it, with an optional object name.
@@ -114,6 +149,47 @@ pub fn resolve_targets_with_crds(
         return Ok(Some(targets));
     }
     resources.extend(custom_resources(source, decoder)?);
+    Ok(resolve_targets(names, &resources))
+}
+
+/// Like [`resolve_targets_with_crds`], but also knows the CRDs that were deleted.
+pub(crate) fn resolve_targets_in_history(
+    names: &[ResourceArg],
+    source: &BrowseSource,
+    decoder: &Decoder,
+) -> Result<Option<Vec<Target>>, Failure> {
+    if let Some(targets) = resolve_targets_with_crds(names, source, decoder)? {
+        return Ok(Some(targets));
+    }
+    let prefix = decoder.prefix().to_owned() + CRD_PREFIX;
+    let is_definition = |key: &[u8]| key.starts_with(prefix.as_bytes());
+    let mut resources: Vec<_> = Resource::built_in().collect();
+    let mut add = |kv: &KeyValue<'_>| {
+        let definition = is_definition(kv.key).then(|| decoder.decode(kv.key, kv.value, 0).ok());
+        let resource = definition.flatten().as_ref().and_then(Resource::of_definition);
+        let resource = resource.filter(|resource| !resources.contains(resource));
+        resources.extend(resource);
+    };
+    match source.archived() {
+        Some(point) => {
+            let catalog = Catalog::read(&point.archive)?;
+            let timelines = HistoryReader::new(&catalog)?.ancestry(
+                point.entry.timeline(),
+                &point.base,
+                point.revision(),
+            )?;
+            point.archive.scan_versions(
+                &timelines,
+                Revision::default(),
+                is_definition,
+                |_, kv, _| add(kv),
+            )?;
+        }
+        None => ignore_early_stop(source.for_each_version(&mut |_, kv| {
+            add(kv);
+            Ok(())
+        }))?,
+    }
     Ok(resolve_targets(names, &resources))
 }
 

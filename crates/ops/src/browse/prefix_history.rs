@@ -13,7 +13,9 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::report::Format;
 use crate::text::group_digits;
+use crate::time::format_time;
 use rekindle_archive::LogRange;
+use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Catalog;
 use rekindle_browse::{KeyFilter, Selection, printable, printable_json};
 use rekindle_etcd::Revision;
@@ -21,6 +23,10 @@ use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::Coverage;
 use serde::Serialize;
+
+/// The time by which a deletion can begin before its first key is removed, in milliseconds.
+/// Kubernetes starts to empty a namespace after 5 s.
+const MARK_TO_REMOVAL_MS: i64 = 9000;
 
 /// The changes under a prefix.
 struct PrefixHistory<'a> {
@@ -47,10 +53,14 @@ pub(super) fn run(
     let (mut activity, mut coverage) = (Activity::default(), HistoryReport::default());
     if let Some(point) = source.archived() {
         coverage = HistoryReport::of_point(point, &Catalog::read(&point.archive)?)?;
-        coverage.errors =
-            point.archive.scan_versions(&coverage.timelines, is_wanted, |key, kv, when| {
+        coverage.errors = point.archive.scan_versions(
+            &coverage.timelines,
+            Revision::default(),
+            is_wanted,
+            |key, kv, when| {
                 activity.add(key, kv, Some(when));
-            })?;
+            },
+        )?;
     } else {
         ignore_early_stop(source.for_each_version(&mut |key, kv| {
             if is_wanted(kv.key) {
@@ -81,10 +91,10 @@ fn select_objects(
     if options.namespace.is_none() {
         return Ok(None);
     }
-    let decoder = options.kubernetes.decoder()?;
+    let decoder = options.kubernetes.decoder(source)?;
     let targets = match objects::parse_resource_args(std::slice::from_ref(&options.key)) {
         _ if options.key.is_empty() => Some(Vec::new()),
-        Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,
+        Some(names) => objects::resolve_targets_in_history(&names, source, &decoder)?,
         None => None,
     };
     let targets = targets.ok_or_else(|| {
@@ -151,9 +161,9 @@ impl PrefixHistory<'_> {
             text += &format!(" ({})", format_when(burst.first.time));
         }
         match self.suggestions(burst) {
-            Some((_, [diff, undo])) => format!(
-                "{text}\nShow what changed:\n  {diff}\nPlan the restore from just before it:\n  {undo}"
-            ),
+            Some((_, [diff, undo])) => {
+                format!("{text}\nShow what changed:\n  {diff}\nPlan its undo:\n  {undo}")
+            }
             None => {
                 format!("{text}\nTo restore these keys, use a backup from before that revision.")
             }
@@ -169,24 +179,52 @@ impl PrefixHistory<'_> {
         let end = gap.map_or(Some(burst.last.revision), |gap| gap.last.later(1));
         let after = end.and_then(|end| self.coverage.source_at(end))?;
         let key = self.options.key.to_str()?;
-        let prefix = match self.selection.as_ref().map(Selection::key_filter) {
+        let prefix = match self.selection.as_ref().map(|it| (it.key_filter(), it.decoder.prefix()))
+        {
             None => key.to_owned(),
-            Some(KeyFilter::Prefixes(all)) if all.len() == 1 => printable(&all[0]),
-            Some(_) => self.options.kubernetes.etcd_prefix.clone(),
+            Some((KeyFilter::Prefixes(all), _)) if all.len() == 1 => printable(&all[0]),
+            Some((_, prefix)) => prefix.to_owned(),
         };
         let diff = ShellCommand::rekindle("diff").location(&before).location(after);
         let diff = with_key(self.commands.with_decoding(diff.arg("--summary")), prefix);
-        let plan =
-            |subcommand| ShellCommand::rekindle(subcommand).location(&before).arg("--dry-run");
-        let put_back = self.commands.with_decoding(plan("put-back"));
-        let undo = match &self.options.namespace {
-            Some(namespace) => {
-                put_back.flag("--namespace", namespace).args((!key.is_empty()).then_some(key))
+        // Without times, the archive has only base backups of this period.
+        let undo = match burst.first.millisecond().zip(burst.last.millisecond()) {
+            Some((first, last)) => {
+                let undo = ShellCommand::rekindle("undo").location(self.coverage.source());
+                let undo = undo
+                    .flag("--since", format_time(Moment(first - MARK_TO_REMOVAL_MS)))
+                    .flag("--until", format_time(Moment(last)));
+                self.with_selection(undo, key, |undo| {
+                    undo.optional_flag("--prefix", Some(key).filter(|it| !it.is_empty()))
+                })
             }
-            None if key.is_empty() => self.commands.with_access(plan("restore")),
-            None => with_key(put_back.flag("--as", "raw").arg("--prefix"), key),
+            None if key.is_empty() && self.selection.is_none() => self
+                .commands
+                .with_access(ShellCommand::rekindle("restore").location(&before).arg("--dry-run")),
+            None => {
+                let put_back = ShellCommand::rekindle("put-back").location(&before);
+                self.with_selection(put_back, key, |it| {
+                    with_key(it.flag("--as", "raw").arg("--prefix"), key)
+                })
+            }
         };
         Some((before, [diff, undo]))
+    }
+
+    /// Turns `command` into a dry run for the keys of this history. `with_prefix` selects a key prefix.
+    fn with_selection(
+        &self,
+        command: ShellCommand,
+        key: &str,
+        with_prefix: impl Fn(ShellCommand) -> ShellCommand,
+    ) -> ShellCommand {
+        let command = self.commands.with_decoding(command.arg("--dry-run"));
+        match &self.options.namespace {
+            Some(namespace) => {
+                command.flag("--namespace", namespace).args((!key.is_empty()).then_some(key))
+            }
+            None => with_prefix(command),
+        }
     }
 
     fn json(&self) -> PrefixHistoryJson {

@@ -35,7 +35,7 @@ impl SourceCommands {
     pub fn with_decoding(&self, command: ShellCommand) -> ShellCommand {
         let KubernetesOptions { etcd_prefix, encryption_config, .. } = &self.kubernetes;
         self.with_access(command)
-            .optional_flag("--etcd-prefix", Some(etcd_prefix).filter(|it| *it != "/registry"))
+            .optional_flag("--etcd-prefix", etcd_prefix.as_ref())
             .optional_flag("--encryption-config", encryption_config.as_ref().map(|it| it.display()))
     }
 

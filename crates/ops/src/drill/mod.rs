@@ -1,5 +1,6 @@
 //! Tests a backup by restoring it into a temporary etcd.
 
+mod decryption;
 mod offline;
 mod point;
 mod quota;
@@ -146,6 +147,7 @@ fn restore_and_check(
     };
     let quota = quota::temporary_etcd_bytes(context, quota, restore()?);
     let restore_duration = restore_started.elapsed();
+    let at_rest_keys = decryption::check(&source, &data_dir)?;
     let probes = &settings.probes;
     let results = match &settings.etcd_binary {
         Some(program) => {
@@ -165,7 +167,8 @@ fn restore_and_check(
         None => check_without_etcd(&history, &data_dir, &expected_hash)?,
     };
     let total_duration = started.elapsed();
-    let status = ensure_passed(settings.max_duration, probes, &results, total_duration);
+    let status = ensure_passed(settings.max_duration, probes, &results, total_duration)
+        .and_then(|()| decryption::ensure_all_decrypt(&at_rest_keys));
     if status.is_ok() && !options.random {
         save_success(context, &source, &results, started_at);
     }
@@ -175,6 +178,7 @@ fn restore_and_check(
         expected_hash,
         restore_duration,
         results,
+        at_rest_keys,
         total_duration,
     };
     Ok(Outcome { report: Output::of(&report), status })

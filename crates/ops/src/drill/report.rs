@@ -7,7 +7,7 @@ use crate::text::{self, group_digits};
 use crate::time::format_time;
 use rekindle_config::drill_probe::Probe;
 use rekindle_etcd::HashKv;
-use rekindle_protocol::jobs::{DrillOutput, ProbeResult};
+use rekindle_protocol::jobs::{AtRestKey, DrillOutput, ProbeResult};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ pub(super) struct DrillReport<'a> {
     pub expected_hash: HashKv,
     pub restore_duration: Duration,
     pub results: DrillResults,
+    pub at_rest_keys: Vec<AtRestKey>,
     pub total_duration: Duration,
 }
 
@@ -62,6 +63,7 @@ impl Report for DrillReport<'_> {
             start_seconds: booted.then(|| seconds(results.duration)),
             check_seconds: (!booted).then(|| seconds(results.duration)),
             seconds: seconds(self.total_duration),
+            at_rest_keys: self.at_rest_keys.clone(),
             writable: results.write_result.as_ref().map(Result::is_ok),
             probes: self.probes.iter().zip(&results.probe_counts).map(probe_result).collect(),
         }
@@ -109,6 +111,9 @@ impl Report for DrillReport<'_> {
                 if write.is_ok() { "accepted" } else { "rejected" }.to_owned(),
             ));
         }
+        rows.extend(
+            self.at_rest_keys.iter().map(|key| ("at-rest key", super::decryption::describe(key))),
+        );
         rows.push(("duration", took));
         for (probe, found) in self.probes.iter().zip(&results.probe_counts) {
             rows.push(("probe", format!("{}: {} keys", probe.prefix, group_digits(found))));

@@ -7,6 +7,7 @@ mod api;
 mod omissions;
 mod raw;
 mod report;
+pub(crate) mod write;
 
 use crate::browse::halt::ignore_early_stop;
 use crate::browse::objects::{self, KubernetesOptions};
@@ -21,9 +22,9 @@ use api::{KubeClient, WriteOutcome};
 use clap::{Args, ValueEnum};
 use rekindle_browse::{
     KeyFilter, Keyspace, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Selection,
-    SkipReason, field_managers, managers_patch, printable, printable_text,
+    SkipReason, field_managers, managers_patch, printable, printable_text, released_claim,
 };
-use rekindle_k8s::{Object, ObjectKey, Resource, to_yaml};
+use rekindle_k8s::{Decoder, Object, ObjectKey, Resource, to_yaml};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
@@ -167,6 +168,8 @@ struct BackupObjects {
     objects: BTreeMap<ObjectKey, Object>,
     /// Namespaces and CRDs that the selected objects require.
     dependencies: BTreeMap<ObjectKey, Object>,
+    /// The volumes that the selected claims were bound to.
+    volumes: BTreeMap<ObjectKey, Object>,
     scope: RestoreScope,
 }
 
@@ -174,8 +177,8 @@ struct BackupObjects {
 fn build_selection(
     options: &PutBackOptions,
     source: &BrowseSource,
+    decoder: &Decoder,
 ) -> Result<Option<Selection>, Failure> {
-    let decoder = options.kubernetes.decoder()?;
     let mut names = if options.what.is_empty() {
         Some(Vec::new())
     } else {
@@ -186,9 +189,9 @@ fn build_selection(
     let targets = match names {
         None => None,
         Some(names) if names.is_empty() => Some(Vec::new()),
-        Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,
+        Some(names) => objects::resolve_targets_with_crds(&names, source, decoder)?,
     };
-    targets.map(|targets| options.filter.selection(targets, &decoder)).transpose()
+    targets.map(|targets| options.filter.selection(targets, decoder)).transpose()
 }
 
 impl BackupObjects {
@@ -197,7 +200,9 @@ impl BackupObjects {
         options: &PutBackOptions,
         source: &BrowseSource,
     ) -> Result<Self, Failure> {
-        let Some(selection) = build_selection(options, source)? else {
+        let Some(selection) =
+            build_selection(options, source, &options.kubernetes.decoder(source)?)?
+        else {
             return Err(Failure::new(
                 Code::NotFound,
                 "the arguments do not match any Kubernetes resource type",
@@ -219,8 +224,10 @@ impl BackupObjects {
         resources.extend(objects::custom_resources(source, &selection.decoder)?);
         let scope =
             if selection.targets.is_empty() { RestoreScope::Durable } else { RestoreScope::All };
-        let mut backup = Self { resources, objects, dependencies: BTreeMap::new(), scope };
-        let needed = backup.request().prerequisites();
+        let (dependencies, volumes) = Default::default();
+        let mut backup = Self { resources, objects, dependencies, volumes, scope };
+        let mut needed = backup.request().prerequisites();
+        needed.extend(backup.objects.values().filter_map(volume_of));
         let etcd_key = |key: &ObjectKey| {
             let mut known = backup.resources.iter();
             let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
@@ -232,7 +239,9 @@ impl BackupObjects {
             namespaces: rekindle_browse::Namespaces::All,
             ..selection
         };
-        backup.dependencies = read_objects(context, source, &everything, &KeyFilter::Keys(wanted))?;
+        let found = read_objects(context, source, &everything, &KeyFilter::Keys(wanted))?;
+        (backup.volumes, backup.dependencies) =
+            found.into_iter().partition(|(key, _)| key.resource == VOLUMES);
         Ok(backup)
     }
 
@@ -307,7 +316,7 @@ impl BackupObjects {
         for (key, object) in std::mem::take(&mut self.dependencies) {
             match api.get(&key, &object.api_version)? {
                 None => _ = self.objects.insert(key, object),
-                Some(live) if live.value.pointer("/metadata/deletionTimestamp").is_some() => {
+                Some(live) if live.is_terminating() => {
                     return Err(Failure::new(
                         Code::Transient,
                         format!("{} is still being deleted", format_object_key(&key)),
@@ -318,6 +327,18 @@ impl BackupObjects {
                     ));
                 }
                 Some(_) => {}
+            }
+        }
+        // A retained volume binds to the new claim only after it has forgotten the old one.
+        for (key, volume) in std::mem::take(&mut self.volumes) {
+            let live = api.get(&key, &volume.api_version)?;
+            let Some((namespace, name)) = live.as_ref().and_then(released_claim) else { continue };
+            let is_its_claim = |claim: &Object| {
+                (claim.namespace(), claim.name()) == (Some(namespace), name)
+                    && volume_of(claim).as_ref() == Some(&key)
+            };
+            if self.objects.values().any(is_its_claim) {
+                self.objects.insert(key, volume);
             }
         }
         let request = self.request();
@@ -349,6 +370,15 @@ impl BackupObjects {
         }
         report.finish(result.and_then(|()| ensure_none_skipped(&steps)))
     }
+}
+
+const VOLUMES: &str = "persistentvolumes";
+
+/// The volume that a claim is bound to.
+fn volume_of(claim: &Object) -> Option<ObjectKey> {
+    let name = claim.value.pointer("/spec/volumeName")?.as_str()?.to_owned();
+    let volume = ObjectKey { resource: VOLUMES.to_owned(), group: None, namespace: None, name };
+    (claim.kind == "PersistentVolumeClaim").then_some(volume)
 }
 
 /// Reads the selected objects from `source`. An undecodable object is included as an incomplete
@@ -388,7 +418,7 @@ fn read_objects(
 }
 
 /// Formats an object's identity as kubectl arguments.
-fn format_object_key(key: &ObjectKey) -> String {
+pub(crate) fn format_object_key(key: &ObjectKey) -> String {
     let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
     let namespace = key.namespace.as_ref().map(|it| format!(" -n {it}")).unwrap_or_default();
     printable(format!("{}{group}/{}{namespace}", key.resource, key.name).as_bytes())

@@ -1,46 +1,38 @@
-//! Restores keys directly into etcd. Each key has its own transaction, which succeeds only if the
-//! key is unchanged since planning.
+//! Restores keys directly into etcd. A key is written only if it is unchanged since planning.
 
 use super::omissions::{LEASE, REVISIONS};
 use super::report::{Item, Outcome, Report};
+use super::write::{KeyWrite, write_keys};
 use super::{
     PutBackOptions, build_selection, ensure_all_in_backup, ensure_none_missing, format_object_key,
     skipped_text,
 };
-use crate::access::cluster::{connect, explain};
 use crate::browse::halt::{Halt, ignore_early_stop};
 use crate::browse::live::LiveCluster;
 use crate::browse::open::{BrowseSource, RecordVisitor};
 use crate::browse::render::key_bytes;
 use crate::context::Context;
 use crate::error::Failure;
+use rekindle_browse::undo::{KeyState, containers_of, is_container};
 use rekindle_browse::{
     Entry, KeyFilter, Keyspace, Namespaces, ObjectAction, RestoreScope, Selection, SkipReason,
     printable, skip_reason,
 };
-use rekindle_client::{Client, Compare, CompareIs, Op, Put, Txn};
+use rekindle_k8s::Decoder;
+use rekindle_os::advice;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
 use std::collections::{BTreeMap, BTreeSet};
 
 type Entries = BTreeMap<Box<[u8]>, Entry>;
 
-/// A key to write.
-struct KeyWrite {
-    key: Box<[u8]>,
-    backup_entry: Entry,
-    /// The key's modification revision at planning time, or 0 if it was missing.
-    mod_revision: i64,
-}
-
-impl KeyWrite {
-    fn item(&self) -> Item {
-        let action = match self.mod_revision {
-            0 => ObjectAction::Create,
-            _ => ObjectAction::Update(Vec::new()),
-        };
-        let lease = (self.backup_entry.lease != 0).then_some(LEASE);
-        Item::new(printable(&self.key), action, lease.into_iter().chain([REVISIONS]).collect())
-    }
+fn item_of(write: &KeyWrite<'_>) -> Item {
+    let action = match write.mod_revision {
+        0 => ObjectAction::Create,
+        _ => ObjectAction::Update(Vec::new()),
+    };
+    let lease = (write.state.entry.lease != 0).then_some(LEASE);
+    Item::new(printable(&write.state.key), action, lease.into_iter().chain([REVISIONS]).collect())
 }
 
 pub(super) fn run(
@@ -49,24 +41,31 @@ pub(super) fn run(
     source: &BrowseSource,
 ) -> Result<(), Failure> {
     let mut skipped = Vec::new();
-    let (backup, current) = read_selected(context, options, source, &mut skipped)?;
+    let decoder = options.kubernetes.decoder(source)?;
+    let backup = read_selected(context, options, (source, &decoder), &mut skipped)?;
     if backup.is_empty() {
         return Err(Failure::new(Code::NotFound, "no matching keys found in the backup").remedy(
             options.list_remedy(context).then(", or add --prefix to match keys by prefix"),
         ));
     }
-    let steps = plan_writes(backup, &current);
-    let client = crate::access::discovery::single_cluster_client(
-        context,
-        connect(context, &options.access.connect)?.client,
+    let live = LiveCluster::connect(context, &options.access.connect)?;
+    let states = backup.into_iter().map(|(key, entry)| KeyState::new(&decoder, &key, entry));
+    let (terminating, backup): (Vec<_>, Vec<_>) = states.partition(KeyState::is_terminating);
+    let current = read_current(&live, &decoder, backup.iter().chain(&terminating))?;
+    ensure_containers_stay(&decoder, (&backup, &terminating), &current)?;
+    let steps = plan_writes(&backup, &current);
+    let target = live.endpoint();
+    let mut plan = format!("Plan for {target}:\n");
+    let reason = SkipReason::WasTerminating;
+    let names: Vec<_> = terminating.iter().map(|state| printable(&state.key)).collect();
+    skipped.extend(
+        names.iter().map(|it| Item::new(it.clone(), ObjectAction::Skip(reason), Vec::new())),
     );
-    let client = context.calls()?.wait(client)?.disconnected();
-    let target = client.members().first().map(|member| member.endpoint().to_string());
-    let mut plan = target.as_ref().map(|it| format!("Plan for {it}:\n")).unwrap_or_default();
+    plan += &skipped_text(&(!names.is_empty()).then_some((reason, names)).into_iter().collect());
     for step in &steps {
         let (message, name) =
-            (if step.mod_revision == 0 { "create" } else { "update" }, printable(&step.key));
-        let lease = if step.backup_entry.lease == 0 {
+            (if step.mod_revision == 0 { "create" } else { "update" }, printable(&step.state.key));
+        let lease = if step.state.entry.lease == 0 {
             ""
         } else {
             " (without its original lease, so the key will not expire)"
@@ -76,14 +75,13 @@ pub(super) fn run(
     if steps.is_empty() {
         plan += "nothing to restore\n";
     }
-    let items = steps.iter().map(KeyWrite::item).chain(skipped).collect();
-    let mut report = Report { context, options, target: target.unwrap_or_default(), items };
+    let items = steps.iter().map(item_of).chain(skipped).collect();
+    let mut report = Report { context, options, target, items };
     report.show_plan(&plan)?;
     if steps.is_empty() {
         return report.finish(Ok(()));
     }
-    let decoder = options.kubernetes.decoder()?;
-    if steps.iter().any(|step| decoder.key(&step.key).is_some()) {
+    if steps.iter().any(|step| step.state.name.is_some()) {
         context.warn(
             "--as raw bypasses the Kubernetes API: the objects are not validated, \
                    and their owner references keep the old UIDs",
@@ -94,19 +92,19 @@ pub(super) fn run(
         if !options.yes {
             result = context.confirm(&format!("Keys that will be written: {}.", steps.len()));
         }
-        result = result.and_then(|()| apply_writes(&mut report, &client, &steps));
+        result = result.and_then(|()| apply_writes(&mut report, &live, &steps));
     }
     report.finish(result)
 }
 
-/// Returns the selected keys from the backup and from the running cluster. Adds the objects that
+/// Returns the selected keys from the backup. Adds the objects that
 /// are left out to `skipped`.
 fn read_selected(
     context: &Context,
     options: &PutBackOptions,
-    source: &BrowseSource,
+    (source, decoder): (&BrowseSource, &Decoder),
     skipped: &mut Vec<Item>,
-) -> Result<(Entries, Entries), Failure> {
+) -> Result<Entries, Failure> {
     let typed: BTreeSet<Vec<u8>> = options.what.iter().map(|key| key_bytes(key).to_vec()).collect();
     let are_keys = options.prefix || typed.iter().any(|key| key.starts_with(b"/"));
     if are_keys && options.filter.is_set() {
@@ -119,10 +117,10 @@ fn read_selected(
         return Err(Failure::usage("an empty prefix is not allowed, because it matches every key")
             .remedy("use `rekindle recover` or `rekindle restore` to restore a whole cluster"));
     }
-    if !are_keys && let Some(selection) = build_selection(options, source)? {
+    if !are_keys && let Some(selection) = build_selection(options, source, decoder)? {
         let objects = read_object_keys(context, options, source, &selection, skipped)?;
         // An argument that matches no object may be a key that looks like one, such as job/42.
-        if !objects.0.is_empty() || options.filter.is_set() {
+        if !objects.is_empty() || options.filter.is_set() {
             return Ok(objects);
         }
     }
@@ -142,22 +140,54 @@ fn read_selected(
             &options.list_remedy(context),
         )?;
     }
-    let current = read_current(context, options, &backup)?;
-    Ok((backup, current))
+    Ok(backup)
 }
 
-/// Reads the current state of the keys in `backup` from the cluster.
-fn read_current(
-    context: &Context,
-    options: &PutBackOptions,
-    backup: &Entries,
+/// Reads the current state of the given keys, and of the namespaces that they are in.
+fn read_current<'a>(
+    live: &LiveCluster,
+    decoder: &Decoder,
+    backup: impl Iterator<Item = &'a KeyState>,
 ) -> Result<Entries, Failure> {
-    let key_filter = KeyFilter::Keys(backup.keys().map(|key| key.to_vec()).collect());
-    let live = LiveCluster::connect(context, &options.access.connect)?;
+    let mut keys = BTreeSet::new();
+    for state in backup {
+        let namespace = state.name.as_ref().and_then(|name| name.namespace.as_ref());
+        keys.extend(
+            namespace.map(|it| format!("{}/namespaces/{it}", decoder.prefix()).into_bytes()),
+        );
+        keys.insert(state.key.to_vec());
+    }
+    let key_filter = KeyFilter::Keys(keys);
     collect_entries(&key_filter, |_| true, |each| live.for_each(&key_filter, each))
 }
 
-/// Returns the keys of the selected objects from the backup and the cluster. Selecting a whole
+/// Refuses to write into a namespace or CRD that is terminating, or that is missing and was already
+/// terminating in the backup. Kubernetes would delete the objects again.
+fn ensure_containers_stay(
+    decoder: &Decoder,
+    (backup, terminating): (&[KeyState], &[KeyState]),
+    current: &Entries,
+) -> Result<(), Failure> {
+    let needed: BTreeSet<_> =
+        backup.iter().flat_map(|it| &it.name).flat_map(containers_of).collect();
+    let is_going = |key: &[u8], entry: &Entry| {
+        let name = decoder.key(key).filter(|name| needed.contains(name))?;
+        decoder.is_terminating(key, entry.value.as_deref()?)?.then_some(name)
+    };
+    let gone = terminating.iter().filter(|state| !current.contains_key(&state.key));
+    let mut gone = gone.filter_map(|state| state.name.clone().filter(is_container));
+    let going = || current.iter().find_map(|(key, entry)| is_going(key, entry));
+    let Some(name) = gone.next().or_else(going) else { return Ok(()) };
+    let undo = ShellCommand::rekindle("undo").input(Input::ARCHIVE);
+    let undo = undo.arg(format_object_key(&name)).arg("--include-terminating");
+    Err(Failure::refused(format!(
+        "{} is terminating in the backup or in the cluster, so Kubernetes would delete the objects again",
+        format_object_key(&name)
+    ))
+    .remedy(advice!("run ", undo.purpose("undo the deletion"), ", or use an earlier restore point")))
+}
+
+/// Returns the keys of the selected objects from the backup. Selecting a whole
 /// namespace includes the Namespace itself, and skips the same transient objects as the API method.
 /// Undecodable objects are still written, byte for byte.
 fn read_object_keys(
@@ -166,7 +196,7 @@ fn read_object_keys(
     source: &BrowseSource,
     selection: &Selection,
     skipped: &mut Vec<Item>,
-) -> Result<(Entries, Entries), Failure> {
+) -> Result<Entries, Failure> {
     let key_filter = selection.key_filter();
     let namespace = match &selection.namespaces {
         Namespaces::One(name) if selection.targets.is_empty() => {
@@ -196,8 +226,7 @@ fn read_object_keys(
     context.show(&skipped_text(&left));
     let named: Vec<_> = backup.keys().filter_map(|key| selection.match_key(key)).collect();
     ensure_all_in_backup(selection, named.iter(), &options.list_remedy(context))?;
-    let current = read_current(context, options, &backup)?;
-    Ok((backup, current))
+    Ok(backup)
 }
 
 /// Collects the keys and values that `read` yields and `is_selected` accepts.
@@ -216,49 +245,26 @@ fn collect_entries(
     Ok(keyspace.finish())
 }
 
-fn plan_writes(backup: Entries, current: &Entries) -> Vec<KeyWrite> {
-    let differs = |(key, backup): (Box<[u8]>, Entry)| {
-        let live = current.get(&key);
-        let is_same = live.is_some_and(|live| live.value == backup.value);
-        let seen = live.map_or(0, |live| live.mod_revision);
-        (!is_same).then_some(KeyWrite { key, backup_entry: backup, mod_revision: seen })
+fn plan_writes<'a>(backup: &'a [KeyState], current: &Entries) -> Vec<KeyWrite<'a>> {
+    let differs = |state: &'a KeyState| {
+        let live = current.get(&state.key);
+        let is_same = live.is_some_and(|live| live.value == state.entry.value);
+        (!is_same).then(|| KeyWrite { state, mod_revision: live.map_or(0, |it| it.mod_revision) })
     };
-    backup.into_iter().filter_map(differs).collect()
+    backup.iter().filter_map(differs).collect()
 }
 
 fn apply_writes(
     report: &mut Report<'_>,
-    client: &Client,
-    steps: &[KeyWrite],
+    live: &LiveCluster,
+    steps: &[KeyWrite<'_>],
 ) -> Result<(), Failure> {
-    let context = report.context;
-    let calls = context.calls()?;
-    let (mut done, mut changed) = (0, Vec::new());
-    for (index, KeyWrite { key, backup_entry: backup, mod_revision: seen }) in
-        steps.iter().enumerate()
-    {
-        let value = backup.value.as_deref().unwrap_or_default().to_vec();
-        let unchanged = Compare::mod_revision(key.to_vec(), CompareIs::Equal, *seen);
-        let txn = Txn::new().when(unchanged).then(Op::Put(Put::new(key.to_vec(), value)));
-        let written = calls.wait(async { client.txn(txn).await.map_err(explain) });
-        let progress_note = format!(
-            "restored {done} of {} keys; run the command again to restore the rest",
-            steps.len()
-        );
-        let written = written.map_err(|failure| match failure.code {
-            Code::Interrupted => {
-                Failure::new(Code::Interrupted, format!("interrupted: {progress_note}"))
-            }
-            _ => failure.append(&progress_note),
-        })?;
-        if written.succeeded {
-            report.record(index, Outcome::Restored);
-            done += 1;
-        } else {
-            report.record(index, Outcome::Conflict);
-            changed.push(printable(key));
-        }
-    }
+    let (context, mut changed) = (report.context, Vec::new());
+    write_keys(live, steps, |index, is_written| {
+        report.record(index, if is_written { Outcome::Restored } else { Outcome::Conflict });
+        changed.extend((!is_written).then(|| printable(&steps[index].state.key)));
+    })?;
+    let done = steps.len() - changed.len();
     context.info(format!("restored {done} of {} keys", steps.len()));
     if changed.is_empty() {
         return Ok(());
@@ -286,8 +292,12 @@ mod tests {
             all.iter().map(entry).collect::<Entries>()
         };
         let backup = entries(&[("a", "1", 2), ("b", "1", 3), ("c", "1", 4)]);
-        let steps = plan_writes(backup, &entries(&[("a", "1", 7), ("b", "2", 8), ("d", "1", 9)]));
-        let seen: Vec<_> = steps.iter().map(|step| (&step.key[..], step.mod_revision)).collect();
+        let state =
+            |(key, entry): (Box<[u8]>, Entry)| KeyState::new(&Decoder::default(), &key, entry);
+        let backup: Vec<_> = backup.into_iter().map(state).collect();
+        let steps = plan_writes(&backup, &entries(&[("a", "1", 7), ("b", "2", 8), ("d", "1", 9)]));
+        let seen: Vec<_> =
+            steps.iter().map(|step| (&step.state.key[..], step.mod_revision)).collect();
         assert_eq!(seen, [(&b"b"[..], 8), (&b"c"[..], 0)]);
     }
 }

@@ -169,7 +169,8 @@ impl<'a> CompactedSource<'a> {
     }
 }
 
-fn for_each_record(
+/// Visits the records of a source in revision order.
+pub(crate) fn for_each_record(
     source: &Source,
     mut visit: impl FnMut(Pair<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {

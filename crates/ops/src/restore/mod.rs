@@ -3,6 +3,7 @@
 mod highest_revision;
 mod history;
 mod kubernetes;
+pub mod later_changes;
 mod local;
 mod options;
 pub mod peer_urls;
@@ -25,6 +26,7 @@ use crate::error::Failure;
 use crate::local_etcd::LocalEtcd;
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::time::{self, format_time, now};
+pub(crate) use history::for_each_record;
 pub use history::{CompactedSource, KeepHistory};
 pub use kubernetes::RESTART_ADVICE;
 pub(crate) use kubernetes::is_kubernetes;
@@ -36,11 +38,9 @@ use quota::Quota;
 use rekindle_archive::JournalEntry;
 use rekindle_capture::archive_journals;
 use rekindle_datadir::{Place, RealDisk, check_resume, plan_roll_back, resume, roll_back};
-use rekindle_etcd::Changed;
 use rekindle_etcd::restore::SourceFacts;
 use rekindle_os::command::ShellCommand;
 use report::PlanFormatter;
-pub use report::format_key_sample;
 pub(crate) use report::wal_loss_warnings;
 pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
@@ -137,9 +137,9 @@ fn restore_from(
     separate_hosts::check(options, source, settings, local)?;
     let prepared = PreparedRestore::new(context, options, source, settings)?;
     let now = unused_time(prepared.targets.iter().map(|target| &target.place))?;
-    let changed = match &source.kind {
-        SourceKind::Base(base) => base.changed_since().map_err(|error| error.to_string()),
-        _ => Ok(Some(Changed::default())),
+    let later_changes = match &source.kind {
+        SourceKind::Base(base) => later_changes::describe(context, base),
+        _ => Vec::new(),
     };
     let downloads = match &source.kind {
         SourceKind::Base(base) => Some(base.describe_downloads()?),
@@ -147,6 +147,7 @@ fn restore_from(
     };
     let mut host_warnings = local::warnings(context, options, settings, local);
     host_warnings.extend(v2_keys::warning(source, &prepared.targets, local));
+    host_warnings.extend(crate::at_rest::restore_warning(context, source));
     let formatter = PlanFormatter {
         source,
         facts: &prepared.facts,
@@ -156,7 +157,7 @@ fn restore_from(
         replaced: &prepared.replaced,
         time: &now,
         checks_digest: prepared.checks_digest,
-        changed,
+        later_changes,
         downloads,
         history: &prepared.history,
         quota: prepared.quota,

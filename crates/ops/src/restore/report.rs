@@ -5,7 +5,7 @@ use super::history::CompactedSource;
 use super::quota::Quota;
 use super::separate_hosts::is_placeholder;
 use super::target::RestoreSettings;
-use crate::source::{MAX_CHANGE_SCAN_BYTES, Source, SourceKind, WalFault};
+use crate::source::{Source, SourceKind, WalFault};
 use crate::status::{alarm_name, compatibility_line};
 use crate::text;
 use crate::text::group_digits;
@@ -13,7 +13,7 @@ use crate::time::format_time;
 use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
 use rekindle_etcd::replay::Outcome;
 use rekindle_etcd::restore::{AlarmFate, BumpRequest, LeaseFate, Plan, UNKNOWN_LEASE_S};
-use rekindle_etcd::{Changed, Facts, Revision};
+use rekindle_etcd::{Facts, Revision};
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_os::text::escape_controls;
 use std::collections::BTreeSet;
@@ -32,9 +32,8 @@ pub(crate) struct PlanFormatter<'a> {
     pub replaced: &'a [bool],
     pub time: &'a str,
     pub checks_digest: bool,
-    /// The keys that changed after the restore point; `Ok(None)` if the change log is too large to
-    /// read.
-    pub changed: Result<Option<Changed>, String>,
+    /// The lines that describe the changes after the restore point.
+    pub later_changes: Vec<String>,
     /// Describes the objects to download, if the source is an archive.
     pub downloads: Option<String>,
     pub history: &'a CompactedSource<'a>,
@@ -61,7 +60,9 @@ impl PlanFormatter<'_> {
             rows.insert(1, ("download", reads.clone()));
         }
         if let SourceKind::Base(base) = &self.source.kind {
-            let own = base.describe_later_changes().map(|own| own + &self.key_change_lines());
+            let own = base
+                .describe_later_changes()
+                .map(|own| [&[own], &*self.later_changes].concat().join("\n"));
             let left_out: Vec<_> = own.into_iter().chain(base.describe_successors()).collect();
             if !left_out.is_empty() {
                 rows.insert(3, ("not restored", left_out.join("\n")));
@@ -110,42 +111,6 @@ impl PlanFormatter<'_> {
             rows.push(("warning", warnings.join("\n")));
         }
         format!("Restore plan\n{}", text::key_value_lines(&rows))
-    }
-
-    /// Describes the keys that were created, deleted or modified after the restore point, one line
-    /// for each kind.
-    fn key_change_lines(&self) -> String {
-        let changed = match &self.changed {
-            Ok(Some(changed)) if changed.is_empty() => return String::new(),
-            Ok(Some(changed)) => changed,
-            Ok(None) => {
-                let most = text::format_bytes(MAX_CHANGE_SCAN_BYTES);
-                return format!(
-                    "\nthe affected keys are not listed, because the change log after this \
-                     restore point is larger than {most}"
-                );
-            }
-            Err(error) => return format!("\ncannot list the affected keys: {error}"),
-        };
-        let mut text = format!("\nlater changes in the change log, up to revision {}:", changed.to);
-        let sorts = [
-            ("were created later and will be missing", &changed.created),
-            ("were deleted later and will be restored", &changed.deleted),
-        ];
-        for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
-            text += &format!(
-                "\n  {} keys {fate}: {}",
-                group_digits(names.len()),
-                format_key_sample(names)
-            );
-        }
-        if changed.written > 0 {
-            text += &format!(
-                "\n  {} keys were modified later and will revert to their earlier values",
-                group_digits(changed.written)
-            );
-        }
-        text
     }
 
     fn source_line(&self) -> String {
@@ -371,7 +336,7 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
 }
 
 /// Formats the first [`MAX_KEYS_SHOWN`] keys and the number of remaining ones.
-pub fn format_key_sample(keys: &[Vec<u8>]) -> String {
+pub(super) fn format_key_sample(keys: &[Vec<u8>]) -> String {
     let shown = keys.iter().take(MAX_KEYS_SHOWN);
     let shown = shown.map(|key| String::from_utf8_lossy(key).escape_debug().to_string());
     let more = match keys.len().saturating_sub(MAX_KEYS_SHOWN) {

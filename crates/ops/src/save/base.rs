@@ -5,6 +5,7 @@ use super::{CheckedSnapshot, SaveOptions, member_failure};
 use crate::access::host_pins::HostPins;
 use crate::access::key_files::{unlock, with_signing_key};
 use crate::access::spool::Spool;
+use crate::archive::names::NameOptions;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ReadKeyOptions;
@@ -37,6 +38,7 @@ pub(super) struct ArchiveTarget {
     is_full: bool,
     /// The ranges of the change log, read before the first request to the cluster.
     initial_log_ranges: Vec<LogRange>,
+    naming: NameOptions,
     /// The staging file for the snapshot.
     pub spool: Spool,
 }
@@ -53,11 +55,20 @@ impl ArchiveTarget {
         // The keys are checked before the first request to the cluster.
         let pin = HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
         let archive = with_signing_key(context, archive, &options.keys)?;
+        options.naming.ensure_free(&archive)?;
         let initial_log_ranges = archive.prior_log_ranges()?;
         // Saving must work without a private key, and with one that no longer fits.
         let reader = unlock(context, archive.clone(), &ReadKeyOptions::default())
             .unwrap_or_else(|_| archive.clone());
-        Ok(Self { archive, reader, pin, is_full: options.full, initial_log_ranges, spool })
+        Ok(Self {
+            archive,
+            reader,
+            pin,
+            is_full: options.full,
+            initial_log_ranges,
+            naming: options.naming.clone(),
+            spool,
+        })
     }
 
     /// Stores the snapshot at `part` as a base backup if `validate` accepts it. The outer error is a
@@ -131,7 +142,7 @@ impl ArchiveTarget {
         if let Err(failure) = self.pin.save(context) {
             context.warn(&failure.message);
         }
-        Ok(Ok((checked, SavedBase { archive: &self.archive, written })))
+        Ok(Ok((checked, SavedBase { archive: &self.archive, naming: &self.naming, written })))
     }
 }
 
@@ -159,6 +170,7 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
 /// A stored base backup.
 pub(super) struct SavedBase<'a> {
     archive: &'a Archive,
+    naming: &'a NameOptions,
     written: PublishedBase,
 }
 
@@ -166,6 +178,11 @@ impl SavedBase<'_> {
     pub(super) fn output(&self, saved: &SavedSnapshot) -> Output {
         let location = self.archive.store().location();
         Output::of(&BaseReport { location, written: &self.written, saved })
+    }
+
+    /// Gives the backup its name, if it has one.
+    pub(super) fn apply_name(&self) -> Result<(), Failure> {
+        self.naming.apply(self.archive, &self.written.name)
     }
 
     /// The failure to exit with if the snapshot conflicts with the archive. The base backup was

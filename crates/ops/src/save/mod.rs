@@ -75,6 +75,9 @@ pub struct SaveOptions {
     /// if older data may be corrupt.
     #[arg(long)]
     pub full: bool,
+    /// The name of the new restore point.
+    #[command(flatten)]
+    pub naming: crate::archive::names::NameOptions,
     /// Save from a member even if the cluster has no quorum. The snapshot may be out of date.
     #[arg(long = "allow-no-quorum", alias = "without-quorum")]
     pub without_quorum: bool,
@@ -106,6 +109,12 @@ pub fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure
     }
     let named_at = Timestamp::now();
     let target = SaveTarget::new(context, options, pattern.clone(), &recipients, named_at)?;
+    if options.naming.name.is_some() && !matches!(target, SaveTarget::Archive(_)) {
+        return Err(Failure::usage(
+            "--name requires an archive, and the target is a snapshot file",
+        )
+        .remedy("remove --name, and put the name into the file's name"));
+    }
     let connection = connect(context, &options.connect)?;
     let previous = target.previous(context, &pattern, options)?;
     let calls = context.calls()?;
@@ -550,7 +559,7 @@ impl SaveAttempt<'_> {
         Ok(match base {
             Some(base) => Ok(Outcome {
                 report: base.output(&saved),
-                status: base.contradiction().map_or(Ok(()), Err),
+                status: base.apply_name().and_then(|()| base.contradiction().map_or(Ok(()), Err)),
             }),
             None => self.publish(UnpublishedSnapshot { snapshot, upload, crc }, saved),
         })

@@ -71,7 +71,9 @@ fn parse_position(text: &str, now: Moment) -> Result<Position, Failure> {
     }
     parse_time_position(text, now).map_err(|failure| {
         let remedy = failure.remedy.clone().unwrap_or_default();
-        failure.remedy(remedy.then("; after @ you can also give latest or a revision"))
+        failure.remedy(remedy.then(
+            "; after @ you can also give latest or a revision, or a name that archive list shows",
+        ))
     })
 }
 
@@ -210,7 +212,12 @@ pub fn parse_source(
         return Ok(None);
     };
     match try_open_archive(context, location, store)? {
-        Some(archive) => Ok(Some((archive, parse_selector(point, now())?))),
+        Some(archive) => {
+            let selector = parse_selector(point, now()).or_else(|failure| {
+                crate::archive::names::select(&archive, point)?.ok_or(failure)
+            })?;
+            Ok(Some((archive, selector)))
+        }
         None if is_url => {
             Ok(Some((open_archive_at(context, location, store)?, Selector::default())))
         }

@@ -37,6 +37,19 @@ pub struct DrillOutput {
     pub writable: Option<bool>,
     /// Result of each probe.
     pub probes: Vec<ProbeResult>,
+    /// The keys with which Kubernetes has encrypted the restored values. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub at_rest_keys: Vec<AtRestKey>,
+}
+
+/// A key of Kubernetes' encryption at rest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AtRestKey {
+    /// The provider and the key's name, as in `aescbc:key1`.
+    pub name: String,
+    /// Whether the archived host files decrypt a value. `None` if that was not checked.
+    pub decrypts: Option<bool>,
 }
 
 /// Records without `booted` are from versions whose drills always started etcd.

@@ -12,7 +12,7 @@ mod save;
 mod verify;
 
 pub use defragment::{DefragmentOutput, MemberSpace};
-pub use drill::{DrillOutput, ProbeResult};
+pub use drill::{AtRestKey, DrillOutput, ProbeResult};
 pub use output::{JobOutput, append_output, take_certificates};
 pub use prune::{
     PruneOutput, PrunePlanOutput, PruneSnapshotsOutput, RestorePointDecision, SnapshotDecision,

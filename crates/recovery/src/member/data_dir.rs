@@ -183,7 +183,7 @@ impl From<Changed> for NewerKeyCounts {
         Self {
             created: changed.created.len() as u64,
             deleted: changed.deleted.len() as u64,
-            written: changed.written,
+            written: changed.modified.len() as u64,
             kinds,
         }
     }

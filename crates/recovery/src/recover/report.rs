@@ -7,7 +7,6 @@ use super::wal_only::UnappliedWal;
 use crate::member::{HostReport, NewerKeyCounts, Obstacle, StagedSummary};
 use crate::plan::recover::RecoverySource;
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::format_key_sample;
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::now;
@@ -229,28 +228,8 @@ impl RecoveryPlanText<'_> {
                 Some(_) => {}
             }
         }
-        if let Some(changed) = backup.later_changes.as_ref().filter(|changed| !changed.is_empty()) {
-            let to = changed.to;
-            let _ = writeln!(
-                text,
-                "  the archive has later changes, up to revision {to}, that will not be restored:"
-            );
-            let groups = [
-                ("were created later and will be missing", &changed.created),
-                ("were deleted later and will exist again", &changed.deleted),
-            ];
-            for (outcome, names) in groups.into_iter().filter(|(_, names)| !names.is_empty()) {
-                let count = group_digits(names.len());
-                let _ =
-                    writeln!(text, "    {count} key(s) {outcome}: {}", format_key_sample(names));
-            }
-            if changed.written > 0 {
-                let count = group_digits(changed.written);
-                let _ = writeln!(
-                    text,
-                    "    {count} keys were modified later and will have their earlier values"
-                );
-            }
+        for line in &backup.later_changes {
+            let _ = writeln!(text, "  {line}");
         }
         text
     }

@@ -6,10 +6,11 @@ use crate::member::{ReplayReport, VotersAt};
 use crate::plan::recover;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Selector;
-use rekindle_etcd::{Changed, Revision};
+use rekindle_etcd::Revision;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::PointOptions;
+use rekindle_ops::restore::later_changes;
 use rekindle_ops::restore::{KeepHistory, RestoreOptions};
 use rekindle_ops::source::point::{parse_source, selector_from_options};
 use rekindle_ops::source::{
@@ -38,7 +39,7 @@ pub(super) struct RecoveryBackup {
     pub time: Option<Moment>,
     /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
     /// an archive.
-    pub later_changes: Option<Changed>,
+    pub later_changes: Vec<String>,
     /// The compact revision that the change log has recorded for the restore point, if it is above
     /// that of the base backup.
     pub compact_revision: Option<i64>,
@@ -155,6 +156,9 @@ impl RecoveryBackup {
         }
         let facts = source.backend()?.facts().map_err(Failure::from)?;
         let voters = VotersAt::from_source(&source)?;
+        if let Some(warning) = rekindle_ops::at_rest::restore_warning(context, &source) {
+            context.warn(warning);
+        }
         let name = path.display().to_string();
         if let SourceKind::Base(base) = &source.kind {
             let location = name.rsplit_once('@').map_or(&*name, |it| it.0);
@@ -166,8 +170,7 @@ impl RecoveryBackup {
                 is_explicit: names_point(context, options)?,
                 is_salvaged: false,
                 time: Some(time),
-                // The later changes are informative only, so an error is ignored.
-                later_changes: base.changed_since().ok().flatten(),
+                later_changes: later_changes::describe(context, base),
                 compact_revision: KeepHistory::AsInCluster
                     .compact_revision(&source, &facts)?
                     .map(Revision::get),
@@ -268,7 +271,7 @@ impl RecoveryBackup {
             is_explicit: false,
             is_salvaged: false,
             time: None,
-            later_changes: None,
+            later_changes: Vec::new(),
             compact_revision: None,
             restore: RestoreOptions::default(),
             voters: Vec::new(),

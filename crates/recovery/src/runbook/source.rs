@@ -208,7 +208,9 @@ pub(super) fn split_source(text: &str) -> Result<(Option<&str>, Option<&str>), F
     }
     match text.rsplit_once('@') {
         Some((archive, point)) => {
-            parse_selector(point, now())?;
+            if rekindle_config::parse_point_name(point).is_err() {
+                parse_selector(point, now())?;
+            }
             Ok((Some(archive).filter(|archive| !archive.is_empty()), Some(point)))
         }
         None if parse_selector(text, now()).is_ok() && !text.contains('/') => {

@@ -416,8 +416,16 @@ impl TimeAxis<'_> {
                 html! { (bytes(base.new_bytes)) },
             ]
         };
+        let now = rekindle_archive::format::header::Moment(self.request.now.as_millisecond());
+        let named = self.points.names.iter().filter(|point| !point.has_expired(now)).map(|point| {
+            let until = point.expires.and_then(|at| Timestamp::from_millisecond(at.0).ok());
+            let until = until.map_or_else(|| html! { "The name is removed" }, absolute_time);
+            vec![html! { code { "@" (point.name) } }, until]
+        });
+        let named: Vec<_> = named.collect();
         let number = i64::try_from(within.len()).unwrap_or(i64::MAX);
         html! {
+            @if !named.is_empty() { (table("Named restore points", &["Name", "Kept until"], named)) }
             @if last.is_empty() { p { "This time range has no base backups." } }
             @else { (table("Base backups", &head, last.iter().rev().map(row).collect())) }
             p .quiet {

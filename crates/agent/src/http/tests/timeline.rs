@@ -11,6 +11,7 @@ fn serve_deletion(last: i64) -> TestServer {
     let at = minutes_ago(49);
     served.shared.with_cluster("prod", |state| {
         Arc::make_mut(&mut state.activity).record(&ActivityLine {
+            object_deletes: 0,
             observed_since: Some(minutes_ago(60)),
             until: at,
             cluster_id: Some("cf4dadd9dd0de35c".to_owned()),
@@ -41,6 +42,7 @@ fn spike_selects_the_revision_before_the_deletion_if_the_archive_has_it() {
         for path in ["/clusters/prod/points", "/api/v1/clusters/prod/moment"] {
             let body = get(&served, &format!("{path}{}", link.replace("&amp;", "&")));
             assert_eq!(body.contains("/backup@cf4dadd9dd0de35c:50"), is_exact, "{body}");
+            assert!(body.contains("rekindle undo"), "{body}");
         }
     }
 }

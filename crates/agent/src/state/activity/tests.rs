@@ -12,6 +12,7 @@ fn at(second: i64) -> Timestamp {
 fn line(second: i64, deletes: u64) -> ActivityLine {
     let first = FirstDeleteLine { at: at(second), revision: second, delayed: false };
     ActivityLine {
+        object_deletes: 0,
         observed_since: Some(at(second - 1)),
         until: at(second),
         cluster_id: Some("a".to_owned()),

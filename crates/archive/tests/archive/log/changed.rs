@@ -41,7 +41,7 @@ fn summarizes_changes_after_a_revision() {
     assert_eq!(changed.to, revision(following.end));
     assert_eq!(changed.created, [b"/b".to_vec()]);
     assert_eq!(changed.deleted, [b"/deleted".to_vec()]);
-    assert_eq!(changed.written, 1);
+    assert_eq!(changed.modified.len(), 1);
     // There are no changes after the last revision, and the read limit is respected.
     assert!(behind.changes_after(behind.last(), 1 << 20).unwrap().unwrap().is_empty());
     assert_eq!(behind.changes_after(revision(then), 10).unwrap(), None);

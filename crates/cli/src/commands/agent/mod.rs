@@ -14,7 +14,7 @@ use rekindle_agent::jobs::records::{Outcome, Record};
 use rekindle_agent::log::{Level, Log, LogLine};
 use rekindle_agent::state::SharedState;
 use rekindle_agent::supervisor::{
-    self, AgentOptions, AgentSignals, Error, JobRequest, OpenArchive, Supervisor,
+    self, AgentOptions, AgentSignals, Error, JobRequest, OpenArchive, PointName, Supervisor,
 };
 use rekindle_archive::Archive;
 use rekindle_config::{Config, parse_duration};
@@ -107,9 +107,11 @@ pub(crate) struct ResumeArgs {}
 /// snapshot jobs.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct BackupNowArgs {
-    /// Wait for the backup to finish, and report its result in the exit code
+    /// Wait for the backup to finish, and report its result in the exit code; implied by --name
     #[arg(long)]
     pub wait: bool,
+    #[command(flatten)]
+    pub naming: rekindle_ops::archive::names::NameOptions,
     /// Maximum time to wait with --wait
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub timeout: Duration,
@@ -264,10 +266,12 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
     };
     let state = config.state_dir_of(cluster);
     ensure_agent_running(config)?;
-    let request = JobRequest { asked: Timestamp::now(), job: None, jobs: Vec::new() };
+    let keep_for = args.naming.keep_for;
+    let name = args.naming.name.clone().map(|name| PointName { name, keep_for, request: None });
+    let request = JobRequest { asked: Timestamp::now(), name, ..JobRequest::default() };
     let answer =
         request.submit(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
-    if !args.wait {
+    if !args.wait && request.name.is_none() {
         return print("Requested a backup from the agent.\n");
     }
     let stop = terminal::stop_flag()?;
@@ -293,7 +297,16 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
     let read = std::fs::read(&answer).map_err(|error| Failure::io("reading", &answer, &error))?;
     let _ = std::fs::remove_file(&answer);
     let records: Vec<Record> = serde_json::from_slice(&read).unwrap_or_default();
-    report_backup_results(&records)
+    report_backup_results(&records)?;
+    let is_named =
+        |record: &Record| record.output.as_ref().is_some_and(|it| it.get("name").is_some());
+    if request.name.is_some() && !records.iter().all(is_named) {
+        let message =
+            "the backup was saved without a name, because the running agent is an older release";
+        return Err(Failure::new(Code::Failed, message)
+            .remedy("restart the agent, and run the command again"));
+    }
+    Ok(())
 }
 
 /// Fails unless an agent is running.

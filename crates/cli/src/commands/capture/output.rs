@@ -530,6 +530,7 @@ fn activity_line(activity: &WriteActivity) -> Option<ActivityLine> {
         cluster_id: activity.cluster.map(|id| id.to_string()),
         puts: activity.puts,
         deletes: activity.deletes,
+        object_deletes: activity.object_deletes,
         first_delete,
     })
 }

@@ -44,7 +44,7 @@ pub(crate) struct RunNowArgs {
 
 pub(super) fn backup(args: &RunNowArgs) -> Result<(), Failure> {
     let make = |metadata, configuration| {
-        let spec = EtcdBackupSpec { configuration, ttl_seconds_after_finished: None };
+        let spec = EtcdBackupSpec { configuration, ..Default::default() };
         EtcdBackup { metadata, spec, status: None }
     };
     request_run(args, make, |it| it.status.clone())

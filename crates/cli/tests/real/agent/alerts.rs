@@ -49,8 +49,11 @@ fn wait_for_alerts(address: &str, within: Duration, want: &[&str]) {
 /// Asks the agent to run a job that is not due, and waits for its result.
 fn run_job(agent: &mut Guarding, place: &Place, job: &str, result: &str) {
     let asked = jiff::Timestamp::now();
-    let request =
-        rekindle_agent::supervisor::JobRequest { asked, job: Some(job.to_owned()), jobs: vec![] };
+    let request = rekindle_agent::supervisor::JobRequest {
+        asked,
+        job: Some(job.to_owned()),
+        ..Default::default()
+    };
     request.submit(place.path("agent/clusters/prod").as_ref()).unwrap();
     agent.wait_for(&format!("{job}: job {result}"));
 }

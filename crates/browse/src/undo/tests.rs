@@ -1,0 +1,244 @@
+use super::*;
+use crate::Entry;
+use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_k8s::{Decoder, Resource};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// A change log with one write a second.
+#[derive(Default)]
+struct Log {
+    records: Vec<(String, Option<Entry>)>,
+    live: BTreeMap<String, Entry>,
+}
+
+fn object(kind: &str, uid: &str) -> Value {
+    let version = if ["Deployment", "ReplicaSet"].contains(&kind) { "apps/v1" } else { "v1" };
+    json!({"apiVersion": version, "kind": kind, "metadata": {"uid": uid}})
+}
+
+fn owned(kind: &str, uid: &str, (owner_kind, owner): (&str, &str)) -> Value {
+    let mut value = object(kind, uid);
+    value["metadata"]["ownerReferences"] = json!([
+        {"apiVersion": "apps/v1", "kind": owner_kind, "name": owner, "uid": owner, "controller": true}
+    ]);
+    value
+}
+
+impl Log {
+    fn put_bytes(&mut self, path: &str, value: &[u8]) {
+        let key = format!("/registry/{path}");
+        let revision = self.records.len() as i64 + 1;
+        let earlier = self.live.get(&key);
+        let entry = Entry {
+            create_revision: earlier.map_or(revision, |it| it.create_revision),
+            mod_revision: revision,
+            version: earlier.map_or(1, |it| it.version + 1),
+            value: Some(value.into()),
+            ..Entry::default()
+        };
+        self.live.insert(key.clone(), entry.clone());
+        self.records.push((key, Some(entry)));
+    }
+
+    fn put(&mut self, path: &str, value: Value) {
+        self.put_bytes(path, value.to_string().as_bytes());
+    }
+
+    fn edit(&mut self, path: &str, field: &str, text: &str) {
+        let stored = self.live[&format!("/registry/{path}")].value.clone().unwrap();
+        let mut value: Value = serde_json::from_slice(&stored).unwrap();
+        value["metadata"][field] = text.into();
+        self.put(path, value);
+    }
+
+    fn mark(&mut self, path: &str) {
+        self.edit(path, "deletionTimestamp", "2026-11-20T10:00:00Z");
+    }
+
+    fn delete(&mut self, path: &str) {
+        let key = format!("/registry/{path}");
+        self.live.remove(&key).unwrap();
+        self.records.push((key, None));
+    }
+
+    fn pause(&mut self) {
+        (0..20).for_each(|_| self.put("leases/kube-system/l", object("Lease", "l")));
+    }
+
+    fn replay(&self, mut visit: impl FnMut(RecordKey, &KeyValue<'_>)) {
+        for (revision, (key, entry)) in (1..).zip(&self.records) {
+            let first = RecordKey::first_of(Revision::new(revision).unwrap());
+            let stored = entry.clone().unwrap_or_default();
+            let kv = KeyValue {
+                key: key.as_bytes(),
+                create_revision: stored.create_revision,
+                mod_revision: revision,
+                version: stored.version,
+                value: stored.value.as_deref().unwrap_or_default(),
+                lease: 0,
+            };
+            visit(RecordKey { tombstone: entry.is_none(), ..first }, &kv);
+        }
+    }
+
+    fn deletions(&self) -> Vec<Deletion> {
+        let (mut log, mut found) = (DeletionLog::default(), Vec::new());
+        self.replay(|record, kv| {
+            found.extend(log.add(&Decoder::default(), (record, kv), record.revision.get() * 1000));
+        });
+        found
+    }
+
+    /// The keys to restore if the latest deletion of `path` is selected.
+    fn deleted_with(&self, path: &str) -> Vec<DeletedKey> {
+        let is_it = |deletion: &Deletion| deletion.key.ends_with(path.as_bytes());
+        let selected = self.deletions().into_iter().rfind(is_it).unwrap();
+        let decoder = Decoder::default();
+        let mut versions = VersionLog::new(&decoder, selected.revision);
+        self.replay(|record, kv| versions.add(record, kv));
+        versions.deleted_with(&[selected])
+    }
+
+    fn plan(&self, path: &str, include_terminating: bool) -> Vec<String> {
+        let mut cluster = ClusterState::new(Decoder::default(), Resource::built_in().collect());
+        for (key, entry) in &self.live {
+            let state = KeyState::new(&Decoder::default(), key.as_bytes(), entry.clone());
+            cluster.sample(&state);
+            cluster.add(state);
+        }
+        let deleted = self.deleted_with(path);
+        let line = |step: UndoStep<'_>| {
+            let note = step.note.map(|note| format!(" {note:?}")).unwrap_or_default();
+            let action = format!("{:?}", step.action);
+            let action = if action.starts_with("Revive") { "Revive" } else { &action };
+            format!("{} {action}{note}", step.state.name.as_ref().unwrap().name)
+        };
+        plan_undo(&deleted, &cluster, include_terminating).into_iter().map(line).collect()
+    }
+}
+
+/// A namespace with a Deployment, its ReplicaSet and a pod.
+fn shop() -> Log {
+    let mut log = Log::default();
+    log.put("namespaces/shop", object("Namespace", "shop"));
+    log.put("deployments/shop/web", object("Deployment", "web"));
+    log.put("replicasets/shop/a", owned("ReplicaSet", "a", ("Deployment", "web")));
+    log.put("pods/shop/p", owned("Pod", "p", ("ReplicaSet", "a")));
+    log
+}
+
+fn sweep(log: &mut Log) {
+    ["pods/shop/p", "replicasets/shop/a", "deployments/shop/web"]
+        .iter()
+        .for_each(|it| log.delete(it));
+}
+
+#[test]
+fn a_namespace_returns_as_it_was_before_its_deletion_began() {
+    let mut log = shop();
+    log.put("configmaps/shop/earlier", object("ConfigMap", "e"));
+    log.delete("configmaps/shop/earlier");
+    log.pause();
+    log.mark("namespaces/shop");
+    log.edit("deployments/shop/web", "note", "changed by the sweep");
+    log.put("events/shop/e", object("Event", "e"));
+    sweep(&mut log);
+    log.pause();
+    log.delete("namespaces/shop");
+    let want = ["shop Create", "web Create", "a Create", "p Skip(Pod)"];
+    assert_eq!(log.plan("namespaces/shop", false), want);
+    assert!(log.deleted_with("namespaces/shop").iter().all(|key| key.state.entry.version == 1));
+    let deletions = log.deletions();
+    let bursts: Vec<_> = find_bursts(&deletions).iter().map(DeletionBurst::describe).collect();
+    assert_eq!(bursts, ["configmaps/earlier in shop, 1 object", "namespace shop, 4 objects"]);
+    // One object needs its namespace, but not the rest of it.
+    assert_eq!(log.plan("shop/a", false)[..2], ["shop Create", "a Skip(MissingParent)"]);
+}
+
+#[test]
+fn a_terminating_namespace_is_written_only_on_request() {
+    let mut log = shop();
+    log.put("configmaps/shop/left", object("ConfigMap", "left"));
+    log.mark("namespaces/shop");
+    log.mark("pods/shop/p");
+    log.delete("deployments/shop/web");
+    let plan = log.plan("namespaces/shop", false);
+    assert_eq!(plan[..3], ["shop Skip(Terminating)", "left Unchanged", "web Skip(Terminating)"]);
+    let want = ["shop Revive", "left Unchanged", "web Create", "a Unchanged", "p Skip(Pod)"];
+    assert_eq!(log.plan("namespaces/shop", true), want);
+}
+
+#[test]
+fn a_replaced_owner_keeps_its_name_and_gets_no_old_children() {
+    let mut log = shop();
+    log.delete("deployments/shop/web");
+    log.delete("replicasets/shop/a");
+    log.put("deployments/shop/web", object("Deployment", "new"));
+    assert_eq!(log.plan("shop/web", false), ["web Skip(NameReused)", "a Skip(MissingParent)"]);
+}
+
+#[test]
+fn a_rollout_is_no_burst() {
+    let mut log = shop();
+    log.delete("pods/shop/p");
+    log.delete("replicasets/shop/a");
+    assert_eq!(find_bursts(&log.deletions()), []);
+}
+
+#[test]
+fn values_that_the_api_server_could_not_accept_are_skipped() {
+    let mut log = shop();
+    let service = |uid, ip: &str, port: u16| {
+        let mut value = object("Service", uid);
+        value["spec"] = json!({"clusterIP": ip, "ports": [{"nodePort": port}]});
+        value
+    };
+    log.put("services/specs/shop/s", service("s", "10.0.0.1", 30001));
+    log.put_bytes("secrets/shop/old", b"k8s:enc:aescbc:v1:one:x");
+    log.put_bytes("secrets/shop/current", b"k8s:enc:aescbc:v1:two:x");
+    log.put_bytes("secrets/shop/current", b"k8s:enc:aescbc:v1:two:y");
+    log.put("secrets/shop/plain", object("Secret", "plain"));
+    let version = |name: &str| json!({"apiVersion": name, "kind": "CronJob", "metadata": {}});
+    log.put("cronjobs/shop/c", version("batch/v1beta1"));
+    let paths =
+        ["services/specs/shop/s", "secrets/shop/old", "secrets/shop/plain", "cronjobs/shop/c"];
+    paths.iter().chain(&["secrets/shop/current"]).for_each(|path| log.delete(path));
+    log.put("services/specs/bank/t", service("t", "10.0.0.2", 30001));
+    log.put_bytes("secrets/bank/b", b"k8s:enc:aescbc:v1:two:z");
+    log.put("cronjobs/bank/c", version("batch/v1"));
+    let want = [
+        "s Skip(AddressInUse)",
+        "old Skip(EncryptionKey)",
+        "plain Skip(EncryptionKey)",
+        "c Skip(StorageVersion)",
+    ];
+    assert_eq!(paths.map(|path| log.plan(path, false).concat()), want);
+    assert_eq!(log.plan("shop/current", false), ["current Create Uncertain"]);
+}
+
+#[test]
+fn a_volume_follows_its_claim_in_one_transaction() {
+    let mut log = shop();
+    let mut volume = object("PersistentVolume", "v");
+    volume["spec"] = json!({"claimRef": {"uid": "c"}, "persistentVolumeReclaimPolicy": "Delete"});
+    log.put("persistentvolumes/v", volume);
+    log.put("persistentvolumeclaims/shop/c", object("PersistentVolumeClaim", "c"));
+    log.delete("persistentvolumeclaims/shop/c");
+    log.edit("persistentvolumes/v", "note", "released");
+    log.delete("persistentvolumes/v");
+    assert_eq!(log.plan("shop/c", false), ["c Create", "v Create VolumeData"]);
+    let deleted = log.deleted_with("shop/c");
+    let states: Vec<_> = deleted.iter().map(|key| &key.state).collect();
+    assert_eq!((transactions(&states), states[1].entry.version), (vec![vec![0, 1]], 1));
+}
+
+#[test]
+fn a_cycle_of_owners_is_restored() {
+    let mut log = shop();
+    log.put("deployments/shop/x", owned("Deployment", "x", ("Deployment", "y")));
+    log.put("deployments/shop/y", owned("Deployment", "y", ("Deployment", "x")));
+    log.delete("deployments/shop/x");
+    log.delete("deployments/shop/y");
+    assert_eq!(log.plan("shop/x", false), ["x Create", "y Create"]);
+}

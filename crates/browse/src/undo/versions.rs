@@ -1,0 +1,201 @@
+//! Chooses the keys that were deleted together, and the version of each from before the deletion.
+
+use super::deletions::Deletion;
+use super::facts::{KeyState, Link, is_container};
+use crate::keyspace::Entry;
+use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_k8s::{Decoder, is_transient};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug)]
+enum Version {
+    /// A value that is not known to be terminating.
+    Present(Entry),
+    Terminating,
+    Removed,
+}
+
+/// The versions of one key.
+#[derive(Debug, Default)]
+struct Versions(BTreeMap<Revision, Version>);
+
+impl Versions {
+    /// The start of the deletion that was under way at `revision`.
+    fn deletion_start(&self, revision: Revision) -> Revision {
+        let earlier = self.0.range(..revision).rev();
+        let marks = earlier.take_while(|(_, version)| matches!(version, Version::Terminating));
+        marks.last().map_or(revision, |(first, _)| *first)
+    }
+
+    /// The start of the newest deletion.
+    fn last_deletion(&self) -> Option<Revision> {
+        let last = self.0.iter().rfind(|(_, version)| !matches!(version, Version::Present(_)));
+        last.map(|(revision, _)| self.deletion_start(*revision))
+    }
+
+    /// The value just before `revision`, unless the key was missing or terminating then.
+    fn before(&self, revision: Revision) -> Option<&Entry> {
+        // If no earlier version is known, the first one is the nearest.
+        let nearest = self.0.range(..revision).next_back().or_else(|| self.0.first_key_value());
+        match nearest? {
+            (_, Version::Present(entry)) if entry.create_revision < revision.get() => Some(entry),
+            _ => None,
+        }
+    }
+}
+
+/// A key to restore.
+#[derive(Clone, Debug)]
+pub struct DeletedKey {
+    /// The key's last version from before the deletion began.
+    pub state: KeyState,
+    /// Whether the version may already be terminating, because it cannot be decrypted.
+    pub is_uncertain: bool,
+}
+
+/// Collects versions in any order. Of those before a floor, it keeps only the last value of each key.
+#[derive(Debug)]
+pub struct VersionLog<'a> {
+    decoder: &'a Decoder,
+    floor: Revision,
+    keys: BTreeMap<Box<[u8]>, Versions>,
+}
+
+impl<'a> VersionLog<'a> {
+    /// A log for deletions that began at `floor` or later.
+    #[must_use]
+    pub fn new(decoder: &'a Decoder, floor: Revision) -> Self {
+        Self { decoder, floor, keys: BTreeMap::new() }
+    }
+
+    /// Adds a record.
+    pub fn add(&mut self, record: RecordKey, kv: &KeyValue<'_>) {
+        let version = if record.tombstone {
+            Version::Removed
+        } else if self.decoder.is_terminating(kv.key, kv.value) == Some(true) {
+            Version::Terminating
+        } else {
+            Version::Present(Entry::new(kv, true))
+        };
+        let Versions(versions) = self.keys.entry(kv.key.into()).or_default();
+        versions.insert(record.revision, version);
+        let mut earlier = versions.range(..self.floor);
+        if let Some((&last, _)) = earlier.rfind(|(_, it)| matches!(it, Version::Present(_))) {
+            *versions = versions.split_off(&last);
+        }
+    }
+
+    /// The earliest known revision of a deletion. It is before the floor if the object was
+    /// terminating for a long time.
+    #[must_use]
+    pub fn start_of(&self, deletion: &Deletion) -> Revision {
+        let versions = self.keys.get(&deletion.key);
+        versions.map_or(deletion.revision, |versions| versions.deletion_start(deletion.revision))
+    }
+
+    /// Whether the log has the version from before a deletion.
+    #[must_use]
+    pub fn has_version_before(&self, deletion: &Deletion) -> bool {
+        self.entry(&deletion.key, self.start_of(deletion)).is_some()
+    }
+
+    /// The newest value of each key, terminating ones excepted.
+    pub fn newest(&self, is_wanted: impl Fn(&[u8]) -> bool) -> impl Iterator<Item = KeyState> {
+        self.keys.iter().filter(move |(key, _)| is_wanted(key)).filter_map(|(key, versions)| {
+            versions.0.values().rev().find_map(|version| match version {
+                Version::Present(entry) => Some(KeyState::new(self.decoder, key, entry.clone())),
+                _ => None,
+            })
+        })
+    }
+
+    fn entry(&self, key: &[u8], before: Revision) -> Option<&Entry> {
+        self.keys.get(key)?.before(before)
+    }
+
+    fn state(&self, key: &[u8], before: Revision) -> Option<KeyState> {
+        Some(KeyState::new(self.decoder, key, self.entry(key, before)?.clone()))
+    }
+
+    /// Returns the keys of `selected`, those that were deleted with them, and the deleted namespaces
+    /// and CRDs that they need. A routine deletion is selected only if no controller explains it.
+    #[must_use]
+    pub fn deleted_with(&self, selected: &[Deletion]) -> Vec<DeletedKey> {
+        let mut pending = Vec::new();
+        for deletion in selected {
+            let start = self.start_of(deletion);
+            let Some(state) = self.state(&deletion.key, start) else { continue };
+            let is_explained = match &state.facts {
+                Some(facts) => facts.has_controller() || facts.has_finished,
+                None => true,
+            };
+            if !(deletion.is_routine && is_explained) || state.entry.lease != 0 {
+                pending.push((start, state, false));
+            }
+        }
+        let dependents = self.dependents();
+        // A dependent takes the earliest start among its parents, so those are visited first.
+        pending.sort_by_key(|(start, ..)| std::cmp::Reverse(*start));
+        let mut found: BTreeMap<Box<[u8]>, DeletedKey> = BTreeMap::new();
+        while let Some((start, state, is_dependent)) = pending.pop() {
+            if found.contains_key(&state.key) {
+                continue;
+            }
+            for link in state.identities() {
+                for key in dependents.get(&link).into_iter().flatten() {
+                    let Some(child) = self.state(key, start) else { continue };
+                    // The contents of a container count even if the sweep has not reached them.
+                    let was_deleted = self.keys.get(*key).and_then(Versions::last_deletion);
+                    if child.containers().any(|container| container == link)
+                        || (was_deleted >= Some(start) && child.parents().contains(&link))
+                    {
+                        pending.push((start, child, true));
+                    }
+                }
+            }
+            let is_opaque = state.name.is_some() && state.facts.is_none();
+            // An object is never created as terminating.
+            let is_uncertain = is_opaque && !is_dependent && state.entry.version > 1;
+            found.insert(state.key.clone(), DeletedKey { state, is_uncertain });
+        }
+        let mut deleted: Vec<_> = found.into_values().collect();
+        deleted.extend(self.deleted_containers(&deleted));
+        deleted
+    }
+
+    /// The keys that refer to each object in any version.
+    fn dependents(&self) -> BTreeMap<Link, Vec<&[u8]>> {
+        let mut dependents: BTreeMap<Link, Vec<&[u8]>> = BTreeMap::new();
+        for (key, versions) in &self.keys {
+            for version in versions.0.values() {
+                let Version::Present(entry) = version else { continue };
+                let state = KeyState::new(self.decoder, key, entry.clone());
+                if state.name.as_ref().is_none_or(is_transient) {
+                    break;
+                }
+                for link in state.containers().chain(state.parents()) {
+                    let keys = dependents.entry(link).or_default();
+                    if keys.last() != Some(&&**key) {
+                        keys.push(key);
+                    }
+                }
+            }
+        }
+        dependents
+    }
+
+    /// The deleted namespaces and CRDs that `keys` need and do not include.
+    fn deleted_containers(&self, keys: &[DeletedKey]) -> Vec<DeletedKey> {
+        let mut needed: BTreeSet<_> = keys.iter().flat_map(|key| key.state.containers()).collect();
+        for link in keys.iter().flat_map(|key| key.state.identities()) {
+            needed.remove(&link);
+        }
+        let restore = |key: &[u8], versions: &Versions| {
+            let name = self.decoder.key(key).filter(is_container)?;
+            needed.contains(&Link::Name(name)).then_some(())?;
+            let state = self.state(key, versions.last_deletion()?)?;
+            Some(DeletedKey { state, is_uncertain: false })
+        };
+        self.keys.iter().filter_map(|(key, versions)| restore(key, versions)).collect()
+    }
+}

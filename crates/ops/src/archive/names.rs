@@ -1,0 +1,102 @@
+//! Names of restore points: the flags that give one, and `rekindle archive remove-name`.
+
+use crate::access::archive::open_archive;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::time::now;
+use clap::Args;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Position, Selector};
+use rekindle_archive::{Archive, NamedPoint};
+use rekindle_config::{parse_duration, parse_point_name};
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::exit::Code;
+use std::time::Duration;
+
+/// The name of a new restore point.
+#[derive(Clone, Debug, Default, Args)]
+pub struct NameOptions {
+    /// For an archive: name the backup. ARCHIVE@NAME then selects it, and prune keeps it.
+    #[arg(long, value_name = "NAME", value_parser = parse_point_name)]
+    pub name: Option<String>,
+    /// Keep the named backup for this duration, such as 30d [default: until the name is removed]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "name")]
+    pub keep_for: Option<Duration>,
+}
+
+impl NameOptions {
+    /// Fails if the archive has the name already. A host that may not read finds out only later.
+    pub(crate) fn ensure_free(&self, archive: &Archive) -> Result<(), Failure> {
+        let known = self.name.as_ref().and_then(|name| archive.named_point(name).ok()?);
+        match known.filter(|point| !point.has_expired(now())) {
+            Some(point) => Err(name_in_use(archive, &point.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives the name, if there is one, to the base backup with the object name `base`.
+    pub(crate) fn apply(&self, archive: &Archive, base: &str) -> Result<(), Failure> {
+        let Some(name) = self.name.clone() else { return Ok(()) };
+        let expires = self.keep_for.map(|duration| {
+            Moment(now().0.saturating_add(duration.as_millis().try_into().unwrap_or(i64::MAX)))
+        });
+        let point = NamedPoint { name, base: base.to_owned(), expires, request: None };
+        let named = match archive.add_name(&point, now()) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(name_in_use(archive, &point.name)),
+            Err(error) => Err(error.into()),
+        };
+        named.map_err(|failure| failure.with_progress("the backup was saved without a name"))
+    }
+}
+
+fn name_in_use(archive: &Archive, name: &str) -> Failure {
+    let remove = ShellCommand::rekindle("archive remove-name").location(archive.store().location());
+    Failure::refused(format!("the archive already has a restore point named {name}")).remedy(
+        advice!(
+            "choose another name, or release this one with ",
+            remove.arg(name).purpose("remove the name")
+        ),
+    )
+}
+
+/// The selector of the restore point with a name. `None` if the archive has no such name.
+pub(crate) fn select(archive: &Archive, name: &str) -> Result<Option<Selector>, Failure> {
+    let found = parse_point_name(name).is_ok().then(|| archive.named_point(name));
+    let Some(point) = found.transpose()?.flatten() else { return Ok(None) };
+    let listing = archive.list()?;
+    let base = point.find(&listing.bases).ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("the backup named {name} is no longer in the archive"))
+            .remedy("its name has expired, or an older release has pruned it. Choose another point")
+    })?;
+    Ok(Some(Selector::in_base(base, Position::Base)))
+}
+
+/// The options of `rekindle archive remove-name`.
+#[derive(Clone, Debug, Args)]
+pub struct RemoveNameOptions {
+    /// Archive directory or URL.
+    pub archive: String,
+    /// Name of the restore point.
+    #[arg(value_parser = parse_point_name)]
+    pub name: String,
+    /// Object storage settings.
+    #[command(flatten)]
+    pub store: StorageOptions,
+}
+
+/// Removes a name, so that the retention rules decide about its backup.
+pub fn remove(context: &Context, options: &RemoveNameOptions) -> Result<(), Failure> {
+    let RemoveNameOptions { archive, name, store } = options;
+    let archive = open_archive(context, archive, store)?;
+    // A corrupt name stops every prune, so it must be removable.
+    if matches!(archive.named_point(name), Ok(None)) {
+        let message = format!("the archive has no restore point named {name}");
+        return Err(Failure::new(Code::NotFound, message)
+            .remedy(advice!("list the names with ", crate::error::suggest::list_points())));
+    }
+    archive.remove_name(name)?;
+    context.print(&format!("Removed the name {name}. The next prune may delete its backup.\n"))
+}

@@ -1,0 +1,54 @@
+//! Writes stored values into a running cluster, in an order that Kubernetes accepts.
+
+use crate::browse::live::LiveCluster;
+use crate::error::Failure;
+use rekindle_browse::undo::{KeyState, transactions};
+use rekindle_client::{Compare, CompareIs, Op, Put, Txn};
+use rekindle_protocol::exit::Code;
+
+/// A key to write.
+pub(crate) struct KeyWrite<'a> {
+    pub state: &'a KeyState,
+    /// The key's modification revision at planning time, or 0 if it was missing.
+    pub mod_revision: i64,
+}
+
+/// Writes each key that is unchanged since planning. `record` receives the index of each write, and
+/// whether it was made.
+pub(crate) fn write_keys(
+    live: &LiveCluster,
+    writes: &[KeyWrite<'_>],
+    mut record: impl FnMut(usize, bool),
+) -> Result<(), Failure> {
+    let states: Vec<_> = writes.iter().map(|write| write.state).collect();
+    let mut pending = transactions(&states);
+    pending.reverse();
+    let mut done = 0;
+    while let Some(indexes) = pending.pop() {
+        let txn = indexes.iter().map(|index| &writes[*index]).fold(Txn::new(), |txn, write| {
+            let key = || write.state.key.to_vec();
+            txn.when(Compare::mod_revision(key(), CompareIs::Equal, write.mod_revision))
+                .then(Op::Put(Put::new(key(), write.state.value().to_vec())))
+        });
+        let is_written = live.commit(txn).map_err(|failure| {
+            let progress = format!(
+                "restored {done} of {} keys; run the command again to restore the rest",
+                writes.len()
+            );
+            match failure.code {
+                Code::Interrupted => {
+                    Failure::new(Code::Interrupted, format!("interrupted: {progress}"))
+                }
+                _ => failure.append(&progress),
+            }
+        })?;
+        if is_written || indexes.len() == 1 {
+            done += if is_written { indexes.len() } else { 0 };
+            indexes.into_iter().for_each(|index| record(index, is_written));
+        } else {
+            // A conflict concerns only its own key.
+            pending.extend(indexes.into_iter().rev().map(|index| vec![index]));
+        }
+    }
+    Ok(())
+}
