@@ -33,7 +33,7 @@ pub const LANES: &[Lane] = &[
     },
     Lane {
         name: "fuzz",
-        summary: "Fuzz one or all decoders and update the totals in docs/fuzzing.md",
+        summary: "Fuzz one or all decoders and update the totals in docs/internals/fuzzing.md",
     },
     Lane {
         name: "planted",

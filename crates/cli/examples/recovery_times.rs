@@ -1,6 +1,6 @@
 //! Measures a health check, a member replacement and a cluster recovery, with local etcd members
 //! that hold 1 GB. `cargo xtask recovery-times` builds and runs it, and prints the table for
-//! docs/recovery-times.md.
+//! docs/internals/recovery-times.md.
 //!
 //! Usage: `recovery_times REKINDLE [recover [MEGABYTES]]`. `recover` measures only the cluster
 //! recovery.

@@ -64,7 +64,7 @@ times. Comparisons with the targets go to standard error.
             Measure this binary instead of building one
   --examples
             Use the example programs in DIR instead of building them
-  --write   Write the results to docs/benchmarks.md
+  --write   Write the results to docs/internals/benchmarks.md
 
 --only 'hash checks', --only 'S3 requests' and --only 'capture memory' each take about five to seven
 minutes, and need no example programs. --only salvage needs only the example `fill`.
@@ -84,7 +84,7 @@ const TABLE_SIZE: f64 = 1.6;
 /// The benchmarks that run without the others, and need no example program other than `fill`.
 const OVERHEAD: [&str; 4] = [hash_checks::NAME, requests::NAME, resident::NAME, salvage::NAME];
 
-const BENCHMARKS: &str = "docs/benchmarks.md";
+const BENCHMARKS: &str = "docs/internals/benchmarks.md";
 
 /// The parsed command-line options.
 #[derive(Debug, PartialEq)]

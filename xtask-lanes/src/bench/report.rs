@@ -1,4 +1,4 @@
-//! Formats the results as the tables of docs/benchmarks.md. Nothing is measured here.
+//! Formats the results as the tables of docs/internals/benchmarks.md. Nothing is measured here.
 
 use std::fmt;
 
@@ -294,7 +294,7 @@ pub mod tests {
 
     #[test]
     fn the_page_has_the_text_that_is_generated() {
-        let page = include_str!("../../../docs/benchmarks.md");
+        let page = include_str!("../../../docs/internals/benchmarks.md");
         let timed = [COMPARED, ALONE, MEMORY, SIZES, EXPLAINED, SCALING];
         let capture = [follow::UNDER_LOAD, follow::CATCH_UP, cost::LATENCY, follow::OTHER];
         let sizes = [follow::LOG_SIZE, minutes::SECTION, levels::SECTION, salvage::SECTION];

@@ -19,7 +19,7 @@ pub struct Row {
     pub memory_max: Option<u64>,
     /// Whether Rekindle and the peer must print the same output.
     pub same_output: bool,
-    /// Explains the gap between Rekindle's time and the limit, for docs/benchmarks.md.
+    /// Explains the gap between Rekindle's time and the limit, for docs/internals/benchmarks.md.
     pub note: &'static str,
 }
 

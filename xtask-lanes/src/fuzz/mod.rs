@@ -1,7 +1,7 @@
 //! Fuzzes the decoders.
 //!
 //! Runs cargo-fuzz on the pinned stable toolchain. Only this command updates the totals in
-//! docs/fuzzing.md.
+//! docs/internals/fuzzing.md.
 
 mod totals;
 

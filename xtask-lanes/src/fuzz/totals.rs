@@ -1,4 +1,4 @@
-//! Updates the total duration and execution count of each target in docs/fuzzing.md.
+//! Updates the total duration and execution count of each target in docs/internals/fuzzing.md.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use xtask::checkout;
 
-const FUZZ: &str = "docs/fuzzing.md";
+const FUZZ: &str = "docs/internals/fuzzing.md";
 
 /// The duration and execution count of one run of one target.
 #[derive(Clone, Copy)]

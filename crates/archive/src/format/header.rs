@@ -115,7 +115,7 @@ pub mod at {
     const _: () = assert!(END == 256);
 
     /// The header layout as table rows. A test compares it with the module documentation and
-    /// docs/format.md.
+    /// docs/internals/format.md.
     pub const TABLE: [LayoutRow; 24] = [
         (MAGIC, VERSION - MAGIC, "magic \"rekindle\""),
         (VERSION, KIND - VERSION, "format version"),
@@ -539,7 +539,7 @@ pub(crate) mod tests {
         object
     }
 
-    /// The layout tables in the module documentation and in docs/format.md match the constants.
+    /// The layout tables in the module documentation and in docs/internals/format.md match the constants.
     #[test]
     fn layout_tables_match_constants() {
         let rest = [
@@ -552,7 +552,7 @@ pub(crate) mod tests {
         assert!(include_str!("header.rs").contains(&head), "{head}");
         let doc = rows.iter().map(|(at, len, name)| format!("| {at} | {len} | {name} |\n"));
         let doc: String = doc.collect();
-        assert!(include_str!("../../../../docs/format.md").contains(&doc), "{doc}");
+        assert!(include_str!("../../../../docs/internals/format.md").contains(&doc), "{doc}");
         let end = rows.iter().fold(0, |end, (at, len, name)| {
             assert_eq!(*at, end, "{name}");
             at + len

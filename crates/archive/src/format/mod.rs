@@ -2,7 +2,7 @@
 //!
 //! An object is an unencrypted [`Header`] followed by a body. The plaintext body starts with a
 //! digest of the header's facts, so a body cannot be moved under a different header. See [`run`]
-//! and [`base`] for the contents of bodies. docs/format.md has the layout tables, and a test
+//! and [`base`] for the contents of bodies. docs/internals/format.md has the layout tables, and a test
 //! compares them with the constants here.
 //!
 //! Invariants: this module does no I/O, reads no clock and uses no randomness. It never panics on

@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Scope, ScopedJoinHandle};
 
 /// Target size of a leaf, in bytes. With values of a few kilobytes, this packs a database much more
-/// densely than 4 KiB pages, and etcd starts no slower (see docs/benchmarks.md).
+/// densely than 4 KiB pages, and etcd starts no slower (see docs/internals/benchmarks.md).
 const LEAF_BYTES: usize = 16 << 10;
 /// Bytes reserved for directories, journals and other small files, in addition to the database and
 /// WAL.
