@@ -1,4 +1,4 @@
-//! Extracts the commands from the runbooks. Tests run them as written, so a wrong command fails a
+//! Extracts the commands from the manual. Tests run them as written, so a wrong command fails a
 //! test.
 
 use std::fs;
@@ -6,15 +6,24 @@ use std::fs;
 use anyhow::{Context, Result, anyhow};
 use xtask::checkout;
 
-/// Example values that the runbooks use for site-specific settings.
+/// Example values that the manual uses for site-specific settings.
 pub const CONFIG: &str = "/etc/rekindle/config.yaml";
 pub const ARCHIVE: &str = "s3://bucket/etcd";
 pub const TIME: &str = "2026-11-20T10:00:00Z";
 
-/// Returns all commands of a runbook in order, with the `(from, to)` replacements in `words`
-/// applied. Fails unless there are exactly `N`, so that a newly added command cannot go untested.
-pub fn commands<const N: usize>(page: &str, words: &[(&str, &str)]) -> Result<[String; N]> {
-    section_commands(&format!("runbooks/{page}"), "", words)
+/// Headings of docs/incident.md whose commands the lanes run.
+pub const DIAGNOSE: &str = "Diagnose";
+pub const EARLIER_TIME: &str = "Return the cluster to an earlier time";
+pub const MEMBER_DOWN: &str = "A member is down";
+pub const QUORUM_LOST: &str = "The quorum is lost";
+pub const WILL_NOT_START: &str = "etcd will not start";
+pub const ROLL_BACK: &str = "Roll back a recovery";
+
+/// Returns the commands of a section of docs/incident.md in order, with the `(from, to)`
+/// replacements in `words` applied. Fails unless there are exactly `N`, so that a command that is
+/// added to the section cannot go untested.
+pub fn commands<const N: usize>(heading: &str, words: &[(&str, &str)]) -> Result<[String; N]> {
+    section_commands("incident", heading, words)
 }
 
 /// Like [`commands`], for the text of `docs/PAGE.md` from `heading` to the next heading. An empty
@@ -74,13 +83,13 @@ mod tests {
 
     #[test]
     fn a_command_that_nobody_types_is_told_of() {
-        let all = commands::<1>("systemd", &[]).unwrap_err().to_string();
+        let all = commands::<1>(DIAGNOSE, &[]).unwrap_err().to_string();
         assert!(all.ends_with(" commands, but the test runs 1"), "{all}");
     }
 
     #[test]
     fn a_recovery_is_known_by_what_it_has_set_aside() {
-        let said = "Any replaced data was moved to *.fenced-r1\nverified\n";
+        let said = "The old data was moved to *.fenced-r1\nverified\n";
         let line = of_recovery("x --resume ID --rollback", said).unwrap();
         assert_eq!(line, "x --resume r1 --rollback");
         assert!(of_recovery("x", "nothing").is_err());

@@ -25,7 +25,7 @@ Requires root. Installs the Debian packages containerd, runc, containernetworkin
 missing. The first run builds Kubernetes from its Go module (about 15 minutes). The node runs in separate namespaces
 and stops when this command exits.
 
-The test uses the commands in docs/runbooks/kubeadm.md:
+The test uses the commands in docs/incident.md:
   1. An agent continuously backs up the node's etcd while objects are created.
   2. The etcd data is deleted, and the kubelet starts an empty cluster.
   3. An invalid flag prevents etcd from starting, and the recovery attempt is rolled back.

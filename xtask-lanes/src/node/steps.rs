@@ -112,7 +112,7 @@ impl Trial {
         self.node.enter([&[&*program], words, &["--config", &config]].concat())
     }
 
-    /// Returns the commands of the kubeadm runbook, adapted to this node.
+    /// Returns the commands of docs/incident.md that apply to one member, adapted to this node.
     fn page(&self) -> Result<[String; 7]> {
         let config = self.node.path("agent.yaml").display().to_string();
         let (archive, before) = (self.archive(), self.before.borrow());
@@ -122,7 +122,12 @@ impl Trial {
             (runbooks::TIME, before.time.as_str()),
             ("https://10.0.0.2:2379,https://10.0.0.3:2379", "https://127.0.0.1:2379"),
         ];
-        runbooks::commands("kubeadm", &words)
+        let [check, doctor] = runbooks::commands(runbooks::DIAGNOSE, &words)?;
+        let [_, recover] = runbooks::commands(runbooks::QUORUM_LOST, &words)?;
+        let [plan_back, back] = runbooks::commands(runbooks::EARLIER_TIME, &words)?;
+        let [undo] = runbooks::commands(runbooks::ROLL_BACK, &words)?;
+        let [_, _, replace] = runbooks::commands(runbooks::MEMBER_DOWN, &words)?;
+        Ok([check, doctor, recover, plan_back, back, undo, replace])
     }
 
     /// Builds a command that runs a shell line in the node, with rekindle in `PATH`.

@@ -110,11 +110,11 @@ impl<'a> Deployment<'a> {
         self.machine.run(&["systemctl", "disable", "--now", "rekindle"]).map(drop)
     }
 
-    /// With the drop-in of docs/reconfigure.md, etcd starts on intact data, and lost data is restored.
+    /// With the drop-in of docs/recovery-protocol.md, etcd starts on intact data, and lost data is restored.
     fn reconfigures(&self) -> Result<()> {
-        let page = fs::read_to_string(checkout::root().join("docs/reconfigure.md"))?;
+        let page = fs::read_to_string(checkout::root().join("docs/recovery-protocol.md"))?;
         let drop_in = page.split("```").find_map(|block| block.strip_prefix("ini\n"));
-        let drop_in = drop_in.context("docs/reconfigure.md has no drop-in")?;
+        let drop_in = drop_in.context("docs/recovery-protocol.md has no drop-in")?;
         let members = etcd::initial_cluster(&self.sites[..1]);
         let drop_in = drop_in.replace("m1=https://10.0.0.1:2380,...", &members);
         self.machine.write(DROP_IN, &drop_in.replace("/usr/bin/", "/usr/local/bin/"))?;

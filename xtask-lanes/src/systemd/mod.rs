@@ -37,7 +37,7 @@ $REKINDLE_MACHINES, or by default next to the tools of `cargo xtask tools`.
 Boots systemd in separate namespaces and a separate cgroup, and installs rekindle as described in docs/agent.md. Then:
   - starts, kills, freezes, reloads and stops the agent
   - saves a snapshot from a timer
-  - fences and recovers an etcd unit with the commands in docs/runbooks
+  - fences and recovers an etcd unit with the commands in docs/incident.md
 
 Then follows docs/start.md on a second machine, with the service user. As root, it runs every command that writes and changes
 etcd's password and certificates. Every job must still succeed. --start runs only this part, which needs port 8379.

@@ -1,4 +1,4 @@
-//! Tests fencing, recovery and member replacement for etcd run as a systemd unit. The commands come from docs/runbooks.
+//! Tests fencing, recovery and member replacement for etcd run as a systemd unit. The commands come from docs/incident.md.
 
 use std::fs;
 
@@ -33,8 +33,11 @@ impl Trial {
     /// Deletes a member's data, restores it from a snapshot, and checks its keys and its unit.
     pub(super) fn brings_a_member_back(&self) -> Result<String> {
         let [site] = Site::find(["one"])?;
-        let [check, journal, doctor, plan, recover, undo] =
-            runbooks::commands("systemd", &[(runbooks::ARCHIVE, BACKUP)])?;
+        let [check, doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
+        let [journal] = runbooks::commands(runbooks::WILL_NOT_START, &[])?;
+        let [plan, recover] =
+            runbooks::commands(runbooks::QUORUM_LOST, &[(runbooks::ARCHIVE, BACKUP)])?;
+        let [undo] = runbooks::commands(runbooks::ROLL_BACK, &[])?;
         self.install_member(&site)?;
         self.put(&site, 0..KEPT)?;
         let endpoint = site.endpoint();
@@ -88,8 +91,11 @@ impl Trial {
         let archive = format!("{ARCHIVE}@{}", runbooks::TIME);
         let point = format!("{}@{}", runbooks::ARCHIVE, runbooks::TIME);
         let words = [(point.as_str(), archive.as_str()), (runbooks::ARCHIVE, BACKUP)];
-        let [check, plan_one, replace, plan, recover, plan_back, back, undo] =
-            runbooks::commands("three-members", &words)?;
+        let [check, _] = runbooks::commands(runbooks::DIAGNOSE, &words)?;
+        let [plan_one, replace, _] = runbooks::commands(runbooks::MEMBER_DOWN, &words)?;
+        let [plan, recover] = runbooks::commands(runbooks::QUORUM_LOST, &words)?;
+        let [plan_back, back] = runbooks::commands(runbooks::EARLIER_TIME, &words)?;
+        let [undo] = runbooks::commands(runbooks::ROLL_BACK, &words)?;
         self.machine.run(&["useradd", "--system", USER])?;
         for site in &sites {
             self.install_host(site, &sites)?;

@@ -3,7 +3,7 @@
 //! `plan::unattended` chooses each step from freshly read state, and this module
 //! executes it. It runs as a separate process that the agent restarts whenever it exits. A crash or
 //! memory exhaustion therefore does not affect the agent, and every start exercises the code that
-//! resumes from any step. `docs/recovery-protocol.md` explains why the protocol is safe.
+//! resumes from any step. `docs/internals/recovery-protocol.md` explains why the protocol is safe.
 
 mod empty_start;
 mod leader_probe;

@@ -61,10 +61,12 @@ fn run(code: i32, line: &str, directory: &Path) {
     assert_exit(code, line, &shell(line, directory).output().unwrap());
 }
 
-/// Runs the commands of a page in `docs`, in order.
-fn type_page(page: &str, directory: &Path, words: &[(&str, &str)], variables: &[(String, String)]) {
-    let lines = code_lines(&read_page(&format!("docs/{page}.md")), "sh", words);
-    assert!(lines.len() > 1, "a page has commands");
+/// Runs the commands of the section "From TOOL" of docs/migrate.md, in order.
+fn migrate(tool: &str, directory: &Path, words: &[(&str, &str)], variables: &[(String, String)]) {
+    let page = read_page("docs/migrate.md");
+    let (_, rest) = page.split_once(&format!("\n## From {tool}\n")).unwrap();
+    let lines = code_lines(rest.split("\n## ").next().unwrap(), "sh", words);
+    assert!(lines.len() > 1, "a section has commands");
     for mut line in lines {
         if line.starts_with("rekindle restore ") {
             line += " --yes --allow-live-peers";
@@ -184,7 +186,7 @@ fn etcdbrctl_guide_works() {
         ("--to-time 10m", "--to-revision 30"),
         ("etcd.yaml", &settings),
     ];
-    type_page("from/etcdbrctl", druid.path(), &words, &variables);
+    migrate("etcdbrctl", druid.path(), &words, &variables);
     assert!(data.join("member/snap/db").exists());
 }
 
@@ -206,8 +208,8 @@ fn k3s_and_cron_guides_work() {
         ("/srv", here),
         ("/etc/crontab", &cron),
     ];
-    type_page("from/k3s-rke2", directory.path(), &words, &[]);
-    type_page("from/etcdctl", directory.path(), &words, &[]);
+    migrate("k3s and RKE2", directory.path(), &words, &[]);
+    migrate("cron and etcdctl", directory.path(), &words, &[]);
 }
 
 #[test]
@@ -239,16 +241,16 @@ fn openshift_alauda_and_talos_guides_work() {
         ("backup.yaml", &openshift),
         ("/srv/archive", "openshift.archive"),
     ];
-    type_page("from/openshift", directory.path(), &words, &[]);
+    migrate("OpenShift", directory.path(), &words, &[]);
     let words = [
         ("/cpaas", cpaas.to_str().unwrap()),
         ("old.yaml", &alauda),
         ("/srv/archive", "alauda.archive"),
         ("key.txt", "alauda.txt"),
     ];
-    type_page("from/alauda", directory.path(), &words, &[]);
+    migrate("Alauda", directory.path(), &words, &[]);
     let words = [("/srv/archive", "talos.archive"), ("key.txt", "talos.txt")];
-    type_page("from/talos", directory.path(), &words, &[]);
+    migrate("Talos", directory.path(), &words, &[]);
     assert!(path("restored.snapshot").exists());
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each host's agent reads the shared ledger ([`LedgerView`]), inspects its own member ([`OwnState`]), and
 //! calls [`next_step`] for one step. After a crash or a long pause, it simply does so again. Ledger
-//! objects are created once and never changed. `docs/recovery-protocol.md` explains why this is
+//! objects are created once and never changed. `docs/internals/recovery-protocol.md` explains why this is
 //! safe, and `tests/unattended` explores every order of steps, crashes and disk losses.
 //!
 //! Invariants: no plan is decided while any member of the cluster may be running. A plan never
