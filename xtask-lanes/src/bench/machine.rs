@@ -1,11 +1,9 @@
 //! Describes the hardware and software versions of a benchmark run.
 
 use std::fs;
-use std::process::Command;
 use std::thread;
 
 use anyhow::{Context, Result};
-use xtask::checkout;
 
 /// A load average above this means that other processes are running and results are unreliable.
 const QUIET_LOAD_MAX: f64 = 0.7;
@@ -23,7 +21,6 @@ pub fn describe(etcd: &str) -> Result<Vec<String>> {
             kibibytes / 1_048_576.0
         ),
         format!("Kernel: Linux {}", kernel.trim()),
-        format!("Rekindle: commit {}", commit()?),
         format!("Peer: {etcd}"),
     ])
 }
@@ -34,21 +31,6 @@ pub fn warning() -> Option<String> {
     let load: f64 = text.split(' ').next()?.parse().ok()?;
     (load > QUIET_LOAD_MAX)
         .then(|| format!("load average is {load}: the machine is busy, so results are unreliable"))
-}
-
-fn commit() -> Result<String> {
-    let root = checkout::root();
-    let mut log = Command::new("git");
-    let commit = said_by(log.args(["rev-parse", "--short", "HEAD"]).current_dir(&root))?;
-    let mut status = Command::new("git");
-    status.args(["status", "--porcelain", "--", "crates", "Cargo.lock"]).current_dir(&root);
-    let changed = !said_by(&mut status)?.is_empty();
-    Ok(if changed { format!("{commit} with changes that are not committed") } else { commit })
-}
-
-fn said_by(command: &mut Command) -> Result<String> {
-    let output = checkout::run_quietly(command)?;
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn field(path: &str, name: &str) -> Result<String> {

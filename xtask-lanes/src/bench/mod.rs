@@ -243,6 +243,9 @@ impl Bench<'_> {
         for size in &self.request.sizes {
             points.extend(self.points(*size)?);
         }
+        // The page gives each figure once, and the first table has those of its own size.
+        let in_table = table.source.bytes as f64 / 1e9;
+        points.retain(|(gigabytes, _)| (gigabytes - in_table).abs() > 0.001);
         let peer = format!("etcd, etcdctl and etcdutl {}", tools::version(PEER)?);
         Ok(self.text(&table, &mut points, &machine::describe(&peer)?))
     }

@@ -95,7 +95,7 @@ pub const EXPLAINED: Section = Section {
 
 pub const SCALING: Section = Section {
     title: "Scaling with database size",
-    method: "This is a separate series of runs. The peer runs once at each size.",
+    method: "The same work on other database sizes than that of the first table. The peer runs once at each size.",
     columns: &["Work", "Database", "Rekindle", "Per GB", "Memory", "Peer"],
 };
 

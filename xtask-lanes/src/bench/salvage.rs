@@ -21,7 +21,7 @@ pub const SECTION: Section = Section {
     method: "`salvage --accept-loss` reads a copy of the snapshot in which a branch page and 20 other pages are zeroed. In \
              the second case, both meta pages, the root page and the top page of the `key` bucket are zeroed too. The \
              ratio is its time divided by that of `restore` with the intact snapshot. Memory is the peak of `RssAnon`.",
-    columns: &["Corruption", "Database", "Salvage", "Per GB", "Restore", "Ratio", "Memory"],
+    columns: &["Corruption", "Database", "Salvage", "Per GB", "Ratio", "Memory"],
 };
 
 const CASES: [&str; 2] = ["a branch and 20 pages", "also the meta pages and the root"];
@@ -99,7 +99,6 @@ fn finding(
             format!("{gigabytes:.2} GB"),
             salvage.to_string(),
             format!("{per_gb:.2} s"),
-            restore.to_string(),
             format!("{:.2}x", salvage.median() / restore.median()),
             mebibytes(outcome.memory(Who::Us)? as f64),
         ],
