@@ -1,4 +1,4 @@
-//! Formats the results as the tables of docs/benchmarks.md. Nothing is measured here.
+//! Formats the results as the tables of docs/internals/benchmarks.md. Nothing is measured here.
 
 use std::fmt;
 
@@ -95,7 +95,7 @@ pub const EXPLAINED: Section = Section {
 
 pub const SCALING: Section = Section {
     title: "Scaling with database size",
-    method: "This is a separate series of runs. The peer runs once at each size.",
+    method: "The same work on other database sizes than that of the first table. The peer runs once at each size.",
     columns: &["Work", "Database", "Rekindle", "Per GB", "Memory", "Peer"],
 };
 
@@ -294,7 +294,7 @@ pub mod tests {
 
     #[test]
     fn the_page_has_the_text_that_is_generated() {
-        let page = include_str!("../../../docs/benchmarks.md");
+        let page = include_str!("../../../docs/internals/benchmarks.md");
         let timed = [COMPARED, ALONE, MEMORY, SIZES, EXPLAINED, SCALING];
         let capture = [follow::UNDER_LOAD, follow::CATCH_UP, cost::LATENCY, follow::OTHER];
         let sizes = [follow::LOG_SIZE, minutes::SECTION, levels::SECTION, salvage::SECTION];
