@@ -47,6 +47,7 @@ const COMMANDS: &[Command] = &[
     kubernetes::OBJECTS,
     kubernetes::TYPES,
     kubernetes::PUT_BACK,
+    kubernetes::UNDO,
 ];
 
 fn main() -> ExitCode {

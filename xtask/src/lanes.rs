@@ -73,6 +73,7 @@ pub const LANES: &[Lane] = &[
         name: "put-back",
         summary: "Delete a namespace on a real API server and restore it with put-back",
     },
+    Lane { name: "undo", summary: "Undo deletions under a real API server and controller manager" },
 ];
 
 /// Builds `xtask-lanes` and replaces this process with it, so that signals reach the lane. Returns

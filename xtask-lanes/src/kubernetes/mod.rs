@@ -5,6 +5,7 @@ mod put_back;
 mod samples;
 mod schema;
 mod server;
+mod undo;
 mod yaml;
 
 use std::process::ExitCode;
@@ -52,6 +53,25 @@ fn run_put_back(mut args: Parser) -> Result<ExitCode> {
         }
     }
     put_back::check(&version, &Interrupt::listen()?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub const UNDO: Command = Command {
+    name: "undo",
+    help: "
+Usage: cargo xtask undo
+
+Requires root. Starts a real API server and controller manager, deletes a namespace and a CRD, and runs `rekindle undo`.
+A minute later, every object must equal the original. Repeats this while the namespace is terminating. Then checks
+`put-back`, the drill of encrypted Secrets, and the manual's recipe for kubectl on a restore point.",
+    run: run_undo,
+};
+
+fn run_undo(mut args: Parser) -> Result<ExitCode> {
+    if let Some(arg) = args.next()? {
+        return Err(arg.unexpected().into());
+    }
+    undo::check("kubernetes-1.34", &Interrupt::listen()?)?;
     Ok(ExitCode::SUCCESS)
 }
 

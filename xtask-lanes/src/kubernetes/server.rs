@@ -60,7 +60,7 @@ pub struct ApiServer {
 }
 
 /// A child process that is killed on drop.
-struct Process(Child);
+pub struct Process(pub Child);
 
 impl Drop for Process {
     fn drop(&mut self) {

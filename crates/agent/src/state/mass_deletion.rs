@@ -20,7 +20,6 @@ pub struct MassDeletion {
 }
 
 /// Limits an `undo` command to the deletions that removed keys between two times.
-#[must_use]
 pub fn undo_between(undo: ShellCommand, first: Timestamp, last: Timestamp) -> ShellCommand {
     // Kubernetes starts to empty a namespace 5 s after its deletion.
     let second =

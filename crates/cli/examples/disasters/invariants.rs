@@ -233,7 +233,8 @@ impl Episode<'_> {
 /// The labels of the agents' alerts about a present state.
 pub fn alerts(world: &World) -> Result<Vec<String>, String> {
     let mut firing = Vec::new();
-    for host in world.agents() {
+    // An agent that knows only a learner's endpoint cannot back up, and reports that.
+    for host in world.agents().into_iter().filter(|host| *host < world.deployment.voters) {
         firing.extend(world.metric(host, "rekindle_alarm")?);
     }
     firing

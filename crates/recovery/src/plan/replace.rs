@@ -32,7 +32,7 @@ pub(crate) enum DataDirState {
     Empty,
     /// The data of the member with this ID.
     Member(u64),
-    /// Data whose identity cannot be read.
+    /// Data whose identity cannot be read, or a learner's corrupt data.
     Unreadable,
     /// The directory is fenced.
     Fenced,

@@ -18,6 +18,9 @@ use rekindle_protocol::exit::Code;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+/// If all restored members serve reads but refuse their status for this long, the login is wrong.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Whether the cluster lacks the member of this host.
 pub(super) fn is_missing(observed: &ObservedCluster, report: &HostReport) -> bool {
     !member_at(observed, &report.peer_urls).is_some_and(is_available)
@@ -150,6 +153,7 @@ impl Recovery<'_> {
     ) -> Result<ObservedCluster, Failure> {
         let deadline = Instant::now() + self.options.ready_timeout;
         let is_restored = self.is_activated.load(Ordering::Relaxed);
+        let mut login_deadline = Instant::now() + LOGIN_TIMEOUT;
         loop {
             let (observed, others) = self.filter_started_cluster(self.observe()?.0);
             let health = evaluate(&observed);
@@ -165,6 +169,18 @@ impl Recovery<'_> {
             };
             if is_ready {
                 return Ok(observed);
+            }
+            let is_anonymous = observed.members.iter().all(|member| member.status().is_none());
+            if !(is_restored && is_anonymous && health.serving == reports.len()) {
+                login_deadline = Instant::now() + LOGIN_TIMEOUT;
+            } else if Instant::now() >= login_deadline {
+                let why = observed.list_error.unwrap_or_default();
+                let message =
+                    format!("the restored cluster is running, but rejects this client: {why}");
+                return Err(Failure::new(Code::Failed, message).remedy(
+                    "the cluster has the users and passwords of the backup. Set the password that was \
+                     valid then, on the command line or in the configuration, and resume",
+                ));
             }
             if Instant::now() >= deadline {
                 let worst = others.or_else(|| Some(health.findings.first()?.what.clone()));

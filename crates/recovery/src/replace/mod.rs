@@ -14,12 +14,14 @@ use crate::member::addresses::accepts_connections;
 use crate::member::steps::{clear_excluded_marker, create_missing_dir};
 use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_dir};
 use crate::participant;
-use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep, needs_all_voters};
+use crate::plan::replace::{
+    DataDirState, ListedMember, Refusal, ReplaceInputs, ReplaceStep, needs_all_voters,
+};
 use crate::remedy::{Action, Host, Remedy};
 use clap::Args;
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
 use rekindle_config::parse_duration;
-use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_datadir::{Fence, Place, RealDisk, fence_at};
 use rekindle_etcd::Version;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::single_cluster_client;
@@ -229,12 +231,26 @@ impl Replacement<'_> {
             peer_urls: it.peer_urls,
             is_voter: it.role == Role::Voter,
         });
+        let Place { data_dir: path, wal, .. } = &self.local.paths;
+        let is_running = data_dir::is_running(&self.local.paths)?;
+        let mut data_dir = data_dir::classify(&self.local.paths)?;
+        // A learner is restarted with its data, so that data must be intact.
+        if let DataDirState::Member(id) = data_dir
+            && !is_running
+            && members.clone().any(|member| member.id == id && !member.is_voter)
+            && !matches!(
+                data_dir::inspect_stopped(path, wal.as_ref().map(|it| &*it.wal_dir), None),
+                Ok((_, None))
+            )
+        {
+            data_dir = DataDirState::Unreadable;
+        }
         Ok(ReplaceInputs {
             members: members.collect(),
             serving: serving.filter_map(|member| member.id).collect(),
             peer_urls: self.local.peer_urls.clone(),
-            data_dir: data_dir::classify(&self.local.paths)?,
-            is_running: data_dir::is_running(&self.local.paths)?,
+            data_dir,
+            is_running,
             needs_all_voters,
         })
     }

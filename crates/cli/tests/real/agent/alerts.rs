@@ -135,6 +135,32 @@ fn a_manual_verification_ends_the_alerts_of_a_repaired_archive() {
 }
 
 #[test]
+fn a_mass_deletion_alert_leads_to_undo() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let fields = "  archives: [{url: HERE/archive}]\n  capture: {flushInterval: 1s}\n";
+    let config = place.configure("agent", &cluster, "", fields);
+    let map = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}"#;
+    for number in 0..30 {
+        cluster.etcdctl(["put", &format!("/registry/configmaps/shop/m{number}"), map]);
+    }
+    cluster.etcdctl(["put", "/registry/namespaces/shop", &map.replace("ConfigMap", "Namespace")]);
+    let mut agent = Guarding::start(&config);
+    agent.wait_for("saved base backup");
+    let backup_now = ["agent", "backup-now", "--name=early", "--config", config.to_str().unwrap()];
+    done(backup_now);
+    cluster.etcdctl(["del", "--prefix", "/registry/configmaps/"]);
+    let alert = agent.wait_for("MassDeletion: 30 Kubernetes objects");
+    let undo = alert.split('`').nth(1).unwrap().split(' ').skip(1).chain(["--dry-run"]);
+    let (undo, deadline): (Vec<_>, _) = (undo.collect(), Instant::now() + MINUTE);
+    // The archive receives the deletion with the next flush.
+    while !crate::harness::rekindle(&undo).status().unwrap().success() {
+        assert!(poll_again(deadline), "{alert}");
+    }
+    assert!(done(&undo).contains("create  30 configmaps"));
+    done(["get", &format!("{}@early", place.path("archive")), "/registry/configmaps/shop/m0"]);
+}
+
+#[test]
 fn a_standby_counts_the_base_backups_of_the_writer() {
     let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
     let fields = "  archives: [{url: HERE/archive}]\n  capture: {flushInterval: 1s}\n";

@@ -1,0 +1,44 @@
+//! Tests of named restore points.
+
+use crate::capture::harness::{Place, put};
+use crate::harness::{done, endpoints, failed};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Members};
+
+#[test]
+fn prune_keeps_a_named_point_until_its_name_ends() {
+    let (cluster, place) = (Cluster::start(Version::V3_6, Members(1)), Place::new());
+    let (archive, endpoints) = (place.archive(), format!("--endpoints={}", endpoints(&cluster)));
+    let (archive, copy) = (archive.to_str().unwrap(), format!("{}/copy", place.path().display()));
+    let spool = format!("--spool={}/spool", place.path().display());
+    let save = |more: &[&'static str]| [&["save", archive, &endpoints, &spool], more].concat();
+    let prune = || {
+        done(["archive", "prune", archive, "--keep-last=1", "--yes"]);
+        place.listed()["restorePoints"].as_array().unwrap().len()
+    };
+    for name in ["--name=latest", "--name=10m", "--name=cf4dadd9dd0de35c", "--keep-for=1d"] {
+        failed(2, save(&[name]));
+    }
+    for (value, flags) in [
+        ("old", &["--name=before-upgrade"][..]),
+        ("brief", &["--name=brief", "--keep-for=1ms"]),
+        ("new", &[]),
+    ] {
+        put(&cluster, "key", value);
+        done(save(flags));
+    }
+    assert!(failed(4, save(&["--name=before-upgrade"])).contains("archive remove-name"));
+    assert_eq!(prune(), 2);
+    assert_eq!(place.listed()["names"][0]["name"], "before-upgrade");
+    done(["archive", "copy", archive, &copy]);
+    for point in [place.at("before-upgrade"), format!("{copy}@before-upgrade")] {
+        assert_eq!(done(["get", &point, "key"]).trim(), "old");
+    }
+    done(["archive", "verify", archive]);
+    done(["archive", "remove-name", archive, "before-upgrade"]);
+    failed(6, ["archive", "remove-name", archive, "before-upgrade"]);
+    put(&cluster, "key", "newest");
+    done(save(&[]));
+    done(["archive", "verify", archive]);
+    assert_eq!(prune(), 1);
+}

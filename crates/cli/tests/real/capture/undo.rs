@@ -1,0 +1,62 @@
+//! Tests of `rekindle undo` on a real etcd. `cargo xtask undo` tests it with Kubernetes.
+
+use crate::capture::harness::{Place, put, transaction};
+use crate::harness::{done, endpoints, exits, failed};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Members};
+use serde_json::{Value, json};
+
+fn value_of(cluster: &Cluster, key: &str) -> String {
+    cluster.etcdctl(["get", key, "--print-value-only"]).trim().to_owned()
+}
+
+#[test]
+fn restores_deleted_keys_and_keeps_later_writes() {
+    let (cluster, place) = (Cluster::start(Version::V3_4, Members(1)), Place::new());
+    let _capture = place.capture(&cluster, "host", &[]);
+    let lease = cluster.etcdctl_json(["lease", "grant", "600"])["ID"].as_i64().unwrap();
+    cluster.etcdctl(["put", "/app/lock", "held", &format!("--lease={lease:x}")]);
+    transaction(&cluster, "put /app/1 old\nput /app/2 two\nput /app/3 three\nput /other x\n");
+    put(&cluster, "/app/1", "one");
+    cluster.etcdctl(["del", "--prefix", "/"]);
+    place.wait_until_it_has(put(&cluster, "/app/3", "later"));
+    let (archive, endpoints) = (place.archive(), format!("--endpoints={}", endpoints(&cluster)));
+    let undo =
+        |more: &[&'static str]| [&["undo", archive.to_str().unwrap(), &endpoints], more].concat();
+
+    assert!(failed(2, undo(&["--yes"])).contains("requires a selection"));
+    failed(2, undo(&["--yes", "--prefix="]));
+    failed(6, undo(&["--yes", "--prefix=/none/"]));
+    assert!(done(undo(&["--dry-run"])).contains("create  3 keys"));
+    failed(4, undo(&["--prefix=/app/"]));
+    assert_eq!(value_of(&cluster, "/app/1"), "");
+
+    let result: Value =
+        serde_json::from_str(&done(undo(&["--prefix=/app/", "--yes", "-w=json"]))).unwrap();
+    let reasons = result["items"].as_array().unwrap().iter().map(|item| item["reason"].clone());
+    assert_eq!(reasons.collect::<Value>(), json!([null, null, "nameReused", "lease"]));
+    let keys = ["/app/1", "/app/2", "/app/3", "/app/lock", "/other"];
+    assert_eq!(keys.map(|key| value_of(&cluster, key)), ["one", "two", "later", "", ""]);
+}
+
+#[test]
+fn finds_the_key_prefix_and_refuses_another_cluster() {
+    let (cluster, place) = (Cluster::start(Version::V3_6, Members(1)), Place::new());
+    let namespace = |name: &str, uid: &str| {
+        let metadata = json!({"name": name, "uid": uid});
+        format!(r#"{{"kind":"Namespace","apiVersion":"v1","metadata":{metadata}}}"#)
+    };
+    let system = "/tenant/a/namespaces/kube-system";
+    put(&cluster, system, &namespace("kube-system", "1"));
+    put(&cluster, "/tenant/a/namespaces/shop", &namespace("shop", "2"));
+    let _capture = place.capture(&cluster, "host", &[]);
+    cluster.etcdctl(["del", "/tenant/a/namespaces/shop"]);
+    let revision = put(&cluster, "later", "x");
+    place.wait_until_it_has(revision);
+    let (archive, endpoints) = (place.at(revision), format!("--endpoints={}", endpoints(&cluster)));
+    let undo = ["undo", &archive, &endpoints, "-n=shop", "--dry-run"];
+    assert!(done(undo).contains("namespace shop, 1 object"));
+    assert!(done(["get", &archive, "ns/kube-system"]).contains("kind: Namespace"));
+    put(&cluster, system, &namespace("kube-system", "9"));
+    assert!(exits(4, undo).all().contains("does not belong to the Kubernetes cluster"));
+}
