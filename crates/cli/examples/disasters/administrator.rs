@@ -333,7 +333,7 @@ impl<'a> Administrator<'a> {
 
     fn record(&mut self, argv: &[String], ending: &Ending, began: Instant) {
         let has = |flag: &str| argv.iter().any(|word| word == flag);
-        if has("--accept-loss") && ending.output.contains("started etcd") {
+        if has("--accept-loss") && ending.output.contains(PROMPT) {
             self.decisions.has_accepted_loss = true;
         }
         let gives_up_hosts = argv.iter().any(|word| word.starts_with(STATEMENTS[0]));

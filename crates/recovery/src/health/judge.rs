@@ -203,7 +203,9 @@ impl Evaluator {
         let Some(best) = member.best_probe() else {
             let message = "the member was added but has not started, so it has no client URL";
             let remedy = remedy![
-                "start the member with --initial-cluster-state=existing, or remove it with ",
+                "start the member with --initial-cluster-state=existing, or ",
+                recover_cluster(),
+                ". If the member is not wanted, remove it with ",
                 Action::MemberRemove
             ];
             return self.add_finding(FindingKind::NotStarted, Some(member), message, remedy);

@@ -1028,6 +1028,19 @@ spec:
                 maxLength: 63
                 minLength: 1
                 type: string
+              keepFor:
+                description: |-
+                  Duration for which prune keeps the named restore point, such as 30d. If omitted, it is kept
+                  until its name is removed.
+                nullable: true
+                pattern: ^([0-9]{1,4}[smhd]){1,4}$
+                type: string
+              pointName:
+                description: Name of the new restore point in each archive. ARCHIVE@NAME
+                  selects it, and prune keeps it.
+                nullable: true
+                pattern: ^[a-z][a-z0-9.-]{0,62}$
+                type: string
               ttlSecondsAfterFinished:
                 description: |-
                   Seconds after completion until this EtcdBackup is deleted, as for a Job. The backup itself

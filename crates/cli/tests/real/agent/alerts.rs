@@ -153,7 +153,7 @@ fn a_mass_deletion_alert_leads_to_undo() {
     let undo = alert.split('`').nth(1).unwrap().split(' ').skip(1).chain(["--dry-run"]);
     let (undo, deadline): (Vec<_>, _) = (undo.collect(), Instant::now() + MINUTE);
     // The archive receives the deletion with the next flush.
-    while !crate::harness::rekindle(&undo).status().unwrap().success() {
+    while !rekindle(&undo).status().unwrap().success() {
         assert!(poll_again(deadline), "{alert}");
     }
     assert!(done(&undo).contains("create  30 configmaps"));
