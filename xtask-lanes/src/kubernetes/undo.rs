@@ -45,7 +45,7 @@ pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
     ];
     server.start_program("kube-controller-manager", &arguments)?;
     let scene = Scene { rekindle, server, interrupt };
-    scene.rekindle(0, "archive init archive --generate-key key.txt")?;
+    scene.rekindle(0, "archive init archive --generate-keys key.txt")?;
     let mut capture = scene.command("capture --archive archive --flush-interval 1s --spool spool");
     let _capture = Process(capture.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
     scene.fill()?;
@@ -122,6 +122,9 @@ impl Scene<'_> {
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: till}\n",
         )?;
         self.helm("install till chart")?;
+        // The garbage collector learns of a new CRD only after a while.
+        self.kubectl("delete gadget n19")?;
+        self.kubectl("-n other wait --for=delete cm/n19 secret/n19 --timeout=3m")?;
         self.wait_until_bound()?;
         self.kubectl("-n shop wait --for=jsonpath={.status.replicas}=2 deploy/web --timeout=3m")
             .map(drop)
@@ -209,6 +212,7 @@ impl Scene<'_> {
 
     fn undo_namespace_and_crd(&self) -> Result<()> {
         let (before, revision) = (self.objects()?, self.wait_for_archive()?);
+        let began = Instant::now();
         self.delete("namespace/shop crd/gadgets.shop.example")?;
         self.interrupt.until("the owned objects are collected", WITHIN, || {
             Ok((!self.objects()?.keys().any(|key| key.contains("/other/"))).then_some(()))
@@ -227,7 +231,11 @@ impl Scene<'_> {
         ensure!(history.contains("deleted"), "{history}");
         // The archive has no host files yet, so the Secrets cannot be decrypted.
         self.kubectl("-n other create secret generic later")?;
-        print!("{}", self.rekindle(0, "undo archive --identity key.txt --since 1h --yes")?);
+        let undo = format!(
+            "undo archive --identity key.txt --yes --since {}ms",
+            began.elapsed().as_millis() + 300
+        );
+        print!("{}", self.rekindle(0, &undo)?);
         self.ensure_equals(&before)?;
         ensure!(
             self.kubectl("-n other get cm -l later=yes -o name")?.contains("edited"),
@@ -339,12 +347,12 @@ impl Scene<'_> {
     }
 }
 
-/// Removes the times at which an object's status was written.
+/// Removes the times at which an object's status was written, and the list that is sorted by them.
 fn forget_times(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|name, _| {
-                name != "time" && !(name.starts_with("last") && name.ends_with("Time"))
+                name != "managedFields" && !(name.starts_with("last") && name.ends_with("Time"))
             });
             fields.values_mut().for_each(forget_times);
         }

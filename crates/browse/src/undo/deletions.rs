@@ -4,7 +4,7 @@ use super::facts::{containers_of, is_container};
 use crate::text::printable;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, ObjectKey, is_routine, is_transient};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// A longer pause ends a burst, in milliseconds.
 const PAUSE_MS: i64 = 10_000;
@@ -26,6 +26,10 @@ pub struct Deletion {
     pub at: i64,
     /// Whether such keys are deleted in normal operation, as pods and keys with a lease are.
     pub is_routine: bool,
+    /// Whether the key's namespace or CRD was being deleted.
+    pub is_swept: bool,
+    /// Whether `at` is only the latest possible time, because the deletion was not observed.
+    pub is_undated: bool,
 }
 
 /// Detects the deletions in records that arrive in revision order.
@@ -33,6 +37,8 @@ pub struct Deletion {
 pub struct DeletionLog {
     terminating: HashSet<Box<[u8]>>,
     leased: HashSet<Box<[u8]>>,
+    /// The namespaces and CRDs that were deleted and have not returned, by key.
+    swept: HashMap<Box<[u8]>, ObjectKey>,
 }
 
 impl DeletionLog {
@@ -53,6 +59,9 @@ impl DeletionLog {
         {
             self.terminating.insert(kv.key.into())
         } else {
+            if !record.tombstone {
+                self.swept.remove(kv.key);
+            }
             !self.terminating.remove(kv.key) && record.tombstone
         };
         if !begins {
@@ -60,7 +69,12 @@ impl DeletionLog {
         }
         let name = decoder.key(kv.key);
         let is_ignored = name.as_ref().map_or_else(|| decoder.is_internal(kv.key), is_transient);
+        let mut containers = name.iter().flat_map(containers_of);
+        let is_swept = containers.any(|container| self.swept.values().any(|it| *it == container));
+        self.swept.extend(name.clone().filter(is_container).map(|name| (kv.key.into(), name)));
         (!is_ignored).then(|| Deletion {
+            is_swept,
+            is_undated: false,
             key: kv.key.into(),
             is_routine: had_lease || name.as_ref().is_some_and(is_routine),
             name,
@@ -88,13 +102,16 @@ pub fn find_bursts<'a>(
     let mut bursts: Vec<DeletionBurst<'a>> = Vec::new();
     let mut sweeps: BTreeMap<&ObjectKey, (usize, i64)> = BTreeMap::new();
     for deletion in deletions {
-        let containers = deletion.name.iter().flat_map(containers_of);
+        let containers = deletion.name.iter().filter(|_| deletion.is_swept).flat_map(containers_of);
         let sweep = containers.filter_map(|container| sweeps.get(&container).copied());
         let sweep = sweep.filter(|(_, began)| deletion.at.saturating_sub(*began) <= SWEEP_MS).max();
         let index = match (sweep, bursts.last()) {
             (Some((index, _)), _) => index,
             _ if deletion.is_routine => continue,
-            (_, Some(last)) if deletion.at.saturating_sub(last.last_at) <= PAUSE_MS => {
+            (_, Some(last))
+                if deletion.at.saturating_sub(last.last_at) <= PAUSE_MS
+                    && last.first.is_undated == deletion.is_undated =>
+            {
                 bursts.len() - 1
             }
             _ => {

@@ -77,6 +77,8 @@ impl UndoStep<'_> {
 pub struct ClusterState {
     /// A decoder with only the encryption keys that the API server has now.
     decoder: Decoder,
+    /// Whether the cluster has a value that `decoder` cannot decrypt, so that its keys are outdated.
+    has_other_keys: bool,
     resources: Vec<Resource>,
     keys: BTreeMap<Box<[u8]>, KeyState>,
     /// For each resource, the forms in which its objects are stored.
@@ -105,7 +107,7 @@ impl ClusterState {
     #[must_use]
     pub fn new(decoder: Decoder, resources: Vec<Resource>) -> Self {
         let (keys, formats, addresses) = Default::default();
-        Self { decoder, resources, keys, formats, addresses }
+        Self { decoder, has_other_keys: false, resources, keys, formats, addresses }
     }
 
     /// The keys that [`Self::add`] must be given: the deleted ones, their owners and their containers.
@@ -144,6 +146,9 @@ impl ClusterState {
         let Some(name) = &state.name else { return };
         let formats = self.formats.entry((name.resource.clone(), name.group.clone())).or_default();
         formats.extend(StoredFormat::of(state));
+        let is_in_file = encryption_key_of(state.value()).is_some_and(|it| !it.starts_with("kms:"));
+        self.has_other_keys |=
+            is_in_file && self.decoder.is_terminating(&state.key, state.value()).is_none();
         let addresses = state.facts.iter().flat_map(|facts| &facts.addresses);
         self.addresses.extend(addresses.map(|address| (address.clone(), state.key.clone())));
     }
@@ -193,7 +198,7 @@ impl ClusterState {
             match is_encrypted.then(|| self.decoder.decode(&state.key, state.value(), 0)) {
                 Some(Err(Fault::DecryptionFailed { .. })) => false,
                 Some(Err(Fault::Encrypted { .. })) => self.is_format_in_use(state),
-                Some(_) => true,
+                Some(_) => !self.has_other_keys || self.is_format_in_use(state),
                 None => has_plain || formats.is_none_or(BTreeSet::is_empty),
             };
         if !is_readable {

@@ -93,7 +93,8 @@ impl Log {
     /// The keys to restore if the latest deletion of `path` is selected.
     fn deleted_with(&self, path: &str) -> Vec<DeletedKey> {
         let is_it = |deletion: &Deletion| deletion.key.ends_with(path.as_bytes());
-        let selected = self.deletions().into_iter().rfind(is_it).unwrap();
+        let found = self.deletions().into_iter().rfind(is_it).unwrap();
+        let selected = Deletion { is_routine: false, ..found };
         let decoder = Decoder::default();
         let mut versions = VersionLog::new(&decoder, selected.revision);
         self.replay(|record, kv| versions.add(record, kv));
@@ -241,4 +242,24 @@ fn a_cycle_of_owners_is_restored() {
     log.delete("deployments/shop/x");
     log.delete("deployments/shop/y");
     assert_eq!(log.plan("shop/x", false), ["x Create", "y Create"]);
+}
+
+#[test]
+fn a_deletion_after_an_undo_is_a_new_one() {
+    let mut log = shop();
+    log.put("configmaps/shop/m", object("ConfigMap", "m"));
+    log.mark("namespaces/shop");
+    log.delete("configmaps/shop/m");
+    log.put("namespaces/shop", object("Namespace", "shop"));
+    log.put("configmaps/shop/m", object("ConfigMap", "m"));
+    log.edit("configmaps/shop/m", "note", "edited");
+    log.pause();
+    log.delete("configmaps/shop/m");
+    let (deletions, decoder) = (log.deletions(), Decoder::default());
+    assert_eq!(find_bursts(&deletions).len(), 2);
+    let mut versions = VersionLog::new(&decoder, deletions[0].revision);
+    log.replay(|record, kv| versions.add(record, kv));
+    let deleted = versions.deleted_with(&[deletions[0].clone(), deletions[2].clone()]);
+    let map = deleted.iter().find(|key| key.state.key.ends_with(b"/m")).unwrap();
+    assert!(String::from_utf8_lossy(map.state.value()).contains("edited"));
 }

@@ -33,6 +33,12 @@ impl Versions {
         last.map(|(revision, _)| self.deletion_start(*revision))
     }
 
+    /// Whether the key was deleted and written again between two revisions.
+    fn has_returned(&self, from: Revision, to: Revision) -> bool {
+        let is_present = |(_, version): &(_, &Version)| matches!(version, Version::Present(_));
+        from < to && self.0.range(from..to).skip_while(is_present).any(|it| is_present(&it))
+    }
+
     /// The value just before `revision`, unless the key was missing or terminating then.
     fn before(&self, revision: Revision) -> Option<&Entry> {
         // If no earlier version is known, the first one is the nearest.
@@ -134,6 +140,13 @@ impl<'a> VersionLog<'a> {
             }
         }
         let dependents = self.dependents();
+        let starts: BTreeMap<_, _> =
+            pending.iter().map(|(start, state, _)| (state.key.clone(), *start)).collect();
+        // A key that has returned since its parent's deletion has a later deletion of its own.
+        let is_separate = |key: &[u8], start: Revision| {
+            let own = starts.get(key).zip(self.keys.get(key));
+            own.is_some_and(|(own, versions)| versions.has_returned(start, *own))
+        };
         // A dependent takes the earliest start among its parents, so those are visited first.
         pending.sort_by_key(|(start, ..)| std::cmp::Reverse(*start));
         let mut found: BTreeMap<Box<[u8]>, DeletedKey> = BTreeMap::new();
@@ -143,7 +156,10 @@ impl<'a> VersionLog<'a> {
             }
             for link in state.identities() {
                 for key in dependents.get(&link).into_iter().flatten() {
-                    let Some(child) = self.state(key, start) else { continue };
+                    let Some(child) = self.state(key, start).filter(|_| !is_separate(key, start))
+                    else {
+                        continue;
+                    };
                     // The contents of a container count even if the sweep has not reached them.
                     let was_deleted = self.keys.get(*key).and_then(Versions::last_deletion);
                     if child.containers().any(|container| container == link)

@@ -194,12 +194,12 @@ impl<'a> Episode<'a> {
         let start = self.disaster.spot.checked_rem(hosts.len())?;
         hosts.rotate_left(start);
         hosts.retain(|host| self.disaster.hosts[*host].power != Power::Gone);
-        if let Some(host) = hosts.iter().find(|host| world.is_configured(**host)) {
-            return Some(*host);
-        }
-        let host = *hosts.first()?;
+        let host = *hosts.iter().find(|host| world.is_configured(**host)).or(hosts.first())?;
         self.ensure_configured(host);
-        if world.deployment.has_agent(0) && self.disaster.hosts[0].power == Power::Gone {
+        let is_agent_gone =
+            world.deployment.has_agent(0) && self.disaster.hosts[0].power == Power::Gone;
+        let has_agent = |host: usize| world.hosts[host].has_agent.load(Ordering::SeqCst);
+        if is_agent_gone && !self.surviving_hosts().into_iter().any(has_agent) {
             world.start_agent(host);
         }
         Some(host)

@@ -6,11 +6,13 @@ mod search;
 
 use crate::browse::live::LiveCluster;
 use crate::browse::objects::KubernetesOptions;
-use crate::browse::open::BrowseOptions;
+use crate::browse::open::{BrowseOptions, BrowseSource};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
 use crate::put_back::PutBackFormat;
+use crate::source::ArchivePoint;
+use crate::time::{format_time, parse_time};
 use clap::Args;
 use execute::Undo;
 use rekindle_k8s::Decoder;
@@ -18,6 +20,11 @@ use report::Report;
 use search::Search;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// Time to wait for continuous backup to upload the newest changes: three default flush intervals.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings of [`run`].
 #[derive(Clone, Debug, Args)]
@@ -35,7 +42,7 @@ pub struct UndoOptions {
     /// Select the deleted keys with this prefix.
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["what", "namespace"])]
     pub prefix: Option<OsString>,
-    /// Undo all selected deletions since this time, such as 10m or "2026-11-20 14:00"
+    /// Undo the last deletion of each selected key since this time, such as 10m or "2026-11-20 14:00"
     /// [default: only the latest burst of deletions]
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
@@ -96,16 +103,60 @@ impl UndoOptions {
     }
 }
 
+fn archive_point(source: &BrowseSource) -> Result<&ArchivePoint, Failure> {
+    source.archived().ok_or_else(|| {
+        Failure::usage("undo requires an archive, because it reads the change log")
+            .remedy("use `rekindle put-back` to restore objects or keys from a snapshot")
+    })
+}
+
+/// Opens the archive once it has reached the cluster's revision. Before that, its latest deletion may
+/// be another one than the user means, or only a part of it.
+fn open_current(
+    context: &Context,
+    options: &UndoOptions,
+) -> Result<(BrowseSource, LiveCluster), Failure> {
+    let open = || options.access.open(context, &options.source, &options.store);
+    let mut source = open()?;
+    archive_point(&source)?;
+    let live = LiveCluster::connect(context, &options.access.connect)?;
+    let has_end = options.source.to_string_lossy().contains('@') && !options.source.exists();
+    let (calls, deadline) = (context.calls()?, Instant::now() + FLUSH_TIMEOUT);
+    let until =
+        options.until.as_ref().map(|text| parse_time(text, jiff::Timestamp::now())).transpose()?;
+    loop {
+        let point = archive_point(&source)?;
+        let has_period = until.is_some_and(|until| until.as_millisecond() <= point.time().0);
+        if has_end || has_period || point.revision() >= live.revision() {
+            return Ok((source, live));
+        }
+        if Instant::now() >= deadline {
+            let message = format!(
+                "the archive ends at revision {} ({}), but the cluster is at revision {}. Later \
+                 deletions are unknown",
+                point.revision(),
+                format_time(point.time()),
+                live.revision()
+            );
+            if options.yes && !options.dry_run && until.is_none() {
+                return Err(Failure::refused(message).remedy(
+                    "start continuous backup, or remove --yes and check the plan, or add --until TIME",
+                ));
+            }
+            context.warn(message);
+            return Ok((source, live));
+        }
+        calls.sleep(POLL_INTERVAL)?;
+        source = open()?;
+    }
+}
+
 /// Finds the selected deletions, prints the plan, and undoes them after confirmation.
 pub fn run(context: &Context, options: &UndoOptions) -> Result<(), Failure> {
     options.check()?;
-    let source = options.access.open(context, &options.source, &options.store)?;
-    let Some(point) = source.archived() else {
-        return Err(Failure::usage("undo requires an archive, because it reads the change log")
-            .remedy("use `rekindle put-back` to restore objects or keys from a snapshot"));
-    };
+    let (source, live) = open_current(context, options)?;
+    let point = archive_point(&source)?;
     let decoder = options.kubernetes.decoder(&source)?;
-    let live = LiveCluster::connect(context, &options.access.connect)?;
     let search = Search::new(context, options, point, &decoder)?;
     let selection = search.select(&source)?;
     let found = search.read_deleted(&selection.deletions)?;

@@ -92,9 +92,11 @@ fn describe_skip(reason: UndoSkip) -> (&'static str, &'static str) {
             "missingParent",
             "their namespace, CRD or owner is missing or was replaced, so Kubernetes would delete them",
         ),
-        UndoSkip::NameReused => {
-            ("nameReused", "their names are in use again, and the new ones stay")
-        }
+        UndoSkip::NameReused => (
+            "nameReused",
+            "their names are in use again. To restore one, delete the new one, and add --until with \
+             a time before that",
+        ),
         UndoSkip::Lease => ("lease", "they had a lease, and would never expire"),
         UndoSkip::Pod => ("pod", "controllers start these pods again"),
     }
@@ -147,7 +149,8 @@ impl<'a> Report<'a> {
                 action: step.action,
                 note: step.note,
                 outcome: step.expected_revision().map(|_| Outcome::Planned),
-                is_recreated: name.is_some_and(is_routine),
+                is_recreated: name
+                    .is_some_and(|it| is_routine(it) && it.resource != "persistentvolumes"),
             };
             (step.state.key.clone(), item)
         };
@@ -291,7 +294,11 @@ impl<'a> Report<'a> {
             matches!(reason, UndoSkip::NameReused | UndoSkip::Lease | UndoSkip::Pod)
         };
         let skipped = self.skipped().into_iter().filter(|(reason, _)| !is_expected(reason));
-        let Some(names) = sample(skipped.flat_map(|(_, items)| items)) else { return Ok(()) };
+        let Some(names) =
+            sample(skipped.flat_map(|(_, items)| items).filter(|it| !it.is_recreated))
+        else {
+            return Ok(());
+        };
         Err(Failure::new(Code::Failed, format!("these were not restored: {names}")).remedy(
             "see the plan for the reasons. `rekindle put-back` creates such objects through the API \
              server, with new UIDs",

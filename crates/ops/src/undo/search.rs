@@ -106,7 +106,9 @@ impl<'a> Search<'a> {
             |record, kv, when| {
                 let (WriteTime::Observed(at) | WriteTime::Estimated(at) | WriteTime::NotAfter(at)) =
                     when;
-                deletions.extend(log.add(self.decoder, (record, kv), at.0));
+                let is_undated = matches!(when, WriteTime::NotAfter(_));
+                let found = log.add(self.decoder, (record, kv), at.0);
+                deletions.extend(found.map(|deletion| Deletion { is_undated, ..deletion }));
             },
         )?;
         deletions.sort_by_key(|deletion| deletion.revision);
@@ -141,8 +143,7 @@ impl<'a> Search<'a> {
         );
         self.history.gaps.iter().for_each(|gap| message += &format!("; {}", format_gap(gap)));
         Err(Failure::new(Code::NotFound, message).remedy(
-            "check the selection and the times. If the deletion was seconds ago, run the command \
-             again. Pods and Jobs that were deleted alone must be named. If continuous backup was \
+            "check the selection and the times. Pods and Jobs that were deleted alone must be named. If continuous backup was \
              not running, use `rekindle put-back` with an earlier restore point",
         ))
     }
@@ -216,7 +217,8 @@ impl<'a> Search<'a> {
         let list = |burst: &DeletionBurst<'_>| ListedBurst {
             first: Moment(burst.first.at),
             last: Moment(burst.last_at),
-            description: burst.describe(),
+            description: burst.describe()
+                + if burst.first.is_undated { " (at unknown times before this one)" } else { "" },
             is_selected: burst.deletions.iter().any(|it| revisions.contains(&it.revision)),
         };
         let shown = bursts.len().saturating_sub(BURSTS_SHOWN_MAX).min(chosen);
@@ -297,8 +299,12 @@ impl<'a> Search<'a> {
 
 /// Checks that each name matches exactly one deleted object, so that a typo is not ignored.
 fn ensure_each_found_once(targets: &[Target], deletions: &[Deletion]) -> Result<(), Failure> {
-    for wanted in targets.iter().filter_map(|target| target.name.as_ref()) {
-        let names = deletions.iter().flat_map(|it| &it.name).filter(|name| name.name == *wanted);
+    for Target { resource, name } in targets {
+        let Some(wanted) = name else { continue };
+        // Several API groups can have a resource with the same name.
+        let is_it = |name: &&ObjectKey| name.name == *wanted && name.resource == resource.plural;
+        let names = deletions.iter().flat_map(|it| &it.name).filter(is_it);
+        let wanted = format!("{}/{wanted}", resource.plural);
         let namespaces: BTreeSet<_> = names.clone().flat_map(|name| &name.namespace).collect();
         if names.count() == 0 {
             let message =

@@ -13,13 +13,15 @@ fn value_of(cluster: &Cluster, key: &str) -> String {
 #[test]
 fn restores_deleted_keys_and_keeps_later_writes() {
     let (cluster, place) = (Cluster::start(Version::V3_4, Members(1)), Place::new());
-    let _capture = place.capture(&cluster, "host", &[]);
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
     let lease = cluster.etcdctl_json(["lease", "grant", "600"])["ID"].as_i64().unwrap();
     cluster.etcdctl(["put", "/app/lock", "held", &format!("--lease={lease:x}")]);
     transaction(&cluster, "put /app/1 old\nput /app/2 two\nput /app/3 three\nput /other x\n");
     put(&cluster, "/app/1", "one");
     cluster.etcdctl(["del", "--prefix", "/"]);
-    place.wait_until_it_has(put(&cluster, "/app/3", "later"));
+    // `undo` itself waits until the archive has this write.
+    put(&cluster, "/app/3", "later");
     let (archive, endpoints) = (place.archive(), format!("--endpoints={}", endpoints(&cluster)));
     let undo =
         |more: &[&'static str]| [&["undo", archive.to_str().unwrap(), &endpoints], more].concat();
@@ -37,6 +39,10 @@ fn restores_deleted_keys_and_keeps_later_writes() {
     assert_eq!(reasons.collect::<Value>(), json!([null, null, "nameReused", "lease"]));
     let keys = ["/app/1", "/app/2", "/app/3", "/app/lock", "/other"];
     assert_eq!(keys.map(|key| value_of(&cluster, key)), ["one", "two", "later", "", ""]);
+
+    capture.stop();
+    cluster.etcdctl(["del", "/app/1"]);
+    assert!(failed(4, undo(&["--prefix=/", "--yes"])).contains("Later deletions are unknown"));
 }
 
 #[test]
@@ -49,7 +55,8 @@ fn finds_the_key_prefix_and_refuses_another_cluster() {
     let system = "/tenant/a/namespaces/kube-system";
     put(&cluster, system, &namespace("kube-system", "1"));
     put(&cluster, "/tenant/a/namespaces/shop", &namespace("shop", "2"));
-    let _capture = place.capture(&cluster, "host", &[]);
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
     cluster.etcdctl(["del", "/tenant/a/namespaces/shop"]);
     let revision = put(&cluster, "later", "x");
     place.wait_until_it_has(revision);
