@@ -65,6 +65,13 @@ impl KeyState {
         self.facts.as_ref().is_some_and(|facts| facts.is_terminating)
     }
 
+    /// Whether Kubernetes creates this object at once in every active namespace that lacks it.
+    #[must_use]
+    pub fn is_created_with_namespace(&self) -> bool {
+        let name = self.name.as_ref().map(|name| (name.resource.as_str(), name.name.as_str()));
+        matches!(name, Some(("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt")))
+    }
+
     pub(super) fn uid(&self) -> Option<&str> {
         self.facts.as_ref()?.uid.as_deref()
     }
@@ -83,14 +90,10 @@ impl KeyState {
     pub(super) fn parents(&self) -> Vec<Link> {
         let mut parents = Vec::from_iter(self.facts.iter().flat_map(|facts| facts.parents.clone()));
         let Some(name) = &self.name else { return parents };
-        match (name.resource.as_str(), name.name.as_str()) {
-            ("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt") => {
-                parents.extend(containers_of(name).map(Link::Name));
-            }
-            ("endpoints", _) => {
-                parents.push(Link::Name(ObjectKey { resource: "services".into(), ..name.clone() }));
-            }
-            _ => {}
+        if self.is_created_with_namespace() {
+            parents.extend(containers_of(name).map(Link::Name));
+        } else if self.is_resource("endpoints") {
+            parents.push(Link::Name(ObjectKey { resource: "services".into(), ..name.clone() }));
         }
         parents
     }

@@ -121,7 +121,9 @@ impl<'a> Undo<'a> {
             is_revival(step) && step.state.name.as_ref().is_some_and(is_container)
         };
         if steps.iter().any(|step| stops_sweep(&step)) {
-            self.write(steps.iter().filter(stops_sweep), report)?;
+            let is_urgent =
+                |step: &&UndoStep<'_>| stops_sweep(step) || step.state.is_created_with_namespace();
+            self.write(steps.iter().filter(is_urgent), report)?;
             self.context.info("waiting until Kubernetes stops deleting");
             for _ in 0..ROUNDS_MAX {
                 calls.sleep(SWEEP_PAUSE)?;

@@ -149,8 +149,8 @@ impl<'a> Report<'a> {
                 action: step.action,
                 note: step.note,
                 outcome: step.expected_revision().map(|_| Outcome::Planned),
-                is_recreated: name
-                    .is_some_and(|it| is_routine(it) && it.resource != "persistentvolumes"),
+                is_recreated: step.state.is_created_with_namespace()
+                    || name.is_some_and(|it| is_routine(it) && it.resource != "persistentvolumes"),
             };
             (step.state.key.clone(), item)
         };
@@ -190,6 +190,7 @@ impl<'a> Report<'a> {
                 Some(Outcome::Restored),
                 UndoAction::Skip(UndoSkip::NameReused | UndoSkip::MissingParent),
             ) if !item.is_recreated => Some(Outcome::Removed),
+            (Some(Outcome::Planned), UndoAction::Skip(_)) => Some(Outcome::Conflict),
             (Some(Outcome::Restored), _) if is_missing => Some(Outcome::Removed),
             (None, _) if is_missing && item.action == UndoAction::Unchanged => {
                 Some(Outcome::Removed)
