@@ -212,7 +212,8 @@ impl Scene<'_> {
 
     fn undo_namespace_and_crd(&self) -> Result<()> {
         let (before, revision) = (self.objects()?, self.wait_for_archive()?);
-        let began = Instant::now();
+        let now = checkout::run_quietly(Command::new("date").args(["-u", "+%FT%T.%3NZ"]))?.stdout;
+        let began = String::from_utf8(now)?;
         self.delete("namespace/shop crd/gadgets.shop.example")?;
         self.interrupt.until("the owned objects are collected", WITHIN, || {
             Ok((!self.objects()?.keys().any(|key| key.contains("/other/"))).then_some(()))
@@ -231,10 +232,7 @@ impl Scene<'_> {
         ensure!(history.contains("deleted"), "{history}");
         // The archive has no host files yet, so the Secrets cannot be decrypted.
         self.kubectl("-n other create secret generic later")?;
-        let undo = format!(
-            "undo archive --identity key.txt --yes --since {}ms",
-            began.elapsed().as_millis() + 300
-        );
+        let undo = format!("undo archive --identity key.txt --yes --since {}", began.trim());
         print!("{}", self.rekindle(0, &undo)?);
         self.ensure_equals(&before)?;
         ensure!(
