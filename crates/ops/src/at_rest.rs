@@ -65,7 +65,7 @@ impl EncryptedSamples {
     /// Reads all records of `source`.
     pub(crate) fn read(source: &Source) -> Result<Self, Failure> {
         let (mut samples, mut live) = (BTreeMap::new(), HashMap::new());
-        crate::restore::for_each_record(source, |pair| {
+        crate::source::for_each_record(source, |pair| {
             let Ok((_, kv)) = read_record(pair) else { return Ok(()) };
             match encryption_key_of(kv.value) {
                 Some(name) => {

@@ -26,6 +26,7 @@ pub mod local_etcd;
 pub mod old_versions;
 pub mod options;
 pub mod outcome;
+pub mod point_names;
 pub mod preflight;
 pub mod prune_snapshots;
 pub mod put_back;

@@ -41,6 +41,8 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("job", "Name of a job.", "string"),
     ("jobs", "Names of jobs, separated by commas.", "string"),
     ("id", "A unique ID for the request: at most 64 letters, digits and hyphens.", "string"),
+    ("name", "Name to give to the new restore points.", "string"),
+    ("keepFor", "Duration for which prune keeps a named restore point, such as 30d.", "string"),
     ("prefix", "Include only keys with this prefix.", "string"),
     ("key", "An etcd key.", "string"),
     (

@@ -168,7 +168,7 @@ fn path_of(route: &Route) -> String {
     match route.path {
         "/live" => format!("{path}?of=/clusters/prod"),
         _ if route.fields == ["job"] => format!("{path}?job=drill-main"),
-        _ if route.fields == ["id", "jobs"] => format!("{path}?id=1&jobs=base"),
+        _ if route.fields.starts_with(&["id", "jobs"]) => format!("{path}?id=1&jobs=base"),
         _ if route.fields.contains(&"key") => format!("{path}?key=/registry/pods/shop/web"),
         _ if route.path.ends_with("/changes") => format!("{path}?from=2026-12-01T10:00:00Z"),
         _ => path,

@@ -107,7 +107,12 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("archive undelete").archive(Only).traits(&[RestoresOldVersions]),
     Row::new("archive rekey").archive(Only).traits(&[Writes]),
     Row::new("archive prune").archive(Only).traits(&[Writes]),
-    Row::new("archive remove-name").archive(BeforeKey).traits(&[Writes]),
+    Row::new("archive remove-name").archive(BeforeKey).traits(&[
+        Writes,
+        IgnoresIdentity,
+        IgnoresFingerprint,
+        IgnoresFormat,
+    ]),
     Row::new("archive forget").archive(BeforeKey).traits(&[Writes]),
     Row::new("archive import").archive(Second).traits(&[Writes, TakesNoPoint]),
     Row::listed("prune-snapshots", MAINTAIN, "Delete old snapshot files").traits(&[Writes]),

@@ -9,7 +9,6 @@ use rekindle_ops::archive::export::{self, ExportOptions};
 use rekindle_ops::archive::forget::{self, ForgetOptions};
 use rekindle_ops::archive::init::{self, ArchiveInitOptions};
 use rekindle_ops::archive::list::{self, ListOptions};
-use rekindle_ops::archive::names;
 use rekindle_ops::archive::probe::{self, ProbeOptions};
 use rekindle_ops::archive::prune::{self, PruneOptions};
 use rekindle_ops::archive::rekey::{self, RekeyOptions};
@@ -19,6 +18,7 @@ use rekindle_ops::archive::verify::{self, VerifyOptions};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::outcome::Outcome;
+use rekindle_ops::point_names;
 use rekindle_ops::undelete::{self, UndeleteOptions};
 
 /// Create, inspect and maintain archives.
@@ -45,7 +45,7 @@ pub(crate) enum ArchiveCommand {
     Rekey(Box<RekeyArgs>),
     Prune(Box<PruneArgs>),
     /// Remove the name of a restore point, so that prune may delete its backup.
-    RemoveName(Box<names::RemoveNameOptions>),
+    RemoveName(Box<point_names::RemoveNameOptions>),
     Forget(Box<ForgetArgs>),
     Import(Box<ImportArgs>),
 }
@@ -236,7 +236,7 @@ pub(crate) fn run(context: &Context, args: &ArchiveArgs) -> Result<(), Failure> 
         ArchiveCommand::Copy(args) => finish(copy::run(context, &args.options)?, &args.output),
         ArchiveCommand::Repair(args) => finish(repair::run(context, &args.options)?, &args.output),
         ArchiveCommand::Prune(args) => finish(prune::run(context, &args.options)?, &args.output),
-        ArchiveCommand::RemoveName(options) => names::remove(context, options),
+        ArchiveCommand::RemoveName(options) => point_names::remove(context, options),
         ArchiveCommand::Forget(args) => finish(forget::run(context, &args.options)?, &args.output),
         ArchiveCommand::Export(args) => {
             print_report(&export::run(context, &args.options)?, args.output.format())

@@ -5,7 +5,6 @@ pub mod export;
 pub mod forget;
 pub mod init;
 pub mod list;
-pub mod names;
 pub mod probe;
 pub mod prune;
 pub mod rekey;

@@ -2,13 +2,13 @@
 
 use crate::context::Context;
 use crate::error::Failure;
-use crate::source::{Source, SourceKind};
+use crate::source::{Source, SourceKind, for_each_record};
 use rekindle_archive::BaseRecords;
-use rekindle_bolt::{Pair, Scan};
+use rekindle_bolt::Pair;
 use rekindle_etcd::restore::{Compactor, Records, Source as Content, Survivors};
 use rekindle_etcd::{
-    Backend, Facts, HashKv, HashKvHasher, HashRequest, RecordKey, RecordsError, Revision,
-    TombstonesAtCompaction, Version, schema,
+    Backend, Facts, HashKv, HashKvHasher, HashRequest, RecordKey, Revision, TombstonesAtCompaction,
+    Version,
 };
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -167,24 +167,4 @@ impl<'a> CompactedSource<'a> {
         let version = Version::parse(&base.entry.header.facts.etcd_version);
         version.map(TombstonesAtCompaction::of).unwrap_or_default()
     }
-}
-
-/// Visits the records of a source in revision order.
-pub(crate) fn for_each_record(
-    source: &Source,
-    mut visit: impl FnMut(Pair<'_>) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    if let Some(mut records) = source.records()? {
-        while let Some(pair) = records.next_record().map_err(RecordsError::Records)? {
-            visit(pair)?;
-        }
-        return Ok(());
-    }
-    let backend = source.backend()?;
-    let bucket = backend.bucket(schema::KEY)?.ok_or(rekindle_etcd::Error::NotEtcd)?;
-    let mut scan = Scan::new(backend.db(), &bucket);
-    while let Some(leaf) = scan.next_leaf().map_err(rekindle_etcd::Error::from)? {
-        leaf.pairs().try_for_each(&mut visit)?;
-    }
-    Ok(())
 }

@@ -26,7 +26,6 @@ use crate::error::Failure;
 use crate::local_etcd::LocalEtcd;
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::time::{self, format_time, now};
-pub(crate) use history::for_each_record;
 pub use history::{CompactedSource, KeepHistory};
 pub use kubernetes::RESTART_ADVICE;
 pub(crate) use kubernetes::is_kubernetes;

@@ -77,7 +77,7 @@ pub struct SaveOptions {
     pub full: bool,
     /// The name of the new restore point.
     #[command(flatten)]
-    pub naming: crate::archive::names::NameOptions,
+    pub naming: crate::point_names::NameOptions,
     /// Save from a member even if the cluster has no quorum. The snapshot may be out of date.
     #[arg(long = "allow-no-quorum", alias = "without-quorum")]
     pub without_quorum: bool,

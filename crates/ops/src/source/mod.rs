@@ -47,6 +47,7 @@ pub mod point;
 mod replay;
 mod resolution;
 mod staleness;
+mod visit;
 mod wal;
 
 pub use archive::ArchivePoint;
@@ -56,6 +57,7 @@ pub use bundle::split_entry;
 pub use corrupt::{SALVAGED_FILE, salvage_command};
 pub use length::LengthFault;
 pub use resolution::{ambiguity_failure, resolve_point};
+pub(crate) use visit::for_each_record;
 pub(crate) use wal::read_required_wal;
 pub use wal::{WalFault, WalSummary, newest_valid_snapshot, read_wal};
 

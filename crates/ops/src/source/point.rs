@@ -213,9 +213,8 @@ pub fn parse_source(
     };
     match try_open_archive(context, location, store)? {
         Some(archive) => {
-            let selector = parse_selector(point, now()).or_else(|failure| {
-                crate::archive::names::select(&archive, point)?.ok_or(failure)
-            })?;
+            let selector = parse_selector(point, now())
+                .or_else(|failure| crate::point_names::select(&archive, point)?.ok_or(failure))?;
             Ok(Some((archive, selector)))
         }
         None if is_url => {

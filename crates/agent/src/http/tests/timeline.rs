@@ -42,7 +42,7 @@ fn spike_selects_the_revision_before_the_deletion_if_the_archive_has_it() {
         for path in ["/clusters/prod/points", "/api/v1/clusters/prod/moment"] {
             let body = get(&served, &format!("{path}{}", link.replace("&amp;", "&")));
             assert_eq!(body.contains("/backup@cf4dadd9dd0de35c:50"), is_exact, "{body}");
-            assert!(body.contains("rekindle undo"), "{body}");
+            assert!(body.contains("Undo only this deletion"), "{body}");
         }
     }
 }

@@ -111,7 +111,7 @@ pub(crate) struct BackupNowArgs {
     #[arg(long)]
     pub wait: bool,
     #[command(flatten)]
-    pub naming: rekindle_ops::archive::names::NameOptions,
+    pub naming: rekindle_ops::point_names::NameOptions,
     /// Maximum time to wait with --wait
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub timeout: Duration,

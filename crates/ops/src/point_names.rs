@@ -98,5 +98,6 @@ pub fn remove(context: &Context, options: &RemoveNameOptions) -> Result<(), Fail
             .remedy(advice!("list the names with ", crate::error::suggest::list_points())));
     }
     archive.remove_name(name)?;
-    context.print(&format!("Removed the name {name}. The next prune may delete its backup.\n"))
+    context.info(format!("Removed the name {name}. The next prune may delete its backup."));
+    Ok(())
 }
