@@ -155,6 +155,9 @@ fn restore_plan_lists_unrestored_changes() {
     let then = put(&cluster, "/registry/configmaps/shop/colours", "1");
     cluster.etcdctl(["del", "/registry/secrets/shop/password"]);
     put(&cluster, "/registry/pods/shop/later", "1");
+    let volume =
+        r#"{"apiVersion":"v1","kind":"PersistentVolume","spec":{"csi":{"volumeHandle":"vol-1"}}}"#;
+    put(&cluster, "/registry/persistentvolumes/disk", volume);
     let last = put(&cluster, "/registry/configmaps/shop/colours", "2");
     place.wait_until_it_has(last);
     capturing.stop();
@@ -173,10 +176,9 @@ fn restore_plan_lists_unrestored_changes() {
         "not restored".to_owned(),
         format!("{} later revisions", last - then),
         format!("change log, up to revision {last}:"),
-        "1 keys were created later and will be missing: /registry/pods/shop/later".to_owned(),
-        "1 keys were deleted later and will be restored: /registry/secrets/shop/password"
-            .to_owned(),
-        "1 keys were modified later".to_owned(),
+        "volumes that the cluster will forget: disk (vol-1)".to_owned(),
+        "other objects that will exist again: 1 secrets".to_owned(),
+        "other objects that will revert: 1 configmaps".to_owned(),
     ] {
         assert!(plan.contains(&want), "{want}: {plan}");
     }
