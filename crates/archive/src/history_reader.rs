@@ -153,7 +153,7 @@ impl<'a> HistoryReader<'a> {
             let Some(first) = next(&stretches) else { break };
             stretches.extend(Stretch::new(timeline, self.missed_changes(timeline, first, to)?));
             let Some(first) = next(&stretches) else { break };
-            let inventory = self.archive.inventory(std::iter::once(timeline))?;
+            let inventory = self.archive.condensed_log([timeline])?;
             let log = erased.readable_segments(&inventory, timeline);
             let needed = cover_from(&log, first).into_iter().take_while(|slice| slice.from <= to);
             let slices = needed.map(|it| TailSlice { to: it.to.min(to), ..TailSlice::from(&it) });

@@ -195,6 +195,13 @@ pub(crate) fn unmerged_dir(timeline: TimelineId) -> String {
     format!("{}/0", log(timeline))
 }
 
+/// If `name` is an unmerged segment, a name that sorts between the unmerged and the merged segments
+/// of its timeline.
+pub(crate) fn after_unmerged(name: &str) -> Option<String> {
+    parse_segment(name).filter(|segment| segment.level == 0)?;
+    Some(format!("{}/1", log(timeline_of(name)?)))
+}
+
 /// A name that sorts just before all unmerged segments of `epoch` that start at revision `first` or
 /// later.
 pub(crate) fn unmerged_list_start(timeline: TimelineId, epoch: Epoch, first: Revision) -> String {

@@ -95,7 +95,7 @@ pub(crate) fn write_mark(
 
 /// The names of all objects marked for deletion.
 pub(crate) fn marked_objects(archive: &Archive) -> Result<BTreeSet<String>, Error> {
-    Ok(marks(archive)?.into_iter().flat_map(|mark| mark.objects).collect())
+    Ok(mark_files(archive)?.into_iter().flat_map(|(.., file)| file.objects).collect())
 }
 
 /// The names of the objects that a prune may delete before a base backup started now is published.
@@ -127,8 +127,8 @@ pub(crate) fn erased_and_soon_deleted(
 
 /// The names of the objects marked for deletion because they contain erased records.
 pub(crate) fn erased_objects(archive: &Archive) -> Result<BTreeSet<String>, Error> {
-    let erased = marks(archive)?.into_iter().filter(|mark| mark.erased);
-    Ok(erased.flat_map(|mark| mark.objects).collect())
+    let erased = mark_files(archive)?.into_iter().filter(|(.., file)| file.erased);
+    Ok(erased.flat_map(|(.., file)| file.objects).collect())
 }
 
 /// Removes the deletion marks that list any object in `needed`. Such marks are void. Call this
@@ -181,18 +181,18 @@ pub(crate) fn unless_denied<T>(read: Result<T, Error>) -> Result<Option<T>, Erro
     }
 }
 
-/// Reads all deletion marks.
-pub(crate) fn marks(archive: &Archive) -> Result<Vec<DeletionMark>, Error> {
+/// Reads and checks the files of all deletion marks. Returns each with its name and its own time.
+fn mark_files(archive: &Archive) -> Result<Vec<(String, Moment, MarkFile)>, Error> {
     let store = archive.store();
-    let mut marks = Vec::new();
-    for found in store.list(names::PRUNE)? {
+    let (listed, mut files) = (store.list(names::PRUNE)?, Vec::new());
+    for (found, bytes) in listed.iter().zip(store.read_starts(listed.clone(), MAX_MARK_BYTES)) {
         let object = store.full_name(&found.name);
-        let bytes = match store.read(&found.name, MAX_MARK_BYTES) {
+        let bytes = match bytes {
             // Another prune removed the mark, so it no longer permits any deletion.
             Err(fault) if fault.kind == StoreErrorKind::NotFound => continue,
             read => read?,
         };
-        let file: MarkFile = from_json(&object, &bytes)?;
+        let mut file: MarkFile = from_json(&object, &bytes)?;
         if !file.digest.is_empty() && file.digest != file.digest() {
             return Err(Error::Json {
                 object,
@@ -205,18 +205,21 @@ pub(crate) fn marks(archive: &Archive) -> Result<Vec<DeletionMark>, Error> {
             .marked
             .parse::<jiff::Timestamp>()
             .map_err(|error| Error::Json { object: object.clone(), fault: error.to_string() })?;
-        let created = match store.modified(&found.name) {
+        file.objects.retain(|name| is_data_name(name));
+        files.push((found.name.clone(), Moment(marked.as_millisecond()), file));
+    }
+    Ok(files)
+}
+
+/// Reads all deletion marks.
+pub(crate) fn marks(archive: &Archive) -> Result<Vec<DeletionMark>, Error> {
+    let mut marks = Vec::new();
+    for (name, marked, MarkFile { objects, erased, .. }) in mark_files(archive)? {
+        let marked_at = match archive.store().modified(&name) {
             Err(fault) if fault.kind == StoreErrorKind::NotFound => continue,
-            created => created?,
+            created => (marked, created?),
         };
-        let marked = (Moment(marked.as_millisecond()), created);
-        let objects = file.objects.into_iter().filter(|name| is_data_name(name)).collect();
-        marks.push(DeletionMark {
-            name: found.name,
-            marked_at: marked,
-            objects,
-            erased: file.erased,
-        });
+        marks.push(DeletionMark { name, marked_at, objects: BTreeSet::from_iter(objects), erased });
     }
     Ok(marks)
 }

@@ -1,5 +1,6 @@
 //! Creates, opens and lists an archive, and manages its keys and timelines.
 
+mod condensed;
 pub(crate) mod dependencies;
 pub(crate) mod dispute;
 pub(crate) mod host_files;
@@ -541,7 +542,7 @@ impl Archive {
 
     /// The names and sizes of all base backups. No object is read.
     pub fn list_base_objects(&self) -> Result<Vec<ListedObject>, Error> {
-        let mut found = self.store.list(names::TIMELINES)?;
+        let mut found = self.list_without_unmerged(names::TIMELINES)?;
         found.retain(|found| found.name.ends_with(".base"));
         Ok(found)
     }
@@ -549,7 +550,7 @@ impl Archive {
     /// The highest revision in any timeline of any cluster. Taken from object names, which is
     /// sufficient because no data is restored from it.
     pub fn highest_revision(&self) -> Result<Revision, Error> {
-        let listed = self.store.list(names::TIMELINES)?;
+        let listed = self.list_condensed(names::TIMELINES, None)?;
         let last_of = |name: &str| {
             let of_log = || names::parse_segment(name).map(|segment| segment.last);
             names::parse_base(name).or_else(of_log)

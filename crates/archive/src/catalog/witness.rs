@@ -97,7 +97,7 @@ impl Archive {
     /// Lists the member hashes in revision order. Unreadable ones are skipped here and reported by
     /// verification.
     pub fn witnesses(&self) -> Result<Vec<WitnessEntry>, Error> {
-        let mut listed = self.store().list(names::TIMELINES)?;
+        let mut listed = self.list_without_unmerged(names::TIMELINES)?;
         listed.retain(|found| names::parse_witness(&found.name).is_some());
         let starts = self.store().read_starts(listed.clone(), MAX_HEADER_LEN as u64);
         let entry = |(ListedObject { name, bytes }, start): (_, Result<bytes::Bytes, _>)| {

@@ -55,7 +55,7 @@ impl Archive {
     /// backup.
     fn auth_after(&self, base: &BaseEntry) -> Result<Option<AuthState>, Error> {
         let facts = &base.header.facts;
-        let mut log = self.inventory(std::iter::once(facts.timeline))?.log(facts.timeline).to_vec();
+        let mut log = self.condensed_log([facts.timeline])?.log(facts.timeline).to_vec();
         let end = log.iter().map(|segment| segment.last).fold(facts.last, Ord::max);
         log.retain(|segment| segment.last == end);
         let times = headers(self, &log).into_iter().map(|header| Ok(header?.facts.state_at));

@@ -3,8 +3,10 @@
 use super::log_tail::ErasedObjects;
 use crate::catalog::Archive;
 use crate::catalog::index::read_segment_metas;
+use crate::catalog::inventory::Inventory;
 use crate::error::Error;
 use crate::format::TimelineId;
+use crate::names;
 use crate::plan::cover::SegmentEntry;
 use crate::store::{ListedObject, StoreErrorKind};
 use rekindle_etcd::Revision;
@@ -51,7 +53,8 @@ impl Archive {
         revision: Revision,
     ) -> Result<Vec<ListedObject>, Error> {
         let erased = ErasedObjects::read(self)?;
-        let log = erased.live_segments(&self.inventory(std::iter::once(timeline))?, timeline);
+        let listed = self.list_condensed(&names::log(timeline), Some(revision))?;
+        let log = erased.live_segments(&Inventory::from_listing(listed), timeline);
         let next = revision.later(1).unwrap_or(revision);
         let is_around = |segment: &SegmentEntry| segment.first <= next && segment.last >= revision;
         let listed =

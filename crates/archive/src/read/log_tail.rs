@@ -117,7 +117,7 @@ pub struct LogAfterBase<'a> {
     pub(super) entry: &'a BaseEntry,
     /// The segments that continue the base backup, in revision order.
     pub(super) segments: Vec<SegmentEntry>,
-    /// All readable segments of the timeline.
+    /// The readable segments of the timeline, from a condensed listing.
     pub(super) log: Vec<SegmentEntry>,
 }
 
@@ -160,13 +160,13 @@ impl Archive {
         Ok(ranges)
     }
 
-    /// Lists all packs and segments, except erased ones and those in `going`.
+    /// A condensed listing of the packs and segments, except erased ones and those in `going`.
     fn live_inventory(
         &self,
         erased: &ErasedObjects,
         going: &BTreeSet<String>,
     ) -> Result<Inventory, Error> {
-        let listed = self.store().list(names::TIMELINES)?.into_iter();
+        let listed = self.list_condensed(names::TIMELINES, None)?.into_iter();
         Ok(Inventory::from_listing(
             listed.filter(|it| !going.contains(&it.name) && !erased.contains(&it.name)),
         ))
@@ -176,7 +176,7 @@ impl Archive {
     /// segment records it.
     pub(crate) fn log_end_time(&self, range: &LogRange) -> Result<Option<Moment>, Error> {
         let erased = ErasedObjects::read(self)?;
-        let inventory = self.inventory(std::iter::once(range.timeline))?;
+        let inventory = self.condensed_log([range.timeline])?;
         Ok(last_current_time(self, &erased.live_segments(&inventory, range.timeline), range.last))
     }
 
@@ -188,8 +188,7 @@ impl Archive {
     /// Lists the segments of a timeline that are not erased and can be read together consistently.
     pub(crate) fn readable_log(&self, timeline: TimelineId) -> Result<Vec<SegmentEntry>, Error> {
         let erased = ErasedObjects::read(self)?;
-        let inventory = self.inventory(std::iter::once(timeline))?;
-        Ok(erased.readable_segments(&inventory, timeline))
+        Ok(erased.readable_segments(&self.condensed_log([timeline])?, timeline))
     }
 }
 
@@ -301,34 +300,53 @@ impl<'a> LogAfterBase<'a> {
         &self,
         ask: impl Fn(&Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut spared: Option<Self> = None;
+        let (mut spared, mut corrupt) = (None::<Self>, BTreeSet::new());
         loop {
             let this = spared.as_ref().unwrap_or(self);
             match ask(this) {
-                Err(error) if error.is_corrupt_or_missing() => match this.without_corrupt(&error) {
-                    Some(less) => spared = Some(less),
-                    None => return Err(error),
-                },
+                Err(error) if error.is_corrupt_or_missing() => {
+                    match this.without_corrupt(&error, &mut corrupt) {
+                        Some(less) => spared = Some(less),
+                        None => return Err(error),
+                    }
+                }
                 done => return done,
             }
         }
     }
 
     /// A copy of this log without the segment that caused `error`, if other segments cover its
-    /// revisions after the base backup.
-    fn without_corrupt(&self, error: &Error) -> Option<Self> {
+    /// revisions after the base backup. `corrupt` collects the segments that were left out.
+    fn without_corrupt(&self, error: &Error, corrupt: &mut BTreeSet<String>) -> Option<Self> {
         let object = error.object()?;
         let is_it = |it: &&SegmentEntry| self.archive.store().full_name(&it.name) == object;
         let damaged = self.log.iter().find(is_it)?;
         let next = self.entry.header.facts.last.later(1)?;
+        let mut log = self.log.clone();
+        // A condensed listing may lack the inputs of a merged segment.
+        log.extend(self.unlisted_inputs(damaged).ok()?);
+        log.retain(|it| it.name != damaged.name && !corrupt.contains(&it.name));
+        corrupt.insert(damaged.name.clone());
         find_substitutes(
-            &self.log,
+            &log,
             &damaged.name,
             (damaged.first.max(next), damaged.last),
             EpochScope::SameEpoch,
         )?;
-        let log = self.log.iter().filter(|it| it.name != damaged.name).cloned().collect();
         Some(Self::new(self.archive, self.entry, log))
+    }
+
+    /// The unmerged segments within `merged` that this log does not have.
+    fn unlisted_inputs(&self, merged: &SegmentEntry) -> Result<Vec<SegmentEntry>, Error> {
+        let (erased, timeline) = (ErasedObjects::read(self.archive)?, self.entry.timeline());
+        let inventory = self.archive.inventory(std::iter::once(timeline))?;
+        let known: BTreeSet<_> = self.log.iter().map(|it| &it.name).collect();
+        let mut log = erased.readable_segments(&inventory, timeline);
+        log.retain(|it| {
+            let is_within = it.first >= merged.first && it.last <= merged.last;
+            is_within && (it.level, it.epoch) == (0, merged.epoch) && !known.contains(&it.name)
+        });
+        Ok(log)
     }
 
     /// The last revision restorable from this base backup. The backup's own revision if no log
@@ -533,9 +551,9 @@ impl<'a> LogAfterBase<'a> {
     /// The first base backup at or after revision `to`. `None` if there is none or it is corrupt.
     fn next_base(&self, to: Revision) -> Result<Option<Base>, Error> {
         let timeline = self.entry.header.facts.timeline;
-        let bases = self.archive.list()?.bases.into_iter();
-        let later = bases
-            .filter(|base| base.header.facts.timeline == timeline && base.header.facts.last >= to);
+        let mut later = self.archive.store().list(&names::bases(timeline))?;
+        later.retain(|base| names::parse_base(&base.name) >= Some(to));
+        let later = self.archive.read_base_headers(later)?.bases.into_iter();
         let first = later.min_by_key(|base| (base.header.facts.last, base.header.facts.index));
         match first.map(|entry| read_base(self.archive, &entry)).transpose() {
             Err(Error::Store(error)) => Err(error.into()),

@@ -215,16 +215,13 @@ impl Archive {
         timeline: TimelineId,
     ) -> Result<(Vec<ListedObject>, Vec<SegmentEntry>), Error> {
         let erased = ErasedObjects::read(self)?;
-        let inventory = self.inventory(std::iter::once(timeline))?;
-        let mut log = erased.readable_segments(&inventory, timeline);
+        let mut log = erased.readable_segments(&self.condensed_log([timeline])?, timeline);
         let merged = superseded(&log).into_iter().map(|it| it.0.name.clone());
         let merged: BTreeSet<String> = merged.collect();
         log.retain(|it| !it.is_empty() && !merged.contains(&it.name));
-        let prefix = names::packs(timeline);
-        let packs = inventory.packs.iter().filter(|(name, _)| name.starts_with(&prefix));
-        let packs = packs.filter(|(name, _)| !erased.contains(name));
-        let packs = packs.map(|(name, bytes)| ListedObject { name: name.clone(), bytes: *bytes });
-        Ok((packs.collect(), log))
+        let mut packs = self.store().list(&names::packs(timeline))?;
+        packs.retain(|it| it.name.ends_with(".pack") && !erased.contains(&it.name));
+        Ok((packs, log))
     }
 
     /// Reports segments that conflict at or before the revision of a version that was found.

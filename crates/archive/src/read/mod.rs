@@ -355,7 +355,7 @@ pub(crate) fn sources(
         ReadRange::Part(part) => matches!(part.kind, PartKind::Log { .. }).then_some(part.timeline),
         ReadRange::Tail(tail) => Some(tail.timeline),
     };
-    let inventory = archive.inventory(parts.iter().filter_map(of_log))?;
+    let inventory = archive.condensed_log(parts.iter().filter_map(of_log))?;
     let base = || archive.store().full_name(&entry.name);
     let mut sources = Vec::new();
     for (number, part) in parts.iter().enumerate() {

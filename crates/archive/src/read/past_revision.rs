@@ -137,7 +137,7 @@ impl Archive {
             matches!(part.kind, PartKind::Log { .. }) && Some(part.first.revision) == to.later(1)
         };
         let Some(part) = base.parts.iter().find(is_after) else { return Ok(None) };
-        let inventory = self.inventory(std::iter::once(part.timeline))?;
+        let inventory = self.condensed_log([part.timeline])?;
         let missing =
             |missing| Error::LogMissing { base: self.store().full_name(&entry.name), missing };
         let pieces = inventory.cover(part).map_err(missing)?;
@@ -165,7 +165,7 @@ impl Archive {
                 false => Err(damaged(FormatError::BodyMismatch)),
             };
         }
-        let inventory = self.inventory(std::iter::once(part.timeline))?;
+        let inventory = self.condensed_log([part.timeline])?;
         let pieces = inventory
             .cover(part)
             .map_err(|missing| Error::LogMissing { base: store.full_name(&entry.name), missing })?;

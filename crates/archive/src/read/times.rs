@@ -44,18 +44,19 @@ impl Archive {
         moment: Moment,
     ) -> Result<RevisionAtTime, Error> {
         let (base, facts) = (read_base(self, entry)?, &entry.header.facts);
+        let in_log = || base.parts.iter().filter(|it| matches!(it.kind, PartKind::Log { .. }));
+        let erased = ErasedObjects::read(self)?;
+        let inventory =
+            self.condensed_log(in_log().map(|it| it.timeline).chain([facts.timeline]))?;
         let mut segments: Vec<SegmentEntry> = Vec::new();
-        for part in base.parts.iter().filter(|it| matches!(it.kind, PartKind::Log { .. })) {
-            let inventory = self.inventory(std::iter::once(part.timeline))?;
+        for part in in_log() {
             let missing =
                 |missing| Error::LogMissing { base: self.store().full_name(&entry.name), missing };
             let pieces = inventory.cover(part).map_err(missing)?;
             segments.extend(pieces.into_iter().map(|piece| piece.segment.clone()));
         }
         segments.dedup();
-        let timeline = facts.timeline;
-        let erased = ErasedObjects::read(self)?;
-        let log = erased.live_segments(&self.inventory(std::iter::once(timeline))?, timeline);
+        let log = erased.live_segments(&inventory, facts.timeline);
         let RevisionAtTime { certain: seen, possible: perhaps } =
             resolve_time(self, (&segments, &log), moment)?;
         let has_all =

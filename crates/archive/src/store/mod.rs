@@ -29,6 +29,7 @@ mod response;
 mod retry;
 mod root;
 mod s3;
+mod skipping;
 mod staged;
 mod throttle;
 mod traffic;
@@ -56,10 +57,9 @@ use crate::format::header::Moment;
 use bytes::Bytes;
 use directory::DirectoryStore;
 use error::classify_error;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use keys::{PrefixedStore, object_path};
 use object_store::memory::InMemory;
-use object_store::path::Path;
 use object_store::{
     GetResult, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload,
 };
@@ -341,30 +341,13 @@ impl Store {
 
     /// The objects whose names begin with `folder/`, sorted by name.
     pub fn list(&self, folder: &str) -> Result<Vec<ListedObject>, StoreError> {
-        self.list_in(folder, None)
+        self.list_skipping(folder, None, |_| None)
     }
 
     /// Like [`Self::list`], but returns only names that sort after `after`, which must be inside
     /// `folder`. Many stores can skip the earlier names on the server.
     pub fn list_after(&self, folder: &str, after: &str) -> Result<Vec<ListedObject>, StoreError> {
-        self.list_in(folder, Some(&object_path(after)))
-    }
-
-    fn list_in(&self, folder: &str, after: Option<&Path>) -> Result<Vec<ListedObject>, StoreError> {
-        let (prefix, store) = (object_path(folder), &self.inner.store);
-        self.inner.check_root("listing", folder)?;
-        let listed = match after {
-            None => store.list(Some(&prefix)),
-            Some(after) => store.list_with_offset(Some(&prefix), after),
-        };
-        let listed = listed
-            .map_ok(|found| ListedObject { name: found.location.to_string(), bytes: found.size });
-        let listed: Result<Vec<_>, _> = self.runtime.block_on(listed.try_collect());
-        let mut listed = listed.map_err(|error| self.inner.listing_error(folder, &error))?;
-        // Folders that vanish with their mount would look as if they had been pruned.
-        self.inner.check_root("listing", folder)?;
-        listed.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(listed)
+        self.list_skipping(folder, Some(after), |_| None)
     }
 
     /// The time at which an object was created, by the store's clock.

@@ -408,3 +408,31 @@ fn segment_merged_after_prune_plan_is_kept() {
     plan.execute(&archive).unwrap();
     assert_eq!(log(), before);
 }
+
+/// Readers do not list most inputs of merged segments, but find them if those are corrupt.
+#[test]
+fn unlisted_inputs_replace_a_corrupt_merged_segment() {
+    let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
+    for _ in 0..1500 {
+        following.keyspace.write(&[("/key", false)], 10);
+        let written = following.follow();
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
+        advance(5000);
+        merge_due(&following, &mut merging);
+    }
+    let (archive, to) = (&following.saving.archive, revision(1200));
+    for name in segments(archive).iter().filter(|name| !name.contains("/log/0/")) {
+        let numbers: Vec<i64> = name.split('-').flat_map(str::parse).collect();
+        if (numbers[0]..=numbers[1]).contains(&to.get()) {
+            archive.store().remove(name).unwrap();
+            archive.store().create(name, vec![0; 5000]).unwrap();
+        }
+    }
+    let entry = archive.list().unwrap().bases.remove(0);
+    let log = archive.log_after(&entry).unwrap();
+    assert_eq!(log.last().get(), following.end);
+    let (base, tail) = log.plan_restore(read_base(archive, &entry).unwrap(), to).unwrap();
+    let mut records = BaseRecords::with_tail(archive, &entry, &base, Some(&tail)).unwrap();
+    let count = std::iter::from_fn(|| records.next_record().unwrap().map(drop)).count();
+    assert_eq!(count, following.keyspace.records.keys().filter(|it| it.0 <= to.get()).count());
+}

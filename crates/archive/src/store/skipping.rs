@@ -1,0 +1,71 @@
+//! Lists a folder without the ranges of names that the caller does not need.
+
+use super::{ListedObject, Store, StoreError, object_path};
+use futures_util::{StreamExt, TryStreamExt};
+
+/// Number of names in one response of S3 and Google Cloud Storage. Skipping costs a request, so it
+/// pays only where the next page would be requested anyway.
+const PAGE_LEN: usize = 1000;
+
+impl Store {
+    /// Like [`Self::list_after`], but calls `skip` with the last name of each page. If it returns a
+    /// later name, the listing continues after that name.
+    ///
+    /// Nothing is skipped in a directory, or in a store that does not list in the order of the
+    /// names, such as an S3 directory bucket.
+    pub(crate) fn list_skipping(
+        &self,
+        folder: &str,
+        after: Option<&str>,
+        mut skip: impl FnMut(&str) -> Option<String>,
+    ) -> Result<Vec<ListedObject>, StoreError> {
+        let (prefix, store) = (object_path(folder), &self.inner.store);
+        let start = |after: Option<&str>| match after {
+            None => store.list(Some(&prefix)).fuse(),
+            Some(after) => store.list_with_offset(Some(&prefix), &object_path(after)).fuse(),
+        };
+        self.inner.check_root("listing", folder)?;
+        let (mut rest, mut listed) = (start(after), Vec::<ListedObject>::new());
+        let mut is_ordered = self.inner.root.is_none();
+        while !rest.is_done() {
+            let page = rest.by_ref().take(PAGE_LEN);
+            let page = page.map_ok(|it| ListedObject { name: it.location.into(), bytes: it.size });
+            let page: Result<Vec<_>, _> = self.runtime.block_on(page.try_collect());
+            let page = page.map_err(|error| self.inner.listing_error(folder, &error))?;
+            is_ordered &= listed.last().into_iter().chain(&page).is_sorted_by_key(|it| &it.name);
+            if let Some(last) = page.get(PAGE_LEN - 1).filter(|_| is_ordered)
+                && let Some(next) = skip(&last.name).filter(|next| *next > last.name)
+            {
+                rest = start(Some(&next));
+            }
+            listed.extend(page);
+        }
+        // Folders that vanish with their mount would look as if they had been pruned.
+        self.inner.check_root("listing", folder)?;
+        listed.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(listed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count_with_skip(store: &Store) -> usize {
+        for number in 0..3 * PAGE_LEN {
+            store.create(&format!("log/{number:04}"), vec![1]).unwrap();
+        }
+        store.list_skipping("log", None, |_| Some("log/2899".to_owned())).unwrap().len()
+    }
+
+    #[test]
+    fn a_bucket_skips_after_a_page() {
+        assert_eq!(count_with_skip(&Store::memory().unwrap()), PAGE_LEN + 100);
+    }
+
+    #[test]
+    fn a_directory_skips_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(count_with_skip(&Store::scratch(directory.path()).unwrap()), 3 * PAGE_LEN);
+    }
+}
