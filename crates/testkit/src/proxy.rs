@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 /// The fault to inject once the server has sent the given number of bytes on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +17,9 @@ pub enum Fault {
     /// One bit is flipped, as by a faulty network card. The bit is in the first run of equal bytes
     /// after the offset, so that it hits payload and not protocol framing.
     FlipAfter(u64),
+    /// Each response takes this much longer, as from a distant server. Requests must be small,
+    /// because each read from the client is delayed.
+    Latency(Duration),
 }
 
 /// A run of this many equal bytes is assumed to be payload.
@@ -83,8 +87,12 @@ impl Shared {
                 else {
                     continue;
                 };
-                threads.spawn(|| pass(from_client, to_server, None));
-                threads.spawn(|| pass(server, client, Some(self.fault)));
+                let (request, response) = match self.fault {
+                    Fault::Latency(_) => (Some(self.fault), None),
+                    fault => (None, Some(fault)),
+                };
+                threads.spawn(move || pass(from_client, to_server, request));
+                threads.spawn(move || pass(server, client, response));
             }
             // Ends the threads, which wait for bytes.
             let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -107,6 +115,8 @@ fn close(stream: TcpStream) {
 fn pass(mut from: TcpStream, mut to: TcpStream, mut fault: Option<Fault>) {
     let mut buffer = vec![0; 64 << 10];
     let mut position = 0;
+    // Without this, the end of a message may wait for an acknowledgement.
+    let _ = to.set_nodelay(true);
     loop {
         let count = match from.read(&mut buffer) {
             Ok(0) => break,
@@ -121,6 +131,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, mut fault: Option<Fault>) {
             Some(Fault::StallAfter(limit)) if position > limit => return,
             Some(Fault::CutAfter(limit)) if position > limit => break,
             Some(Fault::FlipAfter(limit)) if position > limit && flip(bytes) => fault = None,
+            Some(Fault::Latency(latency)) => thread::sleep(latency),
             _ => {}
         }
         if to.write_all(bytes).is_err() {

@@ -30,6 +30,7 @@ mod salvage;
 mod series;
 mod targets;
 mod undo;
+mod week;
 
 use std::fs;
 use std::path::{self, PathBuf};
@@ -85,7 +86,7 @@ const PEER: &str = "etcd-3.6";
 const TABLE_SIZE: f64 = 1.6;
 
 /// The benchmarks that run without the others, and need few example programs or none.
-const OVERHEAD: [&str; 7] = [
+const OVERHEAD: [&str; 8] = [
     full_size::NAME,
     many_clusters::NAME,
     hash_checks::NAME,
@@ -93,6 +94,7 @@ const OVERHEAD: [&str; 7] = [
     resident::NAME,
     salvage::NAME,
     undo::NAME,
+    week::NAME,
 ];
 
 const BENCHMARKS: &str = "docs/internals/benchmarks.md";
@@ -198,7 +200,7 @@ fn programs(request: &Request) -> Result<Programs> {
     let needs = |part: &str| request.only.iter().any(|only| only == part);
     let is_unused = |name: &str| match name {
         "fill" if needs(salvage::NAME) || needs(full_size::NAME) => false,
-        "kubernetes" | "a_log" if needs(undo::NAME) => false,
+        "kubernetes" | "a_log" if needs(undo::NAME) || needs(week::NAME) => false,
         _ => request.is_overhead_only(),
     };
     let example = |package, name: &str| -> Result<String> {
@@ -288,6 +290,9 @@ impl Bench<'_> {
         }
         if self.wants(undo::NAME) {
             self.undo(&mut found)?;
+        }
+        if self.wants(week::NAME) {
+            self.week(&mut found)?;
         }
         if self.wants(many_clusters::NAME) {
             found(self.many_clusters()?);

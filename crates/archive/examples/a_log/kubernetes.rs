@@ -11,10 +11,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// The default flush interval of capture, in milliseconds.
-const FLUSH: i64 = 5_000;
+pub(crate) const FLUSH: i64 = 5_000;
 /// The time span of one JSON file, in milliseconds.
 const FILE: i64 = 20_000;
-const MINUTE: i64 = 60_000;
+pub(crate) const MINUTE: i64 = 60_000;
 
 /// The size of a set of updates in each format.
 #[derive(Default)]
@@ -71,7 +71,7 @@ pub(crate) fn run(
 }
 
 /// Splits a file into record values in etcd's encoding, each prefixed by a 4-byte length.
-fn split(mut bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, Failure> {
+pub(crate) fn split(mut bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, Failure> {
     let mut records = Vec::new();
     while let Some((len, rest)) = bytes.split_first_chunk::<4>() {
         let len = u32::from_le_bytes(*len) as usize;

@@ -12,15 +12,18 @@
 //!   without the checksum.
 //! - `a_log DIRECTORY --encrypted-kubernetes IDENTITY FILE...` does the same for an encrypted archive,
 //!   without the JSON.
+//! - `a_log DIRECTORY --week IDENTITY FILE...` writes a week that ends now; see [`week`].
+//! - `a_log DIRECTORY --upload URL ENDPOINT` copies every file to a bucket, also those marked for deletion.
 
 mod kubernetes;
 mod merged;
+mod week;
 
 use merged::Merged;
-use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::format::{ObjectId, TimelineId};
 use rekindle_archive::{
-    Archive, BaseRequest, Change, Identity, LogWriter, PendingSegment, SegmentBuilder,
+    Archive, BaseRequest, Change, Identity, JournalView, LogWriter, PendingSegment, SegmentBuilder,
     SnapshotOrigin, SourceMember, Store, WriteProgress, prepare_base,
 };
 use rekindle_bolt::{BulkWriter, Layout};
@@ -62,6 +65,14 @@ fn main() -> Result<(), Failure> {
             println!("{}", kubernetes::run(&archive, tempfile::tempdir()?.path(), minutes, false)?);
             Ok(())
         }
+        [directory, flag, identity, minutes @ ..] if flag == "--week" => {
+            let identities = Identity::parse_file(&std::fs::read_to_string(identity)?)?;
+            let archive = Archive::open(Store::scratch(Path::new(directory))?)?;
+            let spool = tempfile::tempdir_in(format!("{directory}/.."))?;
+            println!("{}", week::run(&archive.with_identities(&identities)?, spool.path(), minutes)?);
+            Ok(())
+        }
+        [directory, flag, url, endpoint] if flag == "--upload" => week::upload(directory, url, endpoint),
         [directory, keys, updates, flag @ ..] if flag.is_empty() || flag == ["--registry"] => {
             let prefix = if flag.is_empty() { PREFIX } else { "/registry/configmaps/bench/" };
             let append = |writer: &mut LogWriter, cut: &PendingSegment| Ok(writer.append(cut, cut.state_at).map(drop)?);
@@ -86,19 +97,44 @@ println!("{objects}");
 
 /// Writes a base backup with `keys` keys. Returns a log writer and the next revision.
 fn start(archive: &Archive, prefix: &str, keys: i64) -> Result<(LogWriter, Revision), Failure> {
+    let record = |number| {
+        let (key, value, at) = (name(prefix, number), value(number), number + 2);
+        let (create_revision, mod_revision) = (at, at);
+        let kv = KeyValue {
+            key: &key,
+            value: &value,
+            create_revision,
+            mod_revision,
+            version: 1,
+            lease: 0,
+        };
+        (at, kv.to_bytes())
+    };
+    let backend = backend((0..keys).map(record), keys, None)?;
+    let timeline = save(archive, &backend, Moment(0), None)?;
+    let writer = archive.claim(timeline, ObjectId([7; 16]), "bench", Moment(1))?;
+    Ok((writer, revision(keys + 2)?))
+}
+
+/// Saves a database as a base backup, and returns its timeline.
+fn save(
+    archive: &Archive,
+    backend: &Backend<Vec<u8>>,
+    state_at: Moment,
+    local: Option<(&Path, &JournalView)>,
+) -> Result<TimelineId, Failure> {
     let origin = SnapshotOrigin {
         cluster: CLUSTER,
         member: MEMBER,
         etcd_version: "3.6.16".to_owned(),
-        state_at: Moment(0),
+        state_at,
         is_linearizable: true,
     };
     let progress = WriteProgress { bytes_done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
-    let now = || Moment(1);
-    let request = BaseRequest::new(archive, &origin, &now, progress);
-    let base = prepare_base(&request, &backend(prefix, keys)?)?.publish(now())?;
-    let writer = archive.claim(base.facts.timeline, ObjectId([7; 16]), "bench", now())?;
-    Ok((writer, revision(keys + 2)?))
+    let (now, (table_dir, journal)) = (|| Moment(state_at.0 + 1), local.unzip());
+    let request =
+        BaseRequest { table_dir, journal, ..BaseRequest::new(archive, &origin, &now, progress) };
+    Ok(prepare_base(&request, backend)?.publish(now())?.facts.timeline)
 }
 
 /// Keys are updated, one after the other.
@@ -130,26 +166,24 @@ fn updates_of(
     Ok(writer)
 }
 
-/// A database of keys of one version each.
-fn backend(prefix: &str, keys: i64) -> Result<Backend<Vec<u8>>, Failure> {
+/// A database of these records, each with its revision.
+fn backend(
+    records: impl Iterator<Item = (i64, impl AsRef<[u8]>)>,
+    index: i64,
+    compacted: Option<Revision>,
+) -> Result<Backend<Vec<u8>>, Failure> {
     let mut writer = BulkWriter::new(Vec::new(), Layout::new(PAGE, PAGE).ok_or("a page size")?)?;
     let mut bucket = writer.bucket(schema::KEY)?;
-    for number in 0..keys {
-        let (key, value) = (name(prefix, number), value(number));
-        let revision = revision(number + 2)?;
-        let kv = KeyValue {
-            key: &key,
-            value: &value,
-            create_revision: revision.get(),
-            mod_revision: revision.get(),
-            version: 1,
-            ..KeyValue::default()
-        };
-        bucket.put(&RecordKey::first_of(revision).to_bytes(), &kv.to_bytes())?;
+    for (at, record) in records {
+        bucket.put(&RecordKey::first_of(revision(at)?).to_bytes(), record.as_ref())?;
     }
     writer = bucket.finish()?;
     let mut bucket = writer.bucket(schema::META)?;
-    bucket.put(schema::meta::CONSISTENT_INDEX, &keys.to_be_bytes())?;
+    bucket.put(schema::meta::CONSISTENT_INDEX, &index.to_be_bytes())?;
+    if let Some(compacted) = compacted.map(|it| RecordKey::first_of(it).to_bytes()) {
+        bucket.put(schema::meta::FINISHED_COMPACTION, &compacted)?;
+        bucket.put(schema::meta::SCHEDULED_COMPACTION, &compacted)?;
+    }
     bucket.put(schema::meta::TERM, &TERM.0.to_be_bytes())?;
     let finished = bucket.finish()?.finish()?;
     let mut bytes = finished.out;

@@ -8,10 +8,10 @@ use rekindle_archive::{
 };
 use std::path::Path;
 
-const DAY: i64 = 24 * 60 * 60_000;
+pub(crate) const DAY: i64 = 24 * 60 * 60_000;
 
 pub(crate) struct Merged {
-    journal: Journal,
+    pub(crate) journal: Journal,
     merging: MergeScheduler,
 }
 
