@@ -93,14 +93,15 @@ impl Marks {
         }
     }
 
-    /// The release line that the cluster ran: the newer of the schema and the cluster version.
+    /// The release line that the cluster ran: the newer of the storage and the cluster version.
     /// `None` if neither identifies it, because all lines up to 3.4 have the same schema.
     #[must_use]
     pub fn written_by(&self) -> Option<Line> {
         let format = Some(self.format()).filter(|line| *line > Line::V3_4);
         // Every cluster starts at version 3.0, until its members have agreed on their own.
         let cluster = self.cluster.map(Version::line).filter(|line| line.minor > 0);
-        format.max(cluster)
+        // A restore stores a term, which is all that marks the schema of 3.5, and 3.4 ignores it.
+        cluster.filter(|_| self.storage.is_none()).or(format.max(cluster))
     }
 
     /// Whether etcd of release line `line` starts on a data directory restored from this database.
@@ -212,6 +213,7 @@ mod tests {
         };
         use Boots::{No, Unsupported, Yes};
         assert_eq!(boots(marks("", "3.4.0", false)), [Yes; 4]);
+        assert_eq!(boots(marks("", "3.4.0", true)), [Yes; 4]);
         assert_eq!(boots(marks("", "3.5.0", true)), [Unsupported, Yes, Yes, Yes]);
         assert_eq!(boots(marks("3.6.0", "3.6.0", true)), [Unsupported, Unsupported, Yes, Yes]);
         assert_eq!(boots(marks("3.7.0", "3.7.0", true)), [Unsupported, Unsupported, No, Yes]);

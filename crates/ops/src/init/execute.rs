@@ -29,6 +29,7 @@ pub(super) struct SetupOutcome {
 #[derive(Deserialize)]
 pub(super) struct SaveOutput {
     pub revision: i64,
+    timeline: String,
 }
 
 pub(super) fn execute(
@@ -46,7 +47,7 @@ pub(super) fn execute(
     plan.files.iter().try_for_each(PlannedFile::write)?;
 
     let place = plan.location.to_string();
-    let mut backup = None;
+    let mut backup: Option<SaveOutput> = None;
     if plan.takes_backup {
         let fingerprint = format!("--fingerprint={}", archive.fingerprint());
         let mut save = vec!["save", place.as_str(), "--write-out=json"];
@@ -59,7 +60,9 @@ pub(super) fn execute(
     }
     let has_host_files = plan.saves_host_files() && save_host_files(context, plan)?;
     if plan.verifies {
-        let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
+        // After restores and rollbacks, `latest` alone may match several clusters.
+        let timeline = backup.as_ref().map(|it| format!("{}:", it.timeline)).unwrap_or_default();
+        let verify = ["archive", "verify", &format!("{place}@{timeline}latest"), "--level=proven"];
         run_step(context, plan, "verification of the backup", &verify, Stdio::inherit())?;
     }
     run_step(

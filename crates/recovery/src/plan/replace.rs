@@ -45,6 +45,8 @@ pub(crate) struct ReplaceInputs {
     pub members: Vec<ListedMember>,
     /// IDs of the available members.
     pub serving: BTreeSet<u64>,
+    /// Name of the member to replace.
+    pub name: String,
     /// Peer URLs of the member to replace.
     pub peer_urls: Vec<String>,
     /// The contents of the data directory of the member to replace.
@@ -93,6 +95,8 @@ pub(crate) enum Refusal {
     },
     /// etcd would not add the new member, because the voter with this ID is down too.
     OtherVoterDown(u64),
+    /// The member with this ID is down, and has the same name at another address.
+    NameTaken(u64),
 }
 
 impl ReplaceInputs {
@@ -112,6 +116,11 @@ impl ReplaceInputs {
         let fenced = self.data_dir == DataDirState::Fenced;
         let aside_or = |step| if fenced { step } else { ReplaceStep::Fence };
         let Some(listed) = self.listed_member() else {
+            let mut down = self.members.iter().filter(|it| !self.serving.contains(&it.id));
+            if let Some(old) = down.find(|it| it.name == self.name) {
+                self.check_membership_changes(Some(old.id))?;
+                return Err(Refusal::NameTaken(old.id));
+            }
             self.check_membership_changes(None)?;
             return Ok(aside_or(ReplaceStep::AddLearner));
         };
@@ -216,6 +225,7 @@ mod tests {
         ReplaceInputs {
             members,
             serving,
+            name: listed(OWN_ID).name,
             peer_urls,
             data_dir: local,
             is_running: false,
@@ -243,6 +253,15 @@ mod tests {
             let expected = is_refused.then_some(Refusal::OtherVoterDown(5));
             assert_eq!(inputs.plan().err(), expected, "{version}");
         }
+    }
+
+    #[test]
+    fn a_member_at_a_new_address_joins_only_after_its_old_entry_is_removed() {
+        let peer_urls = vec!["http://new:2380".to_owned()];
+        let mut inputs = ReplaceInputs { peer_urls, ..situation(DataDirState::Empty) };
+        assert_eq!(inputs.plan(), Err(Refusal::NameTaken(OWN_ID)));
+        inputs.members.pop();
+        assert!(inputs.plan().is_ok());
     }
 
     #[test]

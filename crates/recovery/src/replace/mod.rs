@@ -248,6 +248,7 @@ impl Replacement<'_> {
         Ok(ReplaceInputs {
             members: members.collect(),
             serving: serving.filter_map(|member| member.id).collect(),
+            name: self.local.name.clone(),
             peer_urls: self.local.peer_urls.clone(),
             data_dir,
             is_running,
@@ -510,6 +511,15 @@ impl Replacement<'_> {
                     ", then replace both members, one after the other"
                 ))
             }
+            Refusal::NameTaken(id) => Failure::refused(format!(
+                "cannot replace {name}: the cluster lists member {id:x} with this name at another \
+                 address"
+            ))
+            .remedy(advice!(
+                "if this host replaces that one, remove it with ",
+                self.remove_command(id).purpose(Action::MemberRemove.purpose()),
+                ", then run this command again"
+            )),
             Refusal::NoQuorum { serving, quorum } => {
                 let remedy = remedy![
                     "restart the crashed members that have intact data first. If that is not \
@@ -589,8 +599,8 @@ impl Replacement<'_> {
         let own = log.and_then(|log| data_dir::wal_metadata(&log)).map(|found| found.member.0);
         if !self.members()?.iter().any(|member| Some(member.id) == own) {
             let message = format!(
-                "{name}: cannot roll back, because the old member has already been removed from \
-                 the cluster. Its data is in {}",
+                "{name}: cannot roll back, because {} has no data of a member that the cluster \
+                 still lists",
                 aside.display()
             );
             return Err(Failure::refused(message).remedy(self.advise(&remedy![
