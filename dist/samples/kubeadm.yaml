@@ -1,5 +1,6 @@
 # A kubeadm control-plane node. Use the same file on every node: endpoints and certificates are read from the local etcd manifest.
 # Under systemd, the agent needs access to files that only root can read. See dist/systemd/rekindle.service.
+# The nodes have no private key. Run prune, a daily verify and drill on a separate host that has one.
 #
 #   rekindle archive init s3://backup/etcd --endpoint-url https://minio.example:9000 --recipient age1... --recipient age1...
 clusters:

@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-/// Interval for polling whether the process is running.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval for polling a silent process. Its exit is noticed at once, because its output ends.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval for polling a process whose output has ended.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum and maximum delay before a restart. The maximum lets the alert about a process that
 /// cannot start end within a minute after the cause.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -143,7 +145,7 @@ fn forward_output(
                 command.on_line(&line);
             }
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => _ = context.stop.wait(POLL_INTERVAL),
+            Err(RecvTimeoutError::Disconnected) => _ = context.stop.wait(EXIT_POLL_INTERVAL),
         }
     }
 }

@@ -82,6 +82,8 @@ pub struct Verdict {
     pub points: Vec<PointResult>,
     /// The number of member hashes that match the archived data.
     pub matching_witnesses: usize,
+    /// The highest revision of those hashes. No member hash confirms later revisions.
+    pub newest_witness: Revision,
     /// The number of member hashes of the verified timelines whose state the verified restore
     /// points cannot reproduce. They neither pass nor fail.
     pub incomparable_witnesses: usize,

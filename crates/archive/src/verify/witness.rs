@@ -39,7 +39,10 @@ pub(super) fn compare(
         let mut known = BTreeMap::new();
         for entry in entries.into_iter().filter(|entry| Some(entry.facts.last) == newest) {
             match check(archive, base, entry, (&mut known, progress))? {
-                WitnessOutcome::Agrees => verdict.matching_witnesses += 1,
+                WitnessOutcome::Agrees => {
+                    verdict.matching_witnesses += 1;
+                    verdict.newest_witness = verdict.newest_witness.max(entry.facts.last);
+                }
                 WitnessOutcome::Unknown => verdict.incomparable_witnesses += 1,
                 WitnessOutcome::Contradicts { said: reported, got } => {
                     verdict.findings.push(contradiction(entry, reported, got));

@@ -5,9 +5,20 @@ use rekindle_archive::format::segment::Compaction;
 use rekindle_client::{Error, Header, Member};
 use rekindle_etcd::Revision;
 use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Interval between two polls. A restore contains at most this much more history than the cluster had.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The additional delay in an idle cluster, where these polls would be most of capture's work.
+const IDLE_DELAY: Duration = Duration::from_secs(5);
+
+/// Waits until the next poll is due. Takes and returns the time of the last known change.
+pub(super) async fn wait_for_poll(changed: &Notify, changed_at: Instant) -> Instant {
+    sleep(POLL_INTERVAL).await;
+    let delay = if changed_at.elapsed() < super::IDLE_AFTER { Duration::ZERO } else { IDLE_DELAY };
+    timeout(delay, changed.notified()).await.map_or(changed_at, |()| Instant::now())
+}
 
 /// Returns the member's compaction if it is above `known`, with the header of the last response.
 pub(super) async fn find_newer_compaction(

@@ -155,10 +155,15 @@ impl MemberTracker {
         Some(lines.collect::<BTreeSet<_>>().into_iter().collect())
     }
 
-    /// Queries every endpoint for its cluster ID.
-    pub(super) async fn poll_cluster_ids(&self) {
+    /// Queries every endpoint for its cluster ID. Returns the cluster's version, which is the lowest
+    /// minor version of its members.
+    pub(super) async fn poll_cluster_ids(&self) -> Option<String> {
         let all = Arc::clone(&self.discovered().all);
-        self.apply_statuses(&all, &query_statuses(&all).await);
+        let answers = query_statuses(&all).await;
+        self.apply_statuses(&all, &answers);
+        let statuses = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
+        let own = statuses.filter(|status| self.is_captured_cluster(status.header));
+        own.map(|status| Vec::from_iter(status.version.split('.').take(2)).join(".")).min()
     }
 
     /// Updates the known endpoints and the captured cluster from the endpoints' status responses.

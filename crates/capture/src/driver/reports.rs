@@ -117,7 +117,9 @@ impl Driver {
     fn on_members(&mut self, members: Option<String>) -> bool {
         let Some(members) = members else { return false };
         let before = self.membership.replace(members.clone()).or_else(|| self.journal.members());
-        before.is_some_and(|before| before != members)
+        // The journal of an earlier release has no members, and the next base backup may be a day away.
+        let is_unknown = self.journal.newest().is_some() && !self.machine.has_pending_bases();
+        before.map_or(is_unknown && self.has_early_bases, |before| before != members)
     }
 
     fn is_base_due_early(&mut self, is_auth_unseen: bool) -> bool {

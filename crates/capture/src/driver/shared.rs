@@ -66,7 +66,7 @@ pub(super) enum WorkerReport {
     Auth(AuthState),
     /// A poll of the cluster has ended.
     Polled {
-        /// A description of the members, unless they are unknown or have just changed.
+        /// A description of the members and their version, unless they are unknown or have just changed.
         members: Option<String>,
         /// Whether the cluster answers, but has never reported its authentication status.
         is_auth_unseen: bool,

@@ -16,8 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::Runtime;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 /// Timeout for one read from the watch. Progress requests interrupt the read.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -91,7 +92,7 @@ impl Watcher {
             from,
             max_lag_revisions: self.max_lag_revisions + said_again,
         };
-        let sender = WatchSender { watch, watch_tx: self.watch_tx.clone() };
+        let sender = WatchSender { watch, watch_tx: self.watch_tx.clone(), changed: Notify::new() };
         let reports = self.reports.clone();
         let task = runtime.spawn(async move {
             let ended = tokio::select! {
@@ -139,8 +140,8 @@ impl Watcher {
             let (mut known, mut answered, mut told) = (None, None, false);
             let mut previous_members = None;
             loop {
-                members.poll_cluster_ids().await;
-                let listed = members.refresh().await;
+                let version = members.poll_cluster_ids().await;
+                let listed = members.refresh().await.zip(version).map(|(list, it)| list + &it);
                 let client = members.client();
                 // A lagging member does not report its own lag.
                 let agreed = client.header().await;
@@ -240,10 +241,15 @@ fn auth_after_rejection(answered: Option<AuthState>) -> AuthState {
 struct WatchSender {
     watch: u64,
     watch_tx: mpsc::Sender<WorkerReport>,
+    /// Notified when the watch delivers changes.
+    changed: Notify,
 }
 
 impl WatchSender {
     async fn send(&self, said: WatchUpdate) {
+        if matches!(said, WatchUpdate::Changes { .. }) {
+            self.changed.notify_one();
+        }
         // The receiver is gone only when capture ends.
         let _ = self
             .watch_tx
@@ -306,9 +312,9 @@ async fn report_compactions(
     member_index: &AtomicUsize,
     sender: &WatchSender,
 ) -> Infallible {
-    let mut known = Revision::default();
+    let (mut known, mut changed_at) = (Revision::default(), Instant::now());
     loop {
-        tokio::time::sleep(compactions::POLL_INTERVAL).await;
+        changed_at = compactions::wait_for_poll(&sender.changed, changed_at).await;
         let client = members.client();
         let watched = member_index.load(Ordering::Relaxed).checked_rem(client.members().len());
         let Some(member) = watched.and_then(|index| client.members().get(index)) else { continue };

@@ -253,8 +253,9 @@ fn member_hashes_line(verdict: &Verdict) -> String {
             "none compared; verification relies on the comparison with each base backup".to_owned()
         }
         count => format!(
-            "the archive matches {} HashKV value(s) reported by etcd members",
-            group_digits(count)
+            "the archive matches {} HashKV value(s) reported by etcd members, up to revision {}",
+            group_digits(count),
+            verdict.newest_witness
         ),
     };
     if verdict.incomparable_witnesses > 0 {

@@ -41,6 +41,9 @@ fn describe_job(cluster: &Cluster, job: &Job) -> String {
     if !job.location.is_empty() {
         text += &format!(", {}", job.location);
     }
+    if job.name == "base" && cluster.capture.bases == rekindle_config::Capture::AUTO {
+        text += "\nauto: also after about 3 million revisions, and hourly on etcd 3.4";
+    }
     text + &drill_note(cluster, &job.name).unwrap_or_default()
 }
 

@@ -205,7 +205,7 @@ fn parse_base_interval(text: &str) -> Result<BaseInterval, String> {
     if text == rekindle_config::Capture::AUTO {
         return Ok(BaseInterval::Auto);
     }
-    parse_duration(text).map(BaseInterval::Every)
+    parse_duration(text).map(BaseInterval::Every).map_err(|error| format!("{error}; or use auto"))
 }
 
 fn build_settings(args: &CaptureArgs) -> Result<CaptureSettings, Failure> {
