@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 /// Starts a host whose etcd has the key `/app/a`. The functions stand in for its service manager.
 const HOST: &str = r#"
 for directory in /etc /var/lib /mnt; do mount -t tmpfs tmpfs $directory; done
-ip link set lo up; hostname node-1; mkdir /mnt/rescue
+ip link set lo up; hostname node-1
 cat >/etc/etcd.env <<END
 ETCD_NAME=node-1
 ETCD_DATA_DIR=/var/lib/etcd
@@ -101,6 +101,7 @@ fn etcd_will_not_start() {
     let [salvage, restore_salvaged] = commands("If the database is corrupt");
     run_on_host(&format!(
         "
+rekindle init archive --yes --listen=off
 stop; for file in /var/lib/etcd/member/wal/*.wal; do printf 'not a WAL record' | dd of=$file conv=notrunc; done
 fails_to_start
 {copy}
