@@ -245,6 +245,8 @@ impl Bench<'_> {
         if self.request.is_overhead_only() {
             return Ok(report::findings(&self.overhead(size)?).join("\n"));
         }
+        // These come first, because the largest of them needs the most free space.
+        let overhead = self.overhead(size)?;
         let source = self.store.plain(size)?;
         let restored = self.runner.restored_bytes(&self.maker(&source).restore())?;
         let mut outcomes = self.table(&source, size, restored)?;
@@ -252,7 +254,7 @@ impl Bench<'_> {
         outcomes.extend(archives.outcomes);
         outcomes.extend(self.looking(&source, size)?);
         outcomes.extend(self.importing()?);
-        let followed = [self.following(&source)?, self.overhead(size)?].concat();
+        let followed = [self.following(&source)?, overhead].concat();
         let (minutes, levels) = (self.minutes()?, self.levels()?);
         let requests = archives.requests;
         let table = Table { source, restored, outcomes, requests, followed, minutes, levels };
@@ -274,6 +276,15 @@ impl Bench<'_> {
             eprintln!("{finding}");
             findings.push(finding);
         };
+        if self.wants(week::NAME) {
+            self.week(&mut found)?;
+        }
+        if self.wants(many_clusters::NAME) {
+            found(self.many_clusters()?);
+        }
+        if self.wants(full_size::NAME) {
+            self.full_size(size, &mut found)?;
+        }
         if self.wants(hash_checks::NAME) {
             self.hash_checks(size, &mut found)?;
         }
@@ -290,15 +301,6 @@ impl Bench<'_> {
         }
         if self.wants(undo::NAME) {
             self.undo(&mut found)?;
-        }
-        if self.wants(week::NAME) {
-            self.week(&mut found)?;
-        }
-        if self.wants(many_clusters::NAME) {
-            found(self.many_clusters()?);
-        }
-        if self.wants(full_size::NAME) {
-            self.full_size(size, &mut found)?;
         }
         Ok(findings)
     }

@@ -18,15 +18,15 @@ pub const NAME: &str = "busy week";
 pub const SECTION: Section = Section {
     title: "A busy week on S3",
     method: "An encrypted archive holds a week, merged and pruned with the agent's defaults, just before its daily prune. \
-             The first four hours have the load of 1,000 nodes. After them, each flush has one update, so the archive \
+             The first five hours have the load of 1,000 nodes. After them, each flush has one update, so the archive \
              has a busy cluster's number of objects but not its size. MinIO keeps them in memory and shares the cores. \
              A proxy adds 20 ms to each request. The time is that of `restore --dry-run`.",
     columns: &["Point", "Objects", "Plan", "Requests", "Listings among them"],
 };
 
 const NODES: &str = "1000";
-/// Minutes of full load. They fill a segment of the last merge level.
-const BUSY_MINUTES: u64 = 240;
+/// Minutes of full load. They fill a segment of the last merge level, and exceed what a plan scans for lost changes.
+const BUSY_MINUTES: u64 = 300;
 const LATENCY: Duration = Duration::from_millis(20);
 const SECONDS_MAX: f64 = 2.0;
 
