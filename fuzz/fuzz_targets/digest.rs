@@ -3,7 +3,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rekindle_etcd::digest::{DIGEST_BYTES, DigestFault, Sha256Digest, SnapshotDigest, has_digest};
+use rekindle_datadir::SnapshotDigest;
+use rekindle_etcd::digest::{DIGEST_BYTES, DigestFault, Sha256Digest, has_digest};
 
 fuzz_target!(|bytes: &[u8]| {
     let Some((sizes, file)) = bytes.split_first_chunk::<4>() else { return };

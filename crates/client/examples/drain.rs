@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rekindle_client::{Client, Config};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 /// Bytes that a thread gets at once, and so many times these may wait for it.
 const BATCH: usize = 2 << 20;
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let begin = Instant::now();
     let (takers, threads): (Vec<_>, Vec<_>) = match std::env::args().nth(2) {
         Some(file) => {
-            let (mut digest, mut file) = (Sha256::new(), File::create(file)?);
+            let (mut digest, mut file) = (Context::new(&SHA256), File::create(file)?);
             let digesting = taker(move |bytes| {
                 digest.update(bytes);
                 Ok(())

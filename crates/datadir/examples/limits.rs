@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
 
-use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_datadir::SnapshotDigest;
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// As large as it helps, and small enough for a core's cache.

@@ -10,6 +10,7 @@
 //! directory is installed only when it is complete and durable. etcd cannot start while old and new
 //! files are mixed.
 
+mod digest;
 mod disk;
 mod error;
 mod fence;
@@ -24,6 +25,7 @@ mod snapshot;
 mod source;
 mod swap;
 
+pub use digest::SnapshotDigest;
 pub use disk::{Disk, Identity, Lock, NewFile, Stat};
 pub use error::Error;
 pub use fence::{Fence, Fenced, fence_at};

@@ -4,6 +4,7 @@
 //! FUSE mounts accept that order, but may refuse to read a file that is open for writing or has an
 //! exclusive lock. Links, locks and file modes are optional.
 
+use crate::SnapshotDigest;
 use crate::disk::{Disk, NewFile};
 use crate::error::{At, Error};
 use crate::files::Files;
@@ -12,7 +13,7 @@ use crate::real::RealDisk;
 use crate::restore::{Progress, ProgressWriter};
 use crate::source::FileSource;
 use rekindle_bolt::{Layout, ReadAt};
-use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
+use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Bump, Source, copy};
 use rekindle_os::directory::{Directory, Owner, split};
 use rekindle_os::fs::{close, is_unsupported};

@@ -1,7 +1,7 @@
 //! Snapshots for the tests of workflows.
 
 use rekindle_bolt::{BulkWriter, Layout};
-use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_datadir::SnapshotDigest;
 use rekindle_etcd::{KeyValue, RecordKey, Revision, schema};
 
 /// The value of every key in [`snapshot`].

@@ -3,7 +3,7 @@
 
 use crate::harness::{exits, rekindle};
 use rekindle_bolt::{BulkWriter, Layout};
-use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_datadir::SnapshotDigest;
 use rekindle_etcd::{KeyValue, RecordKey, Revision, schema};
 use serde_json::Value;
 use std::fs;

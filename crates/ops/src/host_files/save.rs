@@ -20,7 +20,7 @@ use jiff::Timestamp;
 use rekindle_archive::Archive;
 use rekindle_archive::format::files::HostFilesBackup;
 use rekindle_archive::format::header::Moment;
-use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_datadir::SnapshotDigest;
 use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, set_private_umask, write_atomic};
 use rekindle_protocol::exit::Code;

@@ -13,9 +13,9 @@ use crate::source::{Source, SourceKind, read_wal};
 use crate::text::format_bytes;
 use rekindle_bolt::{Layout, check};
 use rekindle_datadir::{
-    Disk, Job, Place, Progress, RealDisk, Restored, Target, check_target, restore,
+    Disk, Job, Place, Progress, RealDisk, Restored, SnapshotDigest, Target, check_target, restore,
 };
-use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
+use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Plan, Request, SourceFacts, default_token, plan};
 use rekindle_etcd::{Backend, Facts, wal};
 use rekindle_protocol::exit::Code;

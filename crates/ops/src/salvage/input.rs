@@ -11,7 +11,7 @@ use crate::source::{
 };
 use rekindle_archive::{BaseRecords, Location};
 use rekindle_bolt::{Pair, ReadAt};
-use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_datadir::SnapshotDigest;
 use rekindle_etcd::salvage::{Checksum, OpenRecords};
 use rekindle_etcd::{RaftIndex, Records, RecordsFault};
 use rekindle_os::advice;

@@ -3,7 +3,8 @@
 use super::{Source, SourceKind};
 use crate::error::Failure;
 use rekindle_bolt::{Db, ReadAt};
-use rekindle_etcd::digest::{DIGEST_BYTES, SnapshotDigest};
+use rekindle_datadir::SnapshotDigest;
+use rekindle_etcd::digest::DIGEST_BYTES;
 use rekindle_etcd::header::{HEAD_BYTES, LeadingBytes};
 use rekindle_os::command::quote_for_display;
 use rekindle_protocol::exit::Code;

@@ -21,7 +21,7 @@ use rekindle_archive::Archive;
 use rekindle_archive::points::{Catalog, CurrentBackups};
 use rekindle_client::MemberInfo;
 use rekindle_config::Cluster;
-use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_datadir::SnapshotDigest;
 use rekindle_ops::access::archive::{
     open_archive_at, open_configured, try_open_archive_or_snapshot,
 };
