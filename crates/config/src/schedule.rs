@@ -14,9 +14,9 @@ use std::time::Duration;
 /// Minimum interval of an `@every` schedule.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Number of slots sampled to find the shortest interval. It covers one hour of a schedule that
-/// fires every second.
-const SAMPLED_SLOTS: usize = 3601;
+/// Number of slots sampled to find the shortest interval. It covers every value of a cron field, and
+/// the step to the next cycle. Each job's process samples the schedules of all clusters.
+const SAMPLED_SLOTS: usize = 62;
 
 /// A recurring schedule: a fixed interval or a cron expression.
 #[derive(Clone, Debug)]
