@@ -40,6 +40,8 @@ struct Shared {
     stopping: AtomicBool,
     /// Both ends of every connection, to be closed at the end.
     open: Mutex<Vec<TcpStream>>,
+    /// The first line of each request that was delayed.
+    requests: Mutex<Vec<String>>,
 }
 
 impl Proxy {
@@ -49,8 +51,13 @@ impl Proxy {
         let server = authority.parse().expect("an address and port");
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = listener.local_addr().expect("it is bound");
-        let shared =
-            Shared { server, fault, stopping: AtomicBool::new(false), open: Mutex::default() };
+        let shared = Shared {
+            server,
+            fault,
+            stopping: AtomicBool::new(false),
+            open: Mutex::default(),
+            requests: Mutex::default(),
+        };
         let shared = Arc::new(shared);
         let acceptor = Arc::clone(&shared);
         let acceptor = thread::spawn(move || acceptor.accept(&listener));
@@ -60,6 +67,11 @@ impl Proxy {
     /// Its URL.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
+    }
+
+    /// The first line of each request that [`Fault::Latency`] has delayed since the last call.
+    pub fn take_requests(&self) -> Vec<String> {
+        std::mem::take(&mut self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -91,8 +103,8 @@ impl Shared {
                     Fault::Latency(_) => (Some(self.fault), None),
                     fault => (None, Some(fault)),
                 };
-                threads.spawn(move || pass(from_client, to_server, request));
-                threads.spawn(move || pass(server, client, response));
+                threads.spawn(move || pass(from_client, to_server, request, &self.requests));
+                threads.spawn(move || pass(server, client, response, &self.requests));
             }
             // Ends the threads, which wait for bytes.
             let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -112,7 +124,12 @@ fn close(stream: TcpStream) {
 }
 
 /// Copies one direction of a connection until it ends.
-fn pass(mut from: TcpStream, mut to: TcpStream, mut fault: Option<Fault>) {
+fn pass(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    mut fault: Option<Fault>,
+    delayed: &Mutex<Vec<String>>,
+) {
     let mut buffer = vec![0; 64 << 10];
     let mut position = 0;
     // Without this, the end of a message may wait for an acknowledgement.
@@ -131,7 +148,11 @@ fn pass(mut from: TcpStream, mut to: TcpStream, mut fault: Option<Fault>) {
             Some(Fault::StallAfter(limit)) if position > limit => return,
             Some(Fault::CutAfter(limit)) if position > limit => break,
             Some(Fault::FlipAfter(limit)) if position > limit && flip(bytes) => fault = None,
-            Some(Fault::Latency(latency)) => thread::sleep(latency),
+            Some(Fault::Latency(latency)) => {
+                let line = String::from_utf8_lossy(bytes).lines().next().map(str::to_owned);
+                delayed.lock().unwrap_or_else(PoisonError::into_inner).extend(line);
+                thread::sleep(latency);
+            }
             _ => {}
         }
         if to.write_all(bytes).is_err() {

@@ -203,9 +203,9 @@ impl Bench<'_> {
 
     /// Counts the requests of one restore.
     fn count(&self, minio: &Minio, restore: &Row, bytes: u64) -> Result<Vec<String>> {
-        let before = minio.requests_and_listings_at_rest()?.0;
+        let before = minio.requests_at_rest()?;
         self.runner.once(restore)?;
-        let requests = (minio.requests_and_listings_at_rest()?.0 - before) as f64;
+        let requests = (minio.requests_at_rest()? - before) as f64;
         let gigabytes = bytes as f64 / 1e9;
         let verdict = Verdict::amount(requests / gigabytes, REQUESTS_PER_GB, |n| format!("{n:.0}"));
         eprintln!("  requests per GB: {verdict}");

@@ -42,12 +42,10 @@ impl Minio {
         &self.bucket.endpoint_url
     }
 
-    /// Returns the number of S3 requests served since startup, and of the listings among them. Waits first, because
-    /// MinIO's metrics are delayed.
-    pub fn requests_and_listings_at_rest(&self) -> Result<(u64, u64)> {
+    /// Returns the number of S3 requests served since startup. Waits first, because MinIO's metrics are delayed.
+    pub fn requests_at_rest(&self) -> Result<u64> {
         thread::sleep(METRICS_LATE);
-        let requests = self.requests_by_api()?;
-        Ok((requests.values().sum(), requests.get("listobjectsv2").copied().unwrap_or_default()))
+        Ok(self.requests_by_api()?.values().sum())
     }
 
     /// Returns the S3 requests served since startup, by API name. Calls must be `METRICS_LATE` apart.

@@ -60,14 +60,15 @@ impl Bench<'_> {
                 once: false,
             };
             let row = row(&format!("{NAME}: {work}"), vec![job]);
-            let before = minio.requests_and_listings_at_rest()?;
             self.runner.once(&row)?;
-            let after = minio.requests_and_listings_at_rest()?;
+            let requests = proxy.take_requests();
+            let listings = requests.iter().filter(|line| line.contains("list-type=2")).count();
             let outcome = self.runner.run(row)?;
+            proxy.take_requests();
             let time = outcome.time(|who| who == Who::Us).context("a time is missing")?;
             let verdict = Verdict::amount(time.median(), SECONDS_MAX, |it| format!("{it:.1} s"));
             let mut cells = vec![work.to_owned(), objects.clone(), time.to_string()];
-            cells.extend([after.0 - before.0, after.1 - before.1].map(|it| it.to_string()));
+            cells.extend([requests.len(), listings].map(|it| it.to_string()));
             found(Finding { section: &SECTION, cells, verdicts: vec![verdict.to_string()] });
         }
         Ok(())

@@ -111,8 +111,7 @@ impl<'a> TimelineChecker<'a> {
         check_stop: &'a dyn Fn() -> Result<(), Error>,
     ) -> Result<Self, Error> {
         let erased = ErasedObjects::read(archive)?;
-        let mut log =
-            erased.readable_segments(&archive.inventory(std::iter::once(timeline))?, timeline);
+        let mut log = erased.readable_segments(&archive.condensed_log([timeline])?, timeline);
         log.retain(|segment| !segment.is_empty());
         let mut bases: Vec<_> =
             bases.iter().filter(|base| base.header.facts.timeline == timeline).collect();

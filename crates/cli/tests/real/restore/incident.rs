@@ -142,3 +142,19 @@ test \"$(rekindle get $PWD/archive /app/b --identity recovery-key.txt)\" = two
 "
     ));
 }
+
+#[test]
+fn backups_resume_in_an_archive_with_a_restore_that_was_rolled_back() {
+    let [install, init, ..] = commands::<4>("Resume backups");
+    run_on_host(&format!(
+        "
+rekindle init $PWD/archive --yes --listen=off
+save() {{ start; etcdctl put /app/b $1; rekindle save $PWD/archive --config /etc/rekindle/config.yaml; }}
+stop; rekindle restore $PWD/archive --local-etcd --yes --config /etc/rekindle/config.yaml; save restored
+stop; rekindle restore --rollback --data-dir /var/lib/etcd --yes; save original
+mv /etc/rekindle/recovery-key.txt .; rm -r /etc/rekindle /var/lib/rekindle
+{install}
+{init}
+"
+    ));
+}
