@@ -127,7 +127,7 @@ impl MemberTracker {
     }
 
     /// Refreshes the member list. On failure, the previous list is kept. Returns a description of
-    /// what a base backup records about the members.
+    /// what a base backup records about the members. Its first line is the cluster ID.
     pub(super) async fn refresh(&self) -> Option<String> {
         let listed = self.client().member_list().await;
         let listed = listed.ok().filter(|listed| self.is_captured_cluster(listed.header))?;
@@ -152,7 +152,8 @@ impl MemberTracker {
                 member.peer_urls.join(",")
             )
         });
-        Some(lines.collect::<BTreeSet<_>>().into_iter().collect())
+        let lines: String = lines.collect::<BTreeSet<_>>().into_iter().collect();
+        Some(format!("{:x}\n{lines}", listed.header.cluster_id))
     }
 
     /// Queries every endpoint for its cluster ID. Returns the cluster's version, which is the lowest

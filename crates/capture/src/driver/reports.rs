@@ -117,6 +117,8 @@ impl Driver {
     fn on_members(&mut self, members: Option<String>) -> bool {
         let Some(members) = members else { return false };
         let before = self.membership.replace(members.clone()).or_else(|| self.journal.members());
+        // A new cluster gets a base backup anyway.
+        let before = before.filter(|before| before.lines().next() == members.lines().next());
         // The journal of an earlier release has no members, and the next base backup may be a day away.
         let is_unknown = self.journal.newest().is_some() && !self.machine.has_pending_bases();
         before.map_or(is_unknown && self.has_early_bases, |before| before != members)
