@@ -20,9 +20,13 @@ impl Store {
         mut skip: impl FnMut(&str) -> Option<String>,
     ) -> Result<Vec<ListedObject>, StoreError> {
         let (prefix, store) = (object_path(folder), &self.inner.store);
-        let start = |after: Option<&str>| match after {
+        let start = |after: Option<&str>| match after.map(object_path) {
             None => store.list(Some(&prefix)).fuse(),
-            Some(after) => store.list_with_offset(Some(&prefix), &object_path(after)).fuse(),
+            // A store that ignores the offset would repeat the names that are already listed.
+            Some(after) => {
+                let all = store.list_with_offset(Some(&prefix), &after);
+                all.try_filter(move |it| std::future::ready(it.location > after)).boxed().fuse()
+            }
         };
         self.inner.check_root("listing", folder)?;
         let (mut rest, mut listed) = (start(after), Vec::<ListedObject>::new());
