@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use xtask::etcd::Site;
 
+use super::data::QUOTA;
 use super::rows::{Input, Job, Maker, Row, Who, line, row};
 use super::series::Target;
 
@@ -231,7 +232,7 @@ impl Maker<'_> {
 
     fn restoring(&self, who: Who, kept: &Kept) -> Job {
         let output = self.output();
-        let words = ["restore", &kept.place, "--data-dir", &output];
+        let words = ["restore", &kept.place, QUOTA, "--data-dir", &output];
         let command = kept.reading(&self.programs.rekindle, &words);
         let mut job = self.hot(who, vec![command]);
         job.input = kept.input();

@@ -15,8 +15,8 @@ use super::rows::Programs;
 /// Number of 2 KB keys in a 1 GB database. etcd stores one in each 4 KiB page.
 const KEYS_PER_GB: f64 = 250_000.0;
 
-/// Backend quota, larger than any benchmark database. etcd's default is 2 GB.
-const QUOTA: u64 = 16 << 30;
+/// A quota of 16 GiB for etcd and `restore`, which is larger than any benchmark database. The default is 2 GiB.
+pub const QUOTA: &str = "--quota-backend-bytes=17179869184";
 
 /// Startup timeout. etcd reads the whole database when it starts.
 const START_WITHIN: Duration = Duration::from_secs(120);
@@ -162,7 +162,7 @@ impl<'a> Store<'a> {
         let [site] = Site::find(["default"])?;
         let mut words = vec![self.programs.etcd.clone()];
         words.extend(site.arguments(&data_dir(&folder)));
-        words.extend(["--quota-backend-bytes".to_owned(), QUOTA.to_string()]);
+        words.push(QUOTA.to_owned());
         words.extend(options.iter().map(|&option| option.to_owned()));
         let log = folder.path().join("log");
         let mut server = Etcd::start(&site, etcd::command(&words), &log)?;

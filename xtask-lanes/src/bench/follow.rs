@@ -147,26 +147,26 @@ impl Bench<'_> {
             findings.push(finding);
         };
         for (rate, together) in BUSY_LOADS.into_iter().filter(|_| self.wants(BUSY)) {
-            found(self.busy(rate, together)?);
+            self.part(self.busy(rate, together).map(&mut found))?;
         }
         let meanwhile = [Meanwhile::Writes, Meanwhile::Rests];
         for meanwhile in meanwhile.into_iter().filter(|_| self.wants(STALLED)) {
-            found(self.stalled(meanwhile)?);
+            self.part(self.stalled(meanwhile).map(&mut found))?;
         }
         if self.wants(COST) {
-            self.cost(source)?.into_iter().for_each(&mut found);
+            self.part(self.cost(source))?.into_iter().for_each(&mut found);
         }
         if self.wants(LOSS) {
-            found(self.loss()?);
+            self.part(self.loss().map(&mut found))?;
         }
         if self.wants(TAKEOVER) {
-            found(self.takeover()?);
+            self.part(self.takeover().map(&mut found))?;
         }
         if self.wants(LOOKED_AT) {
-            found(self.looked_at()?);
+            self.part(self.looked_at().map(&mut found))?;
         }
         if self.wants(LOG) {
-            found(self.kubernetes_log()?);
+            self.part(self.kubernetes_log().map(&mut found))?;
         }
         Ok(findings)
     }

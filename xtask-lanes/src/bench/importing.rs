@@ -32,8 +32,16 @@ impl Bench<'_> {
             let maker = self.maker(&full);
             let spool = self.store.kept("spool").display().to_string();
             let output = maker.output.display().to_string();
-            let words =
-                ["restore", &shown, "--allow-live-peers", "--spool", &spool, "--data-dir", &output];
+            let words = [
+                "restore",
+                &shown,
+                "--allow-live-peers",
+                data::QUOTA,
+                "--spool",
+                &spool,
+                "--data-dir",
+                &output,
+            ];
             let mut job = maker.hot(Who::Us, vec![line(&self.programs.rekindle, &words)]);
             job.input = Input::InPageCache(place.clone());
             let (targets, memory_max) = (vec![Target::Seconds(seconds)], Some(MEMORY_MAX));

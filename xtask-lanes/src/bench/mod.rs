@@ -32,6 +32,7 @@ mod targets;
 mod undo;
 mod week;
 
+use std::cell::Cell;
 use std::fs;
 use std::path::{self, PathBuf};
 use std::process::ExitCode;
@@ -75,7 +76,7 @@ minutes, and need no example programs. --only salvage and 'full size' need only 
 
 A real etcd writes the test data once. Data and outputs are stored in $REKINDLE_BENCH, or by default in
 $XDG_CACHE_HOME/rekindle/bench or ~/.cache/rekindle/bench. The data takes about 13 GB, and up to 40 GB
-during a run. A full run takes about two hours and requires an otherwise idle machine.",
+during a run. A full run takes two to four hours and requires an otherwise idle machine.",
     run,
 };
 
@@ -134,9 +135,12 @@ fn run(args: Parser) -> Result<ExitCode> {
     if let Some(warning) = machine::warning() {
         eprintln!("warning: {warning}");
     }
-    let bench = Bench { request: &request, programs: &programs, store: &store, runner };
+    let failures = Cell::new(0);
+    let bench = Bench { request: &request, programs: &programs, store: &store, runner, failures };
     let text = bench.run()?;
     println!("{text}");
+    let failures = bench.failures.get();
+    ensure!(failures == 0, "benchmarks that failed: {failures}; the results above are incomplete");
     if request.write {
         fs::write(checkout::root().join(BENCHMARKS), text)
             .with_context(|| format!("cannot write {BENCHMARKS}"))?;
@@ -237,9 +241,20 @@ struct Bench<'a> {
     programs: &'a Programs,
     store: &'a Store<'a>,
     runner: Runner<'a>,
+    failures: Cell<usize>,
 }
 
 impl Bench<'_> {
+    /// Reports a failed benchmark and continues, so that one failure does not discard hours of other results.
+    fn part<T: Default>(&self, result: Result<T>) -> Result<T> {
+        self.runner.interrupt.check()?;
+        Ok(result.unwrap_or_else(|error| {
+            eprintln!("error: {error:#}");
+            self.failures.set(self.failures.get() + 1);
+            T::default()
+        }))
+    }
+
     fn run(&self) -> Result<String> {
         let size = table_size(&self.request.sizes);
         if self.request.is_overhead_only() {
@@ -249,22 +264,20 @@ impl Bench<'_> {
         let overhead = self.overhead(size)?;
         let source = self.store.plain(size)?;
         let restored = self.runner.restored_bytes(&self.maker(&source).restore())?;
-        let mut outcomes = self.table(&source, size, restored)?;
-        let archives = self.archives(&source)?;
+        let mut outcomes = self.part(self.table(&source, size, restored))?;
+        let archives = self.part(self.archives(&source))?;
         outcomes.extend(archives.outcomes);
-        outcomes.extend(self.looking(&source, size)?);
-        outcomes.extend(self.importing()?);
+        outcomes.extend(self.part(self.looking(&source, size))?);
+        outcomes.extend(self.part(self.importing())?);
         let followed = [self.following(&source)?, overhead].concat();
-        let (minutes, levels) = (self.minutes()?, self.levels()?);
+        let (minutes, levels) = (self.part(self.minutes())?, self.part(self.levels())?);
         let requests = archives.requests;
         let table = Table { source, restored, outcomes, requests, followed, minutes, levels };
         let mut points = Vec::new();
-        for size in &self.request.sizes {
-            points.extend(self.points(*size)?);
-        }
         // The page gives each figure once, and the first table has those of its own size.
-        let in_table = table.source.bytes as f64 / 1e9;
-        points.retain(|(gigabytes, _)| (gigabytes - in_table).abs() > 0.001);
+        for other in self.request.sizes.iter().filter(|other| **other != size) {
+            points.extend(self.part(self.points(*other))?);
+        }
         let peer = format!("etcd, etcdctl and etcdutl {}", tools::version(PEER)?);
         Ok(self.text(&table, &mut points, &machine::describe(&peer)?))
     }
@@ -277,30 +290,30 @@ impl Bench<'_> {
             findings.push(finding);
         };
         if self.wants(week::NAME) {
-            self.week(&mut found)?;
+            self.part(self.week(&mut found))?;
         }
         if self.wants(many_clusters::NAME) {
-            found(self.many_clusters()?);
+            self.part(self.many_clusters().map(&mut found))?;
         }
         if self.wants(full_size::NAME) {
-            self.full_size(size, &mut found)?;
+            self.part(self.full_size(size, &mut found))?;
         }
         if self.wants(hash_checks::NAME) {
-            self.hash_checks(size, &mut found)?;
+            self.part(self.hash_checks(size, &mut found))?;
         }
         if self.wants(requests::NAME) {
-            self.s3_requests()?.into_iter().for_each(&mut found);
+            self.part(self.s3_requests().map(Vec::from))?.into_iter().for_each(&mut found);
         }
         if self.wants(resident::NAME) {
             for puts_per_transaction in resident::TRANSACTION_SIZES {
-                found(self.resident_memory(puts_per_transaction)?);
+                self.part(self.resident_memory(puts_per_transaction).map(&mut found))?;
             }
         }
         if self.wants(salvage::NAME) {
-            self.salvage(size, &mut found)?;
+            self.part(self.salvage(size, &mut found))?;
         }
         if self.wants(undo::NAME) {
-            self.undo(&mut found)?;
+            self.part(self.undo(&mut found))?;
         }
         Ok(findings)
     }
@@ -371,7 +384,7 @@ impl Bench<'_> {
 
     fn measure(&self, rows: impl IntoIterator<Item = Row>) -> Result<Vec<Outcome>> {
         let wanted = rows.into_iter().filter(|row| self.wants(&row.name));
-        wanted.map(|row| self.runner.run(row)).collect()
+        wanted.filter_map(|row| self.part(self.runner.run(row).map(Some)).transpose()).collect()
     }
 
     fn wants(&self, name: &str) -> bool {

@@ -234,7 +234,7 @@ pub mod tests {
     use super::*;
     use crate::bench::rows::{Input, Job, Row, row};
     use crate::bench::{cost, follow, hash_checks, levels, minutes, requests, resident, salvage};
-    use crate::bench::{many_clusters, undo, week};
+    use crate::bench::{full_size, many_clusters, undo, week};
 
     pub fn an_outcome(name: &str, targets: &[Target]) -> Outcome {
         let job = |who| Job {
@@ -300,7 +300,7 @@ pub mod tests {
         let capture = [follow::UNDER_LOAD, follow::CATCH_UP, cost::LATENCY, follow::OTHER];
         let sizes = [follow::LOG_SIZE, minutes::SECTION, levels::SECTION, salvage::SECTION];
         let overhead = [hash_checks::SECTION, requests::SECTION, resident::SECTION];
-        let scale = [undo::SECTION, week::SECTION, many_clusters::SECTION];
+        let scale = [undo::SECTION, week::SECTION, many_clusters::SECTION, full_size::SECTION];
         for section in timed.iter().chain(&capture).chain(&sizes).chain(&overhead).chain(&scale) {
             assert!(page.contains(&section.head()), "{}", section.head());
         }
