@@ -95,6 +95,38 @@ has /app/a one
 }
 
 #[test]
+fn something_was_deleted_and_only_a_snapshot_file_is_left() {
+    let page = read_page("docs/incident.md");
+    let [namespace, prefix] = ["-n shop", "--prefix /app/ --as raw"];
+    assert!(page.contains(&format!("`rekindle put-back FILE {namespace}`, or `{prefix}`")));
+    run_on_host(&format!(
+        r#"
+shop='{{"kind":"Namespace","apiVersion":"v1","metadata":{{"name":"shop","uid":"1"}}}}'
+web='{{"kind":"Deployment","apiVersion":"apps/v1","metadata":{{"name":"web","namespace":"shop","uid":"2"}}}}'
+etcdctl put /registry/namespaces/shop "$shop"; etcdctl put /registry/deployments/shop/web "$web"
+etcdctl snapshot save backup.db; etcdctl del --prefix /
+rekindle put-back backup.db {namespace} --as raw --yes
+has /registry/namespaces/shop "$shop"; has /registry/deployments/shop/web "$web"
+rekindle put-back backup.db {prefix} --yes
+has /app/a one
+"#
+    ));
+}
+
+#[test]
+fn init_joins_an_archive_on_a_second_host_with_a_copy_of_the_identity() {
+    run_on_host(
+        "
+rekindle init $PWD/archive --yes --listen=off
+mv /etc/rekindle first; rm -r /var/lib/rekindle; hostname node-2; etcdctl put /app/b two
+install -D -m 600 first/identity.txt /etc/rekindle/identity.txt
+rekindle init $PWD/archive --yes --listen=off
+test \"$(rekindle get $PWD/archive /app/b --identity first/recovery-key.txt)\" = two
+",
+    );
+}
+
+#[test]
 fn etcd_will_not_start() {
     let [copy, doctor] = commands("Copy the data directory");
     let [restore] = commands("If the database is intact");
