@@ -61,7 +61,11 @@ pub(super) fn execute(
     let has_host_files = plan.saves_host_files() && save_host_files(context, plan)?;
     if plan.verifies {
         // After restores and rollbacks, `latest` alone may match several clusters.
-        let timeline = backup.as_ref().map(|it| format!("{}:", it.timeline)).unwrap_or_default();
+        let timeline = match &backup {
+            Some(saved) => Some(saved.timeline.clone()),
+            None => archive.list()?.bases.last().map(|base| base.timeline().to_string()),
+        };
+        let timeline = timeline.map(|timeline| timeline + ":").unwrap_or_default();
         let verify = ["archive", "verify", &format!("{place}@{timeline}latest"), "--level=proven"];
         run_step(context, plan, "verification of the backup", &verify, Stdio::inherit())?;
     }

@@ -176,7 +176,7 @@ test \"$(rekindle get $PWD/archive /app/b --identity recovery-key.txt)\" = two
 }
 
 #[test]
-fn backups_resume_in_an_archive_with_a_restore_that_was_rolled_back() {
+fn init_can_be_repeated_in_an_archive_with_a_restore_that_was_rolled_back() {
     let [install, init, ..] = commands::<4>("Resume backups");
     run_on_host(&format!(
         "
@@ -186,6 +186,7 @@ stop; rekindle restore $PWD/archive --local-etcd --yes --config /etc/rekindle/co
 stop; rekindle restore --rollback --data-dir /var/lib/etcd --yes; save original
 mv /etc/rekindle/recovery-key.txt .; rm -r /etc/rekindle /var/lib/rekindle
 {install}
+{init}
 {init}
 "
     ));
