@@ -190,6 +190,13 @@ impl Member {
         *process = Some(self.launch.spawn());
     }
 
+    /// Stops it, and starts `binary` on its data.
+    pub(super) fn restart_with(&mut self, binary: PathBuf) {
+        self.stop();
+        self.launch.binary = binary;
+        self.start();
+    }
+
     pub(super) fn wait_ready(&self, deadline: Instant) -> Result<(), StartFailure> {
         loop {
             let unready = match self.probe.ask(self.client_port) {

@@ -111,6 +111,15 @@ impl Cluster {
         wait_until_serving(self.members.iter().filter(|member| member.name() != down.name()));
     }
 
+    /// Restarts one member after another with the etcd of `version`.
+    ///
+    /// # Panics
+    /// When a member does not stop or start.
+    pub fn upgrade(&mut self, version: Version) {
+        self.members.iter_mut().for_each(|member| member.restart_with(version.binary("etcd")));
+        self.version = version;
+    }
+
     /// Waits until every member answers a linearizable read, such as after [`Member::thaw`].
     ///
     /// # Panics

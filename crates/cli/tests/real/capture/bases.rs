@@ -6,6 +6,7 @@ use crate::restore::command::restore_alone;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use std::path::Path;
+use std::time::Duration;
 
 #[test]
 fn a_change_of_members_causes_a_base_backup_even_if_capture_was_stopped() {
@@ -24,6 +25,24 @@ fn a_change_of_members_causes_a_base_backup_even_if_capture_was_stopped() {
     let mut capture = place.capture(&cluster, "host", &["--base-interval=auto"]);
     capture.wait_for("saved base backup");
     assert_eq!(bases(), 3);
+}
+
+/// A restart must not cost the cluster a snapshot, but the change log lacks etcd's version.
+#[test]
+fn only_an_upgrade_to_another_minor_version_causes_a_base_backup() {
+    let (mut cluster, place) = (Cluster::start(Version::V3_5_16, Members(1)), Place::new());
+    let bases = || place.listed()["restorePoints"].as_array().unwrap().len();
+    let mut capture = place.capture(&cluster, "host", &["--base-interval=auto"]);
+    capture.wait_for("saved base backup");
+    place.wait_until_it_has(put(&cluster, "a", "1"));
+    cluster.upgrade(Version::V3_5);
+    place.wait_until_it_has(put(&cluster, "a", "2"));
+    // A change is reported after two polls of the cluster, which are 10 seconds apart.
+    capture.listen_for(Duration::from_secs(25));
+    assert_eq!(bases(), 1, "{:#?}", capture.stop());
+    cluster.upgrade(Version::V3_6);
+    capture.wait_for("saved base backup");
+    assert_eq!(bases(), 2);
 }
 
 #[test]
