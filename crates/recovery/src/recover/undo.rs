@@ -54,7 +54,8 @@ impl Recovery<'_> {
             return Ok(());
         }
         self.confirm("The recovery will be rolled back as shown above.")?;
-        let state = self.roll_back()?;
+        self.roll_back()?;
+        let state = self.wait_for_previous_cluster()?;
         match unreachable {
             Some(failure) => Err(failure.with_progress(&format!(
                 "the other hosts were rolled back. {state} Run this command again when the host \
@@ -91,24 +92,28 @@ impl Recovery<'_> {
         text
     }
 
-    /// Puts the old data back on all hosts, and restarts the members that were running. If the
-    /// cluster served requests before, it must do so again. Returns a sentence about its state.
-    fn roll_back(&self) -> Result<&'static str, Failure> {
+    /// Puts the old data back on all hosts, and restarts the members that were running.
+    fn roll_back(&self) -> Result<(), Failure> {
         let undo = HostStep::Undo { id: self.id.clone(), then: StateAfterUndo::AsBefore };
         self.report_on_all("rolled back", |_, host| host.run(&undo, None))?;
         self.has_begun.store(false, Ordering::Relaxed);
-        let was_serving = self.was_serving.load(Ordering::Relaxed);
         if self.unsurveyed.iter().all(|host| host.member.is_some()) {
             self.remove_record();
         }
-        if !was_serving || self.calls.check_interrupted().is_err() {
+        Ok(())
+    }
+
+    /// After a rollback, waits until a cluster that served requests before does so again. Returns a
+    /// sentence about its state.
+    fn wait_for_previous_cluster(&self) -> Result<&'static str, Failure> {
+        if !self.was_serving.load(Ordering::Relaxed) || self.calls.check_interrupted().is_err() {
             return Ok("The members have their previous data.");
         }
+        self.context.info("waiting for the previous cluster to serve requests");
         let deadline = Instant::now() + self.options.ready_timeout;
         while !self.is_serving()? {
             if Instant::now() >= deadline {
-                let message = "the members have their previous data, but the cluster is not \
-                               serving requests again";
+                let message = "the members have their previous data, but the cluster is down";
                 let remedy = self.advise(&remedy!["run ", Action::Doctor]);
                 return Err(Failure::new(Code::Failed, message).remedy(remedy));
             }
@@ -155,12 +160,12 @@ impl Recovery<'_> {
         }
         self.context.info(&failure.message);
         self.context.info("rolling back all hosts");
-        match self.roll_back() {
-            Ok(_) => Err(failure.with_progress("all hosts were rolled back")),
-            Err(undo) => {
-                Err(failure.with_progress(&format!("the rollback also failed: {}", undo.message)))
-            }
-        }
+        let outcome = match self.roll_back().map(|()| self.wait_for_previous_cluster()) {
+            Ok(Ok(_)) => "all hosts were rolled back".to_owned(),
+            Ok(Err(down)) => format!("all hosts were rolled back: {}", down.message),
+            Err(undo) => format!("the rollback also failed: {}", undo.message),
+        };
+        Err(failure.with_progress(&outcome))
     }
 
     /// Restarts the members that were stopped for inspection when the recovery is abandoned before
@@ -170,7 +175,7 @@ impl Recovery<'_> {
         if restored || !self.stopped_to_inspect.load(Ordering::Relaxed) {
             return failure;
         }
-        match self.roll_back() {
+        match self.roll_back().and_then(|()| self.wait_for_previous_cluster()) {
             Ok(_) => failure
                 .with_progress("the members that were stopped for inspection are running again"),
             Err(undo) => failure.with_progress(&format!(

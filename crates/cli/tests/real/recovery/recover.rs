@@ -303,6 +303,30 @@ fn rolls_back_if_etcd_fails_to_start() {
     scene.has(5);
 }
 
+/// A wrong flag also keeps etcd from starting on its previous data. That data is back nevertheless,
+/// so the output must not call the rollback a failure.
+#[test]
+fn reports_a_rollback_after_which_etcd_stays_down() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    scene.save();
+    scene.fill(5, 7);
+    let host = scene.hosts.host(0);
+    let good = fs::read_to_string(&host.start).unwrap();
+    // Like the kubelet, this start command succeeds even if etcd exits.
+    fs::write(&host.start, "#!/bin/sh\n").unwrap();
+    let archive = scene.path("archive");
+    let failed =
+        scene.run(&["--from=backup", "--allow-healthy-cluster", "--ready-timeout=10s", &archive]);
+    let text = told(&failed);
+    assert_eq!(failed.status.code(), Some(1), "{text}");
+    assert!(text.contains("all hosts were rolled back") && text.contains("is down"), "{text}");
+    fs::write(&host.start, good).unwrap();
+    host.begin();
+    scene.hosts.wait_until_they_serve();
+    scene.has(7);
+}
+
 /// If one host fails, no host is changed.
 #[test]
 fn rolls_back_if_a_host_fails_before_activation() {
