@@ -13,6 +13,8 @@ pub const TIME: &str = "2026-11-20T10:00:00Z";
 
 /// Headings of docs/incident.md whose commands the lanes run.
 pub const DIAGNOSE: &str = "Diagnose";
+pub const UNDO: &str = "Undo the deletion";
+pub const REVERT: &str = "Revert a change";
 pub const EARLIER_TIME: &str = "Return the cluster to an earlier time";
 pub const MEMBER_DOWN: &str = "A member is down";
 pub const QUORUM_LOST: &str = "The quorum is lost";

@@ -2,6 +2,7 @@
 //!
 //! Each printed line reports an observed result. The test stops at the first failure.
 
+mod deletion;
 pub mod machine;
 mod steps;
 
@@ -29,7 +30,8 @@ The test uses the commands in docs/incident.md:
   1. An agent continuously backs up the node's etcd while objects are created.
   2. The etcd data is deleted, and the kubelet starts an empty cluster.
   3. An invalid flag prevents etcd from starting, and the recovery attempt is rolled back.
-  4. `rekindle recover` restores the state just before the data loss, and every object is compared.",
+  4. `rekindle recover` restores the state just before the data loss, and every object is compared.
+  5. `rekindle undo` and `rekindle put-back` restore a deleted namespace and a deleted or changed object.",
     run,
 };
 

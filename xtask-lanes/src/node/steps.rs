@@ -14,7 +14,7 @@ use super::machine::{Node, said};
 use crate::runbooks;
 
 const WATCH: &str = "watch.log";
-const WITHIN: Duration = Duration::from_secs(120);
+pub(super) const WITHIN: Duration = Duration::from_secs(120);
 /// Kinds excluded from the comparison, because they change on their own or are not stored objects.
 const PASSING: [&str; 4] =
     ["events", "events.events.k8s.io", "leases.coordination.k8s.io", "componentstatuses"];
@@ -43,9 +43,9 @@ fn deployment(name: &str, replicas: u32, image: &str) -> Value {
 
 /// The node, with its backup agent and a watching client as background processes.
 pub struct Trial {
-    node: Node,
+    pub(super) node: Node,
     rekindle: PathBuf,
-    interrupt: Interrupt,
+    pub(super) interrupt: Interrupt,
     background: std::cell::RefCell<Vec<Child>>,
     before: std::cell::RefCell<Before>,
 }
@@ -95,6 +95,7 @@ impl Trial {
             ("alone", Trial::comes_back_alone),
             ("objects", Trial::every_object_is_as_it_was),
             ("pods", Trial::pods_run_on),
+            ("deletions", Trial::repairs_deletions),
         ];
         for (name, step) in STEPS {
             println!("{name:<10} {}", step(self).with_context(|| format!("step `{name}`"))?);
@@ -102,7 +103,7 @@ impl Trial {
         Ok(())
     }
 
-    fn archive(&self) -> String {
+    pub(super) fn archive(&self) -> String {
         self.node.path("archive").display().to_string()
     }
 
@@ -131,7 +132,7 @@ impl Trial {
     }
 
     /// Builds a command that runs a shell line in the node, with rekindle in `PATH`.
-    fn typed(&self, line: &str) -> Result<Command> {
+    pub(super) fn typed(&self, line: &str) -> Result<Command> {
         let folder = self.rekindle.parent().context("the binary has no parent directory")?;
         let line = format!("PATH={}:$PATH\n{line}", folder.display());
         Ok(self.node.enter(["sh", "-c", line.as_str()]))
@@ -184,14 +185,7 @@ impl Trial {
         let time = time.trim().to_owned();
         let count = objects.len();
         *self.before.borrow_mut() = Before { time, objects, containers };
-        // Once the archive has this marker's revision, it has all earlier writes.
-        let made = node.kubectl(&["create", "configmap", "mark", "--output=json"])?;
-        let made: Value = serde_json::from_str(&made)?;
-        let revision = made["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
-        let point = format!("{}@{revision}", self.archive());
-        self.interrupt.until("the archive has the marker", WITHIN, || {
-            Ok(said(&mut self.rekindle(&["status", &point])).is_ok().then_some(()))
-        })?;
+        let revision = self.wait_for_archive("mark")?;
         Ok(format!("{count} objects, up to revision {revision}"))
     }
 
@@ -316,11 +310,13 @@ impl Trial {
     }
 
     fn is_guarded_on(&self) -> Result<String> {
-        self.is_guarded_on_with("later")
+        let revision = self.wait_for_archive("later")?;
+        Ok(format!("the archive has revision {revision} of the recovered cluster"))
     }
 
-    /// Checks that a newly created object reaches the archive.
-    fn is_guarded_on_with(&self, name: &str) -> Result<String> {
+    /// Creates the ConfigMap `name`, and returns its revision once the archive has it. The archive
+    /// then has all earlier writes.
+    pub(super) fn wait_for_archive(&self, name: &str) -> Result<i64> {
         let revision: i64 = {
             let made = self.node.kubectl(&["create", "configmap", name, "--output=json"])?;
             let made: Value = serde_json::from_str(&made)?;
@@ -331,7 +327,7 @@ impl Trial {
         self.interrupt.until("the archive has the new revision", WITHIN, || {
             Ok(said(&mut self.rekindle(&["status", &point])).is_ok().then_some(()))
         })?;
-        Ok(format!("the archive has revision {revision} of the recovered cluster"))
+        Ok(revision)
     }
 
     /// Deletes the data again and waits for automatic recovery.
@@ -376,7 +372,7 @@ impl Trial {
             let serves = self.node.kubectl(&["get", "--raw", "/readyz"]).is_ok();
             Ok((gone && serves).then_some(()))
         })?;
-        self.is_guarded_on_with("last")?;
+        self.wait_for_archive("last")?;
         let (objects, containers) = (self.objects()?, self.containers()?);
         *self.before.borrow_mut() = Before { objects, containers, ..Before::default() };
         fs::remove_dir_all(self.node.path("etcd/member"))?;
