@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -159,7 +159,9 @@ impl Trial {
         let _ = proxy.kill();
         let _ = proxy.wait();
         self.kubectl(&["scale", "deploy/rekindle-operator", "--replicas=1"])?;
-        let all = self.interrupt.until("all requested backups are done", WITHIN, || {
+        // Each request has its own base backup, and capture pauses for 10 seconds between snapshots.
+        let within = WITHIN + Duration::from_secs(10) * u32::try_from(2 * OF_BACKUP)?;
+        let all = self.interrupt.until("all requested backups are done", within, || {
             let all = self.json(&["get", "eb"])?["items"].as_array().cloned().unwrap_or_default();
             let is_done = all.iter().all(|it| it["status"]["phase"] == "Done");
             Ok(is_done.then_some(all))
