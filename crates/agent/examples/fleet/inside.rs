@@ -35,9 +35,10 @@ revision    5,185,000, will be bumped by 1,000,000,000
 omitted     6 revisions, 25 s
 data dir    /var/lib/rekindle/restored for member restored
 ";
-const PRUNE: &str = r#"{"restorePoints": [
-{"time": "2026-12-18T10:00:00Z", "revision": 5185000, "stays": true, "reason": "newest backup"},
-{"time": "2026-11-01T10:00:00Z", "revision": 4100000, "stays": false, "reason": "matches no retention rule"}]}"#;
+const PRUNE: &str = r#"{"removed": 1, "marked": 3, "collected": 0, "unfinished": 0, "hostFiles": 0,
+"markedBytes": 4200000, "collectedBytes": 0, "logGoing": [], "restorePoints": [
+{"object": "5185000.base", "time": "2026-12-18T10:00:00Z", "revision": 5185000, "stays": true, "reason": "newest backup"},
+{"object": "4100000.base", "time": "2026-11-01T10:00:00Z", "revision": 4100000, "stays": false, "reason": "matches no retention rule"}]}"#;
 
 /// Returns the canned output of a command.
 ///

@@ -8,53 +8,76 @@ use super::routes::{ROUTES, ResponseType, Route, Verb};
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
+/// The values that a query parameter accepts.
+#[derive(Clone, Copy)]
+enum FieldType {
+    Text,
+    /// Text that matches this regular expression.
+    Pattern(&'static str),
+    Time,
+    /// A number of results, up to the route's maximum.
+    Limit,
+    /// The result of a job run.
+    Outcome,
+}
+
+const POINT: FieldType = FieldType::Pattern("^[A-Za-z0-9:.-]*$");
+
 /// Name, description and type of each query parameter.
-const FIELDS: &[(&str, &str, &str)] = &[
+const FIELDS: &[(&str, &str, FieldType)] = &[
     (
         "archive",
         "Name of one of the cluster's archives. Default: the archive with the newest restore \
          point.",
-        "string",
+        FieldType::Text,
     ),
-    ("at", "Point in time. Default: the newest restore point.", "date-time"),
+    ("at", "Point in time. Default: the newest restore point.", FieldType::Time),
     (
         "point",
         "A restore point as it follows the `@` on the command line, such as `CLUSTER:latest`. It \
          overrides `at`, and selects one of the candidates of an ambiguous time.",
-        "string",
+        POINT,
     ),
-    ("fromPoint", "Like `point`, in place of the time in `from`.", "string"),
-    ("toPoint", "Like `point`, in place of the time in `to`.", "string"),
+    ("fromPoint", "Like `point`, in place of the time in `from`.", POINT),
+    ("toPoint", "Like `point`, in place of the time in `to`.", POINT),
     (
         "deletion",
         "The `revisionBefore` of a deletion. If `at` is the second before that deletion began, the \
          commands select that revision where the archive allows it.",
-        "string",
+        FieldType::Text,
     ),
-    ("from", "Start of the time range.", "date-time"),
-    ("to", "End of the time range.", "date-time"),
+    ("from", "Start of the time range.", FieldType::Time),
+    ("to", "End of the time range.", FieldType::Time),
     (
         "limit",
         "Maximum number of results. For base backups and job runs, the newest are returned.",
-        "integer",
+        FieldType::Limit,
     ),
-    ("job", "Name of a job.", "string"),
-    ("jobs", "Names of jobs, separated by commas.", "string"),
-    ("id", "A unique ID for the request: at most 64 letters, digits and hyphens.", "string"),
-    ("name", "Name to give to the new restore points.", "string"),
-    ("keepFor", "Duration for which prune keeps a named restore point, such as 30d.", "string"),
-    ("prefix", "Include only keys with this prefix.", "string"),
-    ("key", "An etcd key.", "string"),
+    ("job", "Name of a job.", FieldType::Text),
+    ("jobs", "Names of jobs, separated by commas.", FieldType::Text),
+    (
+        "id",
+        "A unique ID for the request: at most 64 letters, digits and hyphens.",
+        FieldType::Pattern("^[A-Za-z0-9-]{1,64}$"),
+    ),
+    ("name", "Name to give to the new restore points.", FieldType::Pattern("^[a-z][a-z0-9.-]*$")),
+    (
+        "keepFor",
+        "Duration for which prune keeps a named restore point, such as 30d.",
+        FieldType::Text,
+    ),
+    ("prefix", "Include only keys with this prefix.", FieldType::Text),
+    ("key", "An etcd key.", FieldType::Text),
     (
         "secrets",
         "Set to `shown` to include secret values. Requires the role readSecrets.",
-        "string",
+        FieldType::Text,
     ),
     (
         "outcome",
         "Include only job runs with this result: done, failed, refused, away (the cluster or \
          storage was unreachable) or interrupted.",
-        "string",
+        FieldType::Outcome,
     ),
 ];
 
@@ -133,15 +156,20 @@ fn parameters(route: &Route) -> Vec<Value> {
     };
     let fields = FIELDS.iter().filter(|(name, ..)| route.fields.contains(name));
     let fields = fields.map(|(name, about, kind)| {
-        let is_inside = route.access == AccessLevel::NamedUser;
-        let must = route.verb == Verb::Post || is_inside && ["key", "from"].contains(name);
+        let required: &[&str] = match route.access {
+            AccessLevel::NamedUser => &["key", "from"],
+            _ if route.verb == Verb::Post => &["id", "job", "jobs"],
+            _ => &[],
+        };
+        let must = required.contains(name);
         let schema = match *kind {
-            "integer" => json!({ "type": "integer", "minimum": 1, "maximum": limit }),
-            "date-time" => json!({ "type": "string", "format": "date-time" }),
-            _ if *name == "outcome" => {
+            FieldType::Text => json!({ "type": "string", "minLength": usize::from(must) }),
+            FieldType::Pattern(pattern) => json!({ "type": "string", "pattern": pattern }),
+            FieldType::Time => json!({ "type": "string", "format": "date-time" }),
+            FieldType::Limit => json!({ "type": "integer", "minimum": 1, "maximum": limit }),
+            FieldType::Outcome => {
                 json!({ "enum": ["done", "failed", "refused", "away", "interrupted"] })
             }
-            kind => json!({ "type": kind, "minLength": usize::from(must) }),
         };
         json!({
             "name": name, "in": "query", "required": must, "description": about, "schema": schema,
