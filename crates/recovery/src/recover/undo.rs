@@ -113,7 +113,8 @@ impl Recovery<'_> {
         let deadline = Instant::now() + self.options.ready_timeout;
         while !self.is_serving()? {
             if Instant::now() >= deadline {
-                let message = "the members have their previous data, but the cluster is down";
+                let message = "the members have their previous data, but no member was seen to \
+                               serve requests";
                 let remedy = self.advise(&remedy!["run ", Action::Doctor]);
                 return Err(Failure::new(Code::Failed, message).remedy(remedy));
             }

@@ -320,7 +320,8 @@ fn reports_a_rollback_after_which_etcd_stays_down() {
         scene.run(&["--from=backup", "--allow-healthy-cluster", "--ready-timeout=10s", &archive]);
     let text = told(&failed);
     assert_eq!(failed.status.code(), Some(1), "{text}");
-    assert!(text.contains("all hosts were rolled back") && text.contains("is down"), "{text}");
+    let outcome = "all hosts were rolled back: the members have their previous data, but no member";
+    assert!(text.contains(outcome), "{text}");
     fs::write(&host.start, good).unwrap();
     host.begin();
     scene.hosts.wait_until_they_serve();
