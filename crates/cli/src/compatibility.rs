@@ -3,19 +3,23 @@
 //! These checks need the binary's own types. `tests/real/compatibility` has the others.
 
 use crate::commands::Args;
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command, CommandFactory, Parser};
 use rekindle_protocol::exit::Code;
-use rekindle_recovery::member::{HostReport, StagedSummary};
+use rekindle_recovery::member::framing::HEARTBEAT;
+use rekindle_recovery::member::{HostReport, MemberIdentity, StagedSummary};
 use serde_json::Value;
 
-const COMMAND_LINES: [&str; 2] = [
+const COMMAND_LINES: [&str; 3] = [
     include_str!("../tests/golden/474910f/command-line.txt"),
     include_str!("../tests/golden/9f43257c/command-line.txt"),
+    include_str!("../tests/golden/ba051965/command-line.txt"),
 ];
-const HOST_REPLIES: [&str; 2] = [
+const HOST_REPLIES: [&str; 3] = [
     include_str!("../tests/golden/474910f/host-answers.json"),
     include_str!("../tests/golden/9f43257c/host-answers.json"),
+    include_str!("../tests/golden/ba051965/host-answers.json"),
 ];
+const HOST_CALLS: &str = include_str!("../tests/golden/ba051965/host-calls.json");
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.
 fn check_flag<'a>(command: &'a Command, recorded: &str) -> Result<&'a Arg, &'static str> {
@@ -125,5 +129,27 @@ fn released_host_replies_are_parsed() {
             assert!(seen.name == "m0" && seen.data.is_some());
         }
         assert_eq!(serde_json::from_value::<StagedSummary>(staged).unwrap().revision, 9);
+    }
+}
+
+#[test]
+fn the_calls_and_replies_of_released_recoveries_are_parsed() {
+    for call in serde_json::from_str::<Vec<Value>>(HOST_CALLS).unwrap() {
+        let argv: Vec<String> = serde_json::from_value(call["argv"].clone()).unwrap();
+        if let Err(error) = Args::try_parse_from(&argv) {
+            panic!("{argv:?}: {error}");
+        }
+        if let Some(heartbeat) = call["heartbeat"].as_str() {
+            assert_eq!(heartbeat, HEARTBEAT);
+        }
+        let reply = call["reply"].clone();
+        let error = match call["step"].as_str().unwrap() {
+            "look" => serde_json::from_value::<HostReport>(reply).err(),
+            "compare" => serde_json::from_value::<Vec<String>>(reply).err(),
+            "stage" => serde_json::from_value::<StagedSummary>(reply).err(),
+            "open" => serde_json::from_value::<MemberIdentity>(reply).err(),
+            _ => None,
+        };
+        assert!(error.is_none(), "{argv:?}: {error:?}");
     }
 }

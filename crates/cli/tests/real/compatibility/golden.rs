@@ -35,6 +35,12 @@ impl Release {
         month: "from=2025-03-01T00:00:00Z&to=2025-04-01T00:00:00Z",
         exchanges: 6,
     };
+    pub const THIRD: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/ba051965"),
+        recorded_at: "174169",
+        month: "from=2025-03-01T00:00:00Z&to=2025-04-01T00:00:00Z",
+        exchanges: 6,
+    };
 
     pub fn text(self, name: &str) -> String {
         fs::read_to_string(Path::new(self.directory).join(name)).unwrap()
@@ -57,6 +63,11 @@ macro_rules! for_each_release {
             #[test]
             fn commit_9f43257c() {
                 super::$test($crate::compatibility::golden::Release::SECOND);
+            }
+
+            #[test]
+            fn commit_ba051965() {
+                super::$test($crate::compatibility::golden::Release::THIRD);
             }
         }
     )+};

@@ -1,10 +1,11 @@
-//! The custom resources of `v1alpha1`.
+//! The custom resources of `v1alpha1`, and the messages between the operator and its restore Jobs.
 
 use crate::compatibility::golden::{self, Release, for_each_release};
 use crate::compatibility::schema::{add_schema, elements, fields};
 use rekindle_operator::resources::{
     EtcdBackup, EtcdBackupConfiguration, EtcdDrill, EtcdRestore, definitions,
 };
+use rekindle_protocol::restore_job::{Outcome, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -78,6 +79,14 @@ fn released_objects_are_read_without_loss(release: Release) {
             "EtcdRestore" => assert_round_trip::<EtcdRestore>(object),
             kind => panic!("unknown kind {kind}"),
         }
+    }
+}
+
+#[test]
+fn released_restore_job_messages_are_read_without_loss() {
+    for message in Release::THIRD.list("restore-job-messages.json") {
+        assert_round_trip::<Request>(&message["request"]);
+        assert_round_trip::<Outcome>(&message["outcome"]);
     }
 }
 

@@ -7,8 +7,10 @@ use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{HeldPort, Version};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Instant;
 
@@ -43,16 +45,29 @@ fn lost_fields(step: &Value, output: &str) -> Vec<String> {
     golden::lost(&recorded.collect(), &shape(format, output))
 }
 
-/// Runs a command to its end, and returns how it differs from the recording. If the step names a
-/// `file`, that file counts as the output.
+/// The text that a step describes: its `file`, the JSON of its `failure`, or else standard output.
+fn described_text(step: &Value, directory: &Path, output: &Output) -> String {
+    if let Some(file) = step["file"].as_str() {
+        return std::fs::read_to_string(directory.join(file)).unwrap();
+    }
+    if step["failure"] == true {
+        let is_failure = |line: &&str| {
+            serde_json::from_str::<Value>(line).is_ok_and(|json| json["rekindle"] == "failure")
+        };
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return stderr.lines().find(is_failure).unwrap_or("null").to_owned();
+    }
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Runs a command to its end, and returns how it differs from the recording.
 fn differences(step: &Value, mut command: Command) -> Vec<String> {
+    let directory = command.get_current_dir().unwrap().to_owned();
+    if let Some(input) = step["input"].as_str() {
+        command.stdin(File::open(directory.join(input)).unwrap());
+    }
     let output = command.output().unwrap();
-    let stdout = match step["file"].as_str() {
-        Some(file) => {
-            std::fs::read_to_string(command.get_current_dir().unwrap().join(file)).unwrap()
-        }
-        None => String::from_utf8(output.stdout).unwrap(),
-    };
+    let stdout = described_text(step, &directory, &output);
     if step["exit"] != output.status.code().unwrap() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         return vec![format!("{}, not {}: {stderr}", output.status, step["exit"])];
@@ -61,8 +76,14 @@ fn differences(step: &Value, mut command: Command) -> Vec<String> {
     if step["stdout"].as_str().is_some_and(|recorded| recorded != stdout) {
         found.push(format!("printed {stdout:?}, not {}", step["stdout"]));
     }
+    if step["begins"].as_str().is_some_and(|recorded| !stdout.starts_with(recorded)) {
+        found.push(format!("the output does not begin with {}", step["begins"]));
+    }
     for (name, recorded) in fields(&step["values"]) {
-        let current = &serde_json::from_str::<Value>(&stdout).unwrap()[name];
+        // A name is a top-level field or a JSON pointer.
+        let pointer = format!("/{}", name.trim_start_matches('/'));
+        let document: Value = serde_json::from_str(&stdout).unwrap();
+        let current = document.pointer(&pointer).unwrap_or(&Value::Null);
         if current != recorded {
             found.push(format!("{name} is {current}, not {recorded}"));
         }
@@ -87,7 +108,8 @@ fn differences_of_stream(step: &Value, mut command: Command) -> Vec<String> {
     lost_fields(step, &output)
 }
 
-fn replay(release: Release, session: &str, endpoint: &str) -> Scratch {
+fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch {
+    let endpoint = cluster.map_or("", |cluster| cluster.member(0).client_url());
     let (scratch, closed, etcd) =
         (Scratch::new(release), HeldPort::new(), Version::LATEST.binary("etcd"));
     let placeholders = [
@@ -103,6 +125,10 @@ fn replay(release: Release, session: &str, endpoint: &str) -> Scratch {
     };
     let mut found = Vec::new();
     for step in release.list(&format!("sessions/{session}.json")) {
+        if let Some(line) = step["etcdctl"].as_str() {
+            cluster.unwrap().etcdctl(line.split(' '));
+            continue;
+        }
         let (line, mut command) = (step["run"].as_str().unwrap(), scratch.rekindle(&[]));
         for word in line.split(' ') {
             match word.split_once('=').filter(|_| word.starts_with(char::is_uppercase)) {
@@ -117,25 +143,50 @@ fn replay(release: Release, session: &str, endpoint: &str) -> Scratch {
     scratch
 }
 
+fn replay_on_a_cluster(release: Release, session: &str) {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    cluster.etcdctl(["put", "/app/0", "live"]);
+    replay(release, session, Some(&cluster));
+}
+
 fn released_archives_verify_and_restore(release: Release) {
-    let scratch = replay(release, "archives", "");
+    let scratch = replay(release, "archives", None);
     let restored = std::fs::read_to_string(scratch.path("files/srv/etc/settings.conf"));
     assert_eq!(restored.unwrap(), "a file of the host\n");
 }
 
 fn commands_on_files_keep_their_output_and_exit_codes(release: Release) {
-    replay(release, "offline", "");
+    replay(release, "offline", None);
 }
 
 fn commands_on_a_cluster_keep_their_output_and_exit_codes(release: Release) {
-    let cluster = Cluster::start(Version::LATEST, Members(1));
-    cluster.etcdctl(["put", "/app/0", "live"]);
-    replay(release, "online", cluster.member(0).client_url());
+    replay_on_a_cluster(release, "online");
 }
 
 #[test]
 fn the_jobs_of_an_etcd_restore_keep_their_messages() {
-    replay(Release::SECOND, "restore-job", "");
+    replay(Release::SECOND, "restore-job", None);
+    replay(Release::THIRD, "restore-job", None);
+}
+
+#[test]
+fn released_names_select_and_keep_their_restore_points() {
+    replay_on_a_cluster(Release::THIRD, "names");
+}
+
+#[test]
+fn undo_and_put_back_keep_their_json() {
+    replay_on_a_cluster(Release::THIRD, "undo");
+}
+
+#[test]
+fn failures_and_suggestions_keep_their_json() {
+    replay_on_a_cluster(Release::THIRD, "failures");
+}
+
+#[test]
+fn a_host_runs_the_framed_steps_of_a_released_coordinator() {
+    replay(Release::THIRD, "on-host", None);
 }
 
 /// Most of these need a cloud provider or a pod to show an effect, so this only checks that the binary still knows the names.

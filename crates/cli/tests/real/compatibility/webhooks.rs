@@ -14,7 +14,8 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
-const RELEASE: Release = Release::SECOND;
+/// The releases with recorded webhook payloads.
+const RELEASES: [Release; 2] = [Release::SECOND, Release::THIRD];
 /// The routing key in the recorded `agent.yaml`.
 const ROUTING_KEY: &str = "golden-routing-key";
 /// The fields whose values receivers act on. All other text is prose or a time.
@@ -73,14 +74,15 @@ fn webhook_server() -> (String, Receiver<Delivery>) {
 
 /// An agent on the recorded state, in which the alert `Paused` is open at every webhook.
 struct Scene {
+    release: Release,
     scratch: Scratch,
     deliveries: Receiver<Delivery>,
     _etcd: HeldPort,
 }
 
 impl Scene {
-    fn new() -> Self {
-        let (scratch, etcd) = (Scratch::new(RELEASE), HeldPort::new());
+    fn new(release: Release) -> Self {
+        let (scratch, etcd) = (Scratch::new(release), HeldPort::new());
         let (server, deliveries) = webhook_server();
         let config = recorded_config(&scratch, &etcd, &server).replace("{listen}", "off");
         fs::write(scratch.path("test.yaml"), config).unwrap();
@@ -97,7 +99,7 @@ impl Scene {
             webhook["destination"] = hash(&server).into();
         }
         fs::write(path, Value::from(saved).to_string()).unwrap();
-        Self { scratch, deliveries, _etcd: etcd }
+        Self { release, scratch, deliveries, _etcd: etcd }
     }
 
     /// Starts the agent under the recorded host name, from which PagerDuty's key was derived.
@@ -118,7 +120,7 @@ impl Scene {
 
     /// Waits until each webhook has received its recorded payload for `state`.
     fn expect(&self, state: &str) {
-        let (mut missing, mut seen) = (RELEASE.list("webhooks.json"), Vec::new());
+        let (mut missing, mut seen) = (self.release.list("webhooks.json"), Vec::new());
         let deadline = Instant::now() + DEADLINE;
         while !missing.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -157,17 +159,19 @@ fn interface(payload: &Value) -> BTreeSet<String> {
 
 #[test]
 fn released_payloads_are_sent_in_every_format() {
-    let scene = Scene::new();
-    let _agent = scene.start();
-    scene.expect("firing");
-    scene.resume();
-    scene.expect("resolved");
+    for scene in RELEASES.into_iter().map(Scene::new) {
+        let _agent = scene.start();
+        scene.expect("firing");
+        scene.resume();
+        scene.expect("resolved");
+    }
 }
 
 #[test]
 fn an_incident_that_a_released_agent_opened_is_resolved() {
-    let scene = Scene::new();
-    scene.resume();
-    let _agent = scene.start();
-    scene.expect("resolved");
+    for scene in RELEASES.into_iter().map(Scene::new) {
+        scene.resume();
+        let _agent = scene.start();
+        scene.expect("resolved");
+    }
 }
