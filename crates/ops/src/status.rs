@@ -11,6 +11,7 @@ use crate::time::format_time;
 use clap::Args;
 use rekindle_bolt::Usage;
 use rekindle_etcd::digest::Sha256Digest;
+use rekindle_etcd::wal::Ending;
 use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, Member, Status};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
@@ -351,10 +352,10 @@ impl StatusReport<'_> {
                 );
             }
         }
-        if let Some(damage) = &log.damage {
-            line += &format!("\nwarning: cannot read the rest of the WAL: {damage}");
-        } else if let Some(fault) = fault {
+        if let Some(fault) = fault {
             line += &format!("\nwarning: {fault}");
+        } else if let Ending::Torn(torn) = &log.ending {
+            line += &format!("\n{torn}; etcd discards it at startup");
         }
         line
     }

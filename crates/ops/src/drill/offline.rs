@@ -7,6 +7,7 @@ use crate::restore::CompactedSource;
 use crate::source::{Source, SourceKind};
 use crate::status;
 use rekindle_archive::{Archive, WitnessEntry};
+use rekindle_etcd::wal::{Ending, WalCorruption};
 use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
@@ -62,10 +63,14 @@ pub(super) fn check_data_dir(
 /// Checks the restored WAL, which etcd would read first at startup.
 fn check_wal(restored: &Source) -> Result<(), Failure> {
     let SourceKind::DataDir(log) = &restored.kind else { return Ok(()) };
-    let message = match &log.damage {
-        Some(damage) => format!("the restored WAL is corrupt: {damage}"),
-        None if log.segments == 0 => "the restored data directory has no WAL".to_owned(),
-        None => return Ok(()),
+    let message = match &log.ending {
+        Ending::Corrupt(WalCorruption { damage, .. }) | Ending::Torn(damage) => {
+            format!("the restored WAL is corrupt: {damage}")
+        }
+        Ending::Complete if log.segments == 0 => {
+            "the restored data directory has no WAL".to_owned()
+        }
+        Ending::Complete => return Ok(()),
     };
     Err(Failure::new(Code::BadData, message).with_path(&restored.path))
 }

@@ -312,13 +312,15 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
         let applied = facts.consistent_index.unwrap_or_default();
         let fault = log.fault(applied);
         let lost = "Writes that cannot be read from the WAL will be lost";
-        warnings.extend(match &fault {
-            Some(fault @ WalFault::Missing) => Some(format!(
-                "{fault}. {lost}. If the WAL is in another directory, set --source-wal-dir"
-            )),
-            Some(fault) => Some(format!("{fault}. {lost}, even if they were committed")),
-            None => log.damage.as_ref().map(|torn| format!("{torn}. {lost}")),
-        });
+        warnings.extend(fault.as_ref().map(|fault| match fault {
+            WalFault::Missing => {
+                format!("{fault}. {lost}. If the WAL is in another directory, set --source-wal-dir")
+            }
+            _ if log.loss(applied).is_none() => {
+                format!("{fault}. The database already has these entries")
+            }
+            _ => format!("{fault}. {lost}, even if they were committed"),
+        }));
         let outcome = source.replayed.as_ref().map(|wal| wal.outcome);
         if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome {
             let start = match fault {

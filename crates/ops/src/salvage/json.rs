@@ -32,12 +32,15 @@ impl Summary {
         let counts = counts.map(|(doubt, count)| (doubt_name(*doubt).to_owned(), json!(count)));
         let wal = report.wal.as_ref().map(|wal| {
             let first = wal.first_not_applied;
+            let corruption = self.wal_corruption.as_ref();
             json!({
                 "applied": wal.applied,
                 "notApplied": wal.not_applied,
                 "firstNotApplied": first.map(|(index, _)| index.0),
                 "firstNotAppliedReason": first.map(|(_, reason)| reason),
-                "corruption": self.wal_corruption,
+                "corruption": corruption.map(ToString::to_string),
+                "lastReadIndex": corruption.map(|corruption| corruption.last_read.0),
+                "lastSeenIndex": corruption.and_then(|corruption| Some(corruption.last_seen?.0)),
             })
         });
         let rest = json!({

@@ -81,7 +81,7 @@ pub fn salvage(
         fills: options.fill_from.iter().map(|path| path.display().to_string()).collect(),
         checksum,
         is_db_file: matches!(inputs.source.kind, SourceKind::Database),
-        wal_corruption: inputs.wal().and_then(|wal| wal.corruption()).map(ToString::to_string),
+        wal_corruption: inputs.wal().and_then(|wal| wal.corruption()).cloned(),
         is_data_dir: inputs.is_data_dir(),
         wal_dir: options.wal_dir.as_ref().map(|path| path.display().to_string()),
         end_doubts,

@@ -1,6 +1,7 @@
 //! The result of a salvage, and the names of the Kubernetes objects in it.
 
 use rekindle_etcd::salvage::{AuthOutcome, Checksum, Corruption, Doubt, Report};
+use rekindle_etcd::wal::WalCorruption;
 use rekindle_k8s::{ObjectKey, Resource};
 use serde::Serialize;
 use std::sync::LazyLock;
@@ -21,7 +22,7 @@ pub struct Summary {
     /// Whether a restore from the source needs `--skip-hash-check`.
     pub(super) is_db_file: bool,
     /// Where and why reading the WAL stopped early.
-    pub(super) wal_corruption: Option<String>,
+    pub(super) wal_corruption: Option<WalCorruption>,
     pub(super) is_data_dir: bool,
     /// The value of `--wal-dir`.
     pub(super) wal_dir: Option<String>,

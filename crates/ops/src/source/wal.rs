@@ -3,17 +3,18 @@
 use crate::error::Failure;
 use rekindle_etcd::raft::Entry;
 use rekindle_etcd::replay::Wal;
-use rekindle_etcd::wal::{
-    Chain, Record, SegmentEnd, SegmentName, SegmentReader, WalDamage, WalReason,
-};
+use rekindle_etcd::wal::{Ending, Record, SegmentEnd, SegmentName, WalCorruption, read_segments};
 use rekindle_etcd::{LogState, RaftIndex, snap};
 use rekindle_protocol::exit::Code;
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 /// Size limit of a raft snapshot that is read, in bytes. A larger one is assumed to be valid.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
+/// Size of each read from a WAL file, in bytes. If a running etcd wrote more than this between two
+/// reads, the earlier end of its log would look like a hole.
+const READ_BYTES: usize = 1 << 20;
 
 /// A summary of a member's WAL.
 #[derive(Debug, Default)]
@@ -24,8 +25,8 @@ pub struct WalSummary {
     pub state: LogState,
     /// Number of WAL files found; 0 if the WAL is in another directory.
     pub segments: usize,
-    /// The corruption that stopped the read, if any.
-    pub damage: Option<WalDamage>,
+    /// What follows the valid records.
+    pub ending: Ending,
     /// The last WAL file, and the position after the last valid record.
     pub end: Option<(SegmentName, SegmentEnd)>,
 }
@@ -36,15 +37,9 @@ pub enum WalFault {
     /// There are no WAL files.
     #[error("the member's WAL is missing")]
     Missing,
-    /// The segment with this name does not continue the previous one.
-    #[error("the WAL is incomplete: the segment before {0} is missing, zeroed or truncated")]
-    Gap(String),
-    /// A record is corrupt.
+    /// A record or a segment is corrupt or missing.
     #[error("the WAL is corrupt: {0}")]
-    Corrupt(WalDamage),
-    /// The last segment has no records.
-    #[error("the WAL is corrupt: segment {0} is empty or zeroed")]
-    EmptySegment(SegmentName),
+    Corrupt(WalCorruption),
     /// The database has applied entries that the WAL lacks.
     #[error(
         "the WAL is truncated: it ends at index {last}, but the database has applied index \
@@ -69,19 +64,25 @@ pub enum WalFault {
 impl WalSummary {
     /// The fault of the WAL that belongs to a database with the consistent index `applied`.
     pub fn fault(&self, applied: RaftIndex) -> Option<WalFault> {
-        let Some((segment, end)) = self.end else { return Some(WalFault::Missing) };
         let snapshot = self.state.snapshot().map(|mark| mark.index);
         let last = self.state.last_entry.map(|(_, index)| index).max(snapshot).unwrap_or_default();
         let commit = self.state.hard_state.commit;
         Some(match self.corruption() {
-            Some(WalDamage { segment, offset: 0, reason: WalReason::Crc { .. } }) => {
-                WalFault::Gap(segment.clone())
-            }
-            Some(damage) => WalFault::Corrupt(damage.clone()),
-            None if end.offset == 0 => WalFault::EmptySegment(segment),
+            Some(corruption) => WalFault::Corrupt(corruption.clone()),
+            None if self.segments == 0 => WalFault::Missing,
             None if last < commit => WalFault::Commit { last, commit },
             None if last < applied => WalFault::EndsEarly { last, applied },
             None => return None,
+        })
+    }
+
+    /// The fault, if it may have destroyed writes that a database at the index `applied` lacks. A
+    /// missing WAL does not count, because it may be in another directory.
+    pub fn loss(&self, applied: RaftIndex) -> Option<WalFault> {
+        self.fault(applied).filter(|fault| match fault {
+            WalFault::Missing => false,
+            WalFault::Corrupt(corruption) => corruption.may_hide_entries_after(applied),
+            WalFault::EndsEarly { .. } | WalFault::Commit { .. } => true,
         })
     }
 
@@ -100,12 +101,11 @@ impl WalSummary {
 
     /// The WAL's corruption, if any. A torn final write after a power failure does not count: it
     /// was never acknowledged, and etcd repairs it at startup.
-    pub fn corruption(&self) -> Option<&WalDamage> {
-        let last = self.end.map(|(name, _)| name.to_string());
-        let is_repairable = |damage: &&WalDamage| {
-            damage.reason == WalReason::Torn && Some(&damage.segment) == last.as_ref()
-        };
-        self.damage.as_ref().filter(|damage| !is_repairable(damage))
+    pub fn corruption(&self) -> Option<&WalCorruption> {
+        match &self.ending {
+            Ending::Corrupt(corruption) => Some(corruption),
+            Ending::Complete | Ending::Torn(_) => None,
+        }
     }
 }
 
@@ -117,7 +117,7 @@ pub fn read_wal(directory: &Path) -> Result<WalSummary, Failure> {
 }
 
 /// Passes each record before the first corrupt one to `visit`. The summary's state stays empty.
-fn visit_wal(directory: &Path, mut visit: impl FnMut(&Record<'_>)) -> Result<WalSummary, Failure> {
+fn visit_wal(directory: &Path, visit: impl FnMut(&Record<'_>)) -> Result<WalSummary, Failure> {
     let failure = |error: io::Error| Failure::io("reading", directory, &error);
     let mut segments = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(failure)? {
@@ -125,32 +125,19 @@ fn visit_wal(directory: &Path, mut visit: impl FnMut(&Record<'_>)) -> Result<Wal
         segments.extend(name.to_str().and_then(SegmentName::parse));
     }
     segments.sort();
-    let last = segments.last().copied();
-    let mut log = WalSummary {
-        directory: directory.to_owned(),
-        segments: segments.len(),
-        ..WalSummary::default()
-    };
-    let mut chain = Chain::start();
-    for name in segments {
+    let open = |name: SegmentName| -> Result<Box<dyn Read>, Failure> {
         let path = directory.join(name.to_string());
         let file = File::open(&path).map_err(|error| Failure::io("opening", &path, &error))?;
-        let mut reader = SegmentReader::new(BufReader::new(file), name.to_string(), chain);
-        loop {
-            match reader.next_record() {
-                Ok(Some(record)) => visit(&record),
-                Ok(None) => break,
-                Err(damage) => {
-                    log.damage = Some(damage);
-                    log.end = last.zip(Some(reader.end()));
-                    return Ok(log);
-                }
-            }
-        }
-        log.end = last.zip(Some(reader.end()));
-        chain = reader.into_chain();
-    }
-    Ok(log)
+        Ok(Box::new(BufReader::with_capacity(READ_BYTES, file)))
+    };
+    let (ending, end) = read_segments(&segments, open, visit)?;
+    Ok(WalSummary {
+        directory: directory.to_owned(),
+        state: LogState::default(),
+        segments: segments.len(),
+        ending,
+        end: segments.last().map(|last| (*last, end)),
+    })
 }
 
 /// Reads the WAL in a directory that the user named. Fails if the directory has no WAL files.
@@ -184,18 +171,11 @@ mod tests {
 
     #[test]
     fn finds_a_wal_that_lacks_entries() {
-        let name = SegmentName { sequence: 0, first: RaftIndex(0) };
         assert_eq!(WalSummary::default().fault(RaftIndex(0)), Some(WalFault::Missing));
-        for (offset, commit, applied, want) in [
-            (8, 5, 5, ""),
-            (8, 3, 5, ""),
-            (0, 5, 5, "empty or zeroed"),
-            (8, 6, 5, "commit index is 6"),
-            (8, 5, 6, "applied index 6"),
-        ] {
-            let mut end = SegmentEnd::default();
-            end.offset = offset;
-            let mut log = WalSummary { end: Some((name, end)), ..WalSummary::default() };
+        for (commit, applied, want) in
+            [(5, 5, ""), (3, 5, ""), (6, 5, "commit index is 6"), (5, 6, "applied index 6")]
+        {
+            let mut log = WalSummary { segments: 1, ..WalSummary::default() };
             log.state.last_entry = Some((RaftTerm(1), RaftIndex(5)));
             log.state.hard_state.commit = RaftIndex(commit);
             let fault = log.fault(RaftIndex(applied)).map(|it| it.to_string()).unwrap_or_default();

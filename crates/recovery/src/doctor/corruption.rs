@@ -2,6 +2,7 @@
 
 use crate::health::{Finding, FindingKind};
 use crate::remedy::{Action, Remedy};
+use rekindle_etcd::wal::WalReason;
 use rekindle_ops::source::WalFault;
 
 /// The state of a stopped member's files that keeps etcd from working.
@@ -149,11 +150,15 @@ fn wal_messages(fault: &WalFault) -> &'static str {
             "\"tocommit(N) is out of range [lastIndex(M)]. Was the raft log corrupted, truncated, \
              or lost?\". A single member starts, but its requests time out"
         }
-        WalFault::EmptySegment(_) => "\"cannot use none as id\" or \"tocommit(N) is out of range\"",
-        WalFault::Gap(_) => "\"wal: crc mismatch\" or \"wal: file not found\"",
-        WalFault::Corrupt(_) => {
-            "\"walpb: crc mismatch\", \"unexpected EOF\" or \"max entry size limit exceeded\""
-        }
+        WalFault::Corrupt(corruption) => match corruption.damage.reason {
+            WalReason::Empty => "\"cannot use none as id\" or \"tocommit(N) is out of range\"",
+            WalReason::Gap => "\"wal: crc mismatch\" or \"wal: file not found\"",
+            WalReason::Incomplete => {
+                "\"unexpected EOF\" or \"tocommit(N) is out of range\", or it starts and erases the \
+                 later records"
+            }
+            _ => "\"walpb: crc mismatch\", \"unexpected EOF\" or \"max entry size limit exceeded\"",
+        },
         WalFault::Commit { .. } => "\"state.commit N is out of range\"",
     }
 }

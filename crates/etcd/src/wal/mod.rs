@@ -11,15 +11,24 @@
 //! all records in all segments. Each record stores the CRC after its own data. The first record of
 //! a segment stores the final CRC of the previous segment. Source: etcd
 //! `server/storage/wal/{wal,encoder,decoder,util}.go`, `walpb/record.proto`.
+//!
+//! [`SegmentReader`] decodes one segment. Only [`read_segments`] knows whether records are lost.
+
+mod frame;
+mod read;
+mod remains;
+#[cfg(test)]
+mod sweep;
+
+pub use read::{Ending, WalCorruption, read_segments};
 
 use crate::crc::Crc32c;
 use crate::ids::RaftIndex;
 use crate::raft::{Entry, HardState, Metadata, SnapshotMark};
 use crate::wire::{self, Fields, WireFault};
+use frame::{FRAME_HEADER, Head, record_length};
 use std::io::{self, Read};
 
-/// The size of a frame header, in bytes.
-const FRAME_HEADER: usize = 8;
 /// The sector size, in bytes. A torn write leaves whole sectors zeroed (`decoder.go`,
 /// minSectorSize).
 const SECTOR: usize = 512;
@@ -103,7 +112,16 @@ pub enum WalReason {
     /// this in its last segment.
     #[error("the last WAL record is incomplete (torn write)")]
     Torn,
-    /// A record is longer than any that etcd writes.
+    /// A record is missing in part or in full, and a torn write does not explain it.
+    #[error("the record is zeroed or truncated")]
+    Incomplete,
+    /// The segment has no records.
+    #[error("the segment is empty or zeroed")]
+    Empty,
+    /// The segment does not continue the CRC of the previous one.
+    #[error("the previous segment is missing, zeroed or truncated")]
+    Gap,
+    /// A frame header has a length that etcd never writes, or that is not the length of its record.
     #[error("invalid WAL record length: {got} bytes")]
     RecordLength {
         /// The length in the frame header, in bytes.
@@ -126,6 +144,9 @@ pub enum WalReason {
         /// The stored type.
         got: i64,
     },
+    /// A record's content or position contradicts its type.
+    #[error("a WAL record has the wrong type")]
+    WrongType,
 }
 
 /// The running CRC, from one segment to the next.
@@ -188,7 +209,9 @@ impl SegmentEnd {
 pub struct SegmentReader<R> {
     input: R,
     segment: String,
-    offset: u64,
+    /// The offset of `frame` in the segment.
+    frame_offset: u64,
+    /// The bytes that have been read of the current frame, with its header and padding.
     frame: Vec<u8>,
     chain: Chain,
     end: SegmentEnd,
@@ -222,7 +245,7 @@ impl<R: Read> SegmentReader<R> {
     /// segment.
     pub fn new(input: R, segment: impl Into<String>, chain: Chain) -> Self {
         let (segment, end) = (segment.into(), SegmentEnd::default());
-        Self { input, segment, offset: 0, frame: Vec::new(), chain, end }
+        Self { input, segment, frame_offset: 0, frame: Vec::new(), chain, end }
     }
 
     /// The end of the last valid record that was read.
@@ -242,89 +265,83 @@ impl<R: Read> SegmentReader<R> {
     /// # Errors
     /// After a [`WalDamage`], the rest of the WAL cannot be read.
     pub fn next_record(&mut self) -> Result<Option<Record<'_>>, WalDamage> {
-        let start = loop {
-            let start = self.offset;
-            let kind = match self.next_frame() {
-                Ok(false) => return Ok(None),
-                Ok(true) => self.check_crc(),
-                Err(reason) => Err(reason),
-            };
-            match kind {
-                Ok(record_type::CRC) => {}
-                Ok(_) => break start,
-                Err(reason) => return Err(self.damage(start, reason)),
+        let length = loop {
+            match self.next_frame() {
+                Ok(None) => return Ok(None),
+                Ok(Some((record_type::CRC, _))) => {}
+                Ok(Some((_, length))) => break length,
+                Err(reason) => return Err(self.damage(reason)),
             }
         };
-        let record = RawRecord::parse(&self.frame).map_err(WalReason::from);
+        let record = RawRecord::parse(record_in(&self.frame, length)).map_err(WalReason::from);
         let record = record.and_then(|raw| parse_record(raw.kind, raw.data));
-        record.map(Some).map_err(|reason| self.damage(start, reason))
+        record.map(Some).map_err(|reason| self.damage(reason))
     }
 
-    fn damage(&self, offset: u64, reason: WalReason) -> WalDamage {
-        WalDamage { segment: self.segment.clone(), offset, reason }
+    /// The rest of the segment, from the start of the current frame.
+    fn into_rest(self) -> impl Read {
+        io::Cursor::new(self.frame).chain(self.input)
     }
 
-    /// Reads a frame's record into `self.frame`; false at the end of the segment.
-    fn next_frame(&mut self) -> Result<bool, WalReason> {
-        let mut header = [0; FRAME_HEADER];
-        if self.fill(&mut header)? < FRAME_HEADER || header == [0; FRAME_HEADER] {
-            return Ok(false);
-        }
-        let field = u64::from_le_bytes(header);
-        let length = field & ((1 << 56) - 1);
-        let padding = if field >> 63 == 1 { field >> 56 & 7 } else { 0 };
-        let record = usize::try_from(length).ok().filter(|length| *length <= RECORD_MAX);
-        let record = record.ok_or(WalReason::RecordLength { got: length })?;
-        let whole = length + padding;
-        // The buffer grows only with the bytes actually read, so a corrupt length allocates little.
+    fn damage(&self, reason: WalReason) -> WalDamage {
+        WalDamage { segment: self.segment.clone(), offset: self.frame_offset, reason }
+    }
+
+    /// Reads a frame, and verifies it against the running CRC. Returns the type and the length of
+    /// its record; `None` at the end of the segment.
+    fn next_frame(&mut self) -> Result<Option<(i64, usize)>, WalReason> {
+        self.frame_offset += self.frame.len() as u64;
         self.frame.clear();
-        let read = (&mut self.input).take(whole).read_to_end(&mut self.frame);
-        let got = read.map_err(|error| WalReason::Read(error.kind()))? as u64;
-        self.offset += got;
-        self.frame.truncate(record);
-        if got < whole { Err(WalReason::Torn) } else { Ok(true) }
+        self.fill(FRAME_HEADER)?;
+        if self.frame.iter().all(|byte| *byte == 0) {
+            return Ok(None);
+        }
+        let header = self.frame.first_chunk().ok_or(WalReason::Torn)?;
+        let length = record_length(*header)?;
+        if !self.fill(length.next_multiple_of(FRAME_HEADER))? {
+            return Err(self.torn_or_wrong_length(length));
+        }
+        let record = RawRecord::parse(record_in(&self.frame, length)).map_err(WalReason::from);
+        match record.and_then(|record| self.chain.check(&record).map(|()| record)) {
+            Ok(RawRecord { kind, crc, .. }) => {
+                self.end = SegmentEnd { offset: self.frame_offset + self.frame.len() as u64, crc };
+                Ok(Some((kind, length)))
+            }
+            Err(_) if self.has_zeroed_sector(length) => Err(self.torn_or_wrong_length(length)),
+            Err(fault) => Err(fault),
+        }
     }
 
-    /// Verifies the record in `self.frame` against the running CRC, and returns its type.
-    fn check_crc(&mut self) -> Result<i64, WalReason> {
-        let fault = match RawRecord::parse(&self.frame) {
-            Ok(record) => match self.chain.check(&record) {
-                Ok(()) => {
-                    self.end = SegmentEnd { offset: self.offset, crc: record.crc };
-                    return Ok(record.kind);
-                }
-                Err(fault) => fault,
-            },
-            Err(fault) => fault.into(),
-        };
-        Err(if self.is_torn() { WalReason::Torn } else { fault })
+    /// Why a frame runs into zeros or the end of the file. A length that is too high does that too.
+    fn torn_or_wrong_length(&self, length: usize) -> WalReason {
+        match Head::parse(&self.frame) {
+            Some(head) if !head.is_consistent() => WalReason::RecordLength { got: length as u64 },
+            _ => WalReason::Torn,
+        }
     }
 
-    /// Whether a sector of the record is all zeros, and so was never written (`decoder.go`,
+    /// Whether a sector of the record is all zeros, as if it was never written (`decoder.go`,
     /// isTornEntry).
-    fn is_torn(&self) -> bool {
-        let end = usize::try_from(self.offset % SECTOR as u64).unwrap_or_default();
-        let padded = self.frame.len().next_multiple_of(8);
-        let start = (SECTOR + end - padded % SECTOR) % SECTOR;
-        let (first, rest) = self.frame.split_at((SECTOR - start).min(self.frame.len()));
+    fn has_zeroed_sector(&self, length: usize) -> bool {
+        let record = record_in(&self.frame, length);
+        let start = (self.frame_offset + FRAME_HEADER as u64) % SECTOR as u64;
+        let start = usize::try_from(start).unwrap_or_default();
+        let (first, rest) = record.split_at((SECTOR - start).min(record.len()));
         let zeros = |part: &[u8]| part.iter().all(|byte| *byte == 0);
         (!first.is_empty() && zeros(first)) || rest.chunks(SECTOR).any(zeros)
     }
 
-    /// Reads until `buf` is full or the file ends.
-    fn fill(&mut self, buf: &mut [u8]) -> Result<usize, WalReason> {
-        let mut got = 0;
-        while let Some(rest) = buf.get_mut(got..).filter(|rest| !rest.is_empty()) {
-            match self.input.read(rest) {
-                Ok(0) => break,
-                Ok(bytes) => got += bytes,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(WalReason::Read(error.kind())),
-            }
-        }
-        self.offset += got as u64;
-        Ok(got)
+    /// Appends `bytes` bytes to the frame; false if the file ends first. The buffer grows only with
+    /// the bytes actually read, so a corrupt length allocates little.
+    fn fill(&mut self, bytes: usize) -> Result<bool, WalReason> {
+        let read = (&mut self.input).take(bytes as u64).read_to_end(&mut self.frame);
+        Ok(read.map_err(|error| WalReason::Read(error.kind()))? == bytes)
     }
+}
+
+/// The record of `length` bytes in a frame.
+fn record_in(frame: &[u8], length: usize) -> &[u8] {
+    frame.get(FRAME_HEADER..FRAME_HEADER + length).unwrap_or_default()
 }
 
 fn parse_record(kind: i64, data: &[u8]) -> Result<Record<'_>, WalReason> {
@@ -543,7 +560,7 @@ mod tests {
         bytes[16..24].copy_from_slice(&0x00ff_ffff_ffff_ffff_u64.to_le_bytes());
         assert_eq!(read(&bytes).1, Some(WalReason::RecordLength { got: 0x00ff_ffff_ffff_ffff }));
         bytes[16..24].copy_from_slice(&(500_u64 << 20).to_le_bytes());
-        assert_eq!(read(&bytes).1, Some(WalReason::Torn));
+        assert_eq!(read(&bytes).1, Some(WalReason::RecordLength { got: 500 << 20 }));
     }
 
     #[test]
