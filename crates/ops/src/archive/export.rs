@@ -55,6 +55,10 @@ pub struct ExportOptions {
     /// WAL directory of the source, if the source is a data directory with a separate WAL.
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
+    /// Continue if the source is a data directory whose WAL is corrupt or incomplete. The entries
+    /// that cannot be read are lost, and may include acknowledged writes.
+    #[arg(long)]
+    pub allow_wal_loss: bool,
     /// The staging directory for a snapshot that is downloaded, decrypted or unpacked.
     #[command(flatten)]
     pub spool: SpoolOptions,
@@ -98,6 +102,9 @@ pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure
     }
     let keep = KeepHistory::from_flags(options.compact, None);
     let facts = source.backend()?.facts()?;
+    if !options.allow_wal_loss {
+        source.ensure_no_wal_loss(&facts)?;
+    }
     for warning in wal_loss_warnings(&source, &facts) {
         context.warn(warning);
     }

@@ -167,6 +167,9 @@ fn restore_from(
     if let Some(refusal) = prepared.refusal {
         return Err(refusal);
     }
+    if !options.allow_wal_loss {
+        source.ensure_no_wal_loss(&prepared.facts)?;
+    }
     if !options.checks.allow_live_peers {
         let reuses_ids = report::reuses_ids(&prepared.facts, &prepared.plan);
         peers::check(&prepared.plan.cluster, reuses_ids, &prepared.targets, settings, source)?;

@@ -39,6 +39,10 @@ pub struct RestoreOptions {
     /// WAL directory of the source, if the source is a data directory with a separate WAL.
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
+    /// Continue if the source is a data directory whose WAL is corrupt or incomplete. The entries
+    /// that cannot be read are lost, and may include acknowledged writes.
+    #[arg(long)]
+    pub allow_wal_loss: bool,
     /// Print the plan and change nothing.
     #[arg(long)]
     pub dry_run: bool,

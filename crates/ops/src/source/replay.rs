@@ -6,8 +6,9 @@ use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
 use rekindle_datadir::{FileSource, SnapshotDigest};
+use rekindle_etcd::Facts;
 use rekindle_etcd::digest::Sha256Digest;
-use rekindle_etcd::replay::{Outcome, Replay};
+use rekindle_etcd::replay::{Outcome, Replay, Stop};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::FileExt;
@@ -38,6 +39,25 @@ impl Source {
             Ok((log.state.beyond(applied) > 0).then(replay).transpose()?)
         };
         replay().map_err(|failure| failure.with_path(&self.path))
+    }
+
+    /// Refuses a data directory whose WAL has lost entries that the database may lack. Call this
+    /// after [`Self::with_wal_applied`].
+    pub(crate) fn ensure_no_wal_loss(&self, facts: &Facts) -> Result<(), Failure> {
+        let SourceKind::DataDir(log) = &self.kind else { return Ok(()) };
+        let stop = self.replayed.as_ref().and_then(|wal| wal.outcome.stop);
+        let reason = match (log.loss(facts.consistent_index.unwrap_or_default()), stop) {
+            (Some(fault), _) => fault.to_string(),
+            (None, Some(stop @ Stop::Missing(_))) => stop.to_string(),
+            (None, _) => return Ok(()),
+        };
+        Err(Failure::refused(format!("acknowledged writes could be lost: {reason}"))
+            .about(&self.path)
+            .remedy(
+                "use another member's data directory or a newer backup. To continue without the \
+                 rest of the WAL, add --allow-wal-loss",
+            )
+            .or_again_with(["--allow-wal-loss"], "continue without the rest of the WAL"))
     }
 
     /// Writes the database with the changes of `replay` into the empty `file`, which is at `path`.

@@ -200,6 +200,7 @@ impl ToArgs for StepRestore {
             spool: _,
             target: _,
             source_wal_dir: _,
+            allow_wal_loss: _,
             dry_run: _,
             yes: _,
             rollback: _,

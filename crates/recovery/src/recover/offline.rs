@@ -40,6 +40,7 @@ pub(super) fn write_member_dirs(
     let mut restore_options = RestoreOptions {
         source,
         source_wal_dir,
+        allow_wal_loss: options.data.allow_wal_loss,
         dry_run: options.dry_run,
         ..compaction::restore_options(options, &backup)
     };

@@ -138,7 +138,7 @@ stop; for file in /var/lib/etcd/member/wal/*.wal; do printf 'not a WAL record' |
 fails_to_start
 {copy}
 {doctor} || test $? -ge 10
-{restore}
+{restore} || {restore} --allow-wal-loss
 start; has /app/a one; etcdctl put /app/b two
 
 stop; rm -r /mnt/rescue/etcd; dd if=/dev/zero of=/var/lib/etcd/member/snap/db bs=4096 count=2 conv=notrunc
