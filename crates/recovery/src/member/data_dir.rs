@@ -11,7 +11,7 @@ use rekindle_etcd::replay::Replay;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
 use rekindle_etcd::{Backend, Changed, KeyCount, RaftIndex, Revision, kind_of};
 use rekindle_ops::error::{Failure, FailureKind};
-use rekindle_ops::source::{Source, SourceKind, find_database};
+use rekindle_ops::source::{Source, SourceKind, WalFault, find_database, read_wal};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,9 +28,20 @@ pub(crate) fn wal_directory(place: &Place) -> PathBuf {
     own.unwrap_or_else(|| place.data_dir.join("member/wal"))
 }
 
-/// The default WAL directory inside a `member` directory.
-pub(crate) fn default_wal_directory(member: &Path) -> PathBuf {
-    member.join("wal")
+/// The `member` directory of `data`, which is a data directory or already that directory.
+pub(crate) fn member_directory(data: &Path) -> PathBuf {
+    if data.join("member").is_dir() { data.join("member") } else { data.to_owned() }
+}
+
+/// The WAL directory of `data`, unless it has the separate one `wal`.
+pub(crate) fn wal_directory_of(data: &Path, wal: Option<&Path>) -> PathBuf {
+    wal.map_or_else(|| member_directory(data).join("wal"), Path::to_owned)
+}
+
+/// The last raft index that a WAL is known to reach, if the WAL is corrupt.
+pub(crate) fn corrupt_wal_index(data: &Path, wal: Option<&Path>) -> Option<u64> {
+    let log = read_wal(&wal_directory_of(data, wal)).ok()?;
+    log.corruption().map(|corruption| corruption.last_seen.unwrap_or(corruption.last_read).0)
 }
 
 /// Whether etcd is running, judged by the lock on its database.
@@ -292,19 +303,19 @@ fn inspect_source(
     let SourceKind::DataDir(log) = &source.kind else {
         return Err(Failure::new(Code::BadData, "the path is not an etcd data directory"));
     };
+    let wal_fault = log.corruption().map(|found| WalFault::Corrupt(found.clone()).to_string());
     let Some(metadata) = log.state.metadata else {
-        return Err(corrupt(FailureKind::CorruptWal, "the WAL has no cluster ID or member ID"));
+        let message = wal_fault.as_deref().unwrap_or("the WAL has no cluster ID or member ID");
+        return Err(corrupt(FailureKind::CorruptWal, message));
     };
     let backend = Backend::open(&source).map_err(Failure::from)?;
     let status = backend.status(KeyCount::Reckoned).map_err(Failure::from)?;
     let facts = backend.facts().map_err(Failure::from)?;
     let (term, index) = log.state.last_entry.unwrap_or_default();
-    let fault = match (status.is_sound(), log.corruption()) {
-        (false, _) => Some(corrupt(FailureKind::CorruptDatabase, "the database is corrupt")),
-        (true, Some(damage)) => {
-            Some(corrupt(FailureKind::CorruptWal, format!("the WAL is corrupt: {damage}")))
-        }
-        (true, None) => None,
+    let fault = if status.is_sound() {
+        wal_fault.map(|message| corrupt(FailureKind::CorruptWal, message))
+    } else {
+        Some(corrupt(FailureKind::CorruptDatabase, "the database is corrupt"))
     };
     // A member that has never written to its database has applied no entries.
     let applied = facts.consistent_index.unwrap_or_default();

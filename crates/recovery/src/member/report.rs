@@ -70,6 +70,10 @@ pub struct HostReport {
     pub etcd: Option<PathBuf>,
     /// Why the member's data is unreadable or corrupt.
     pub fault: Option<String>,
+    /// The last raft index that the member's WAL is known to reach, if it is corrupt. Older releases
+    /// report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub corrupt_wal_index: Option<u64>,
     /// Why the host cannot be recovered as configured: etcd's own settings name another member or
     /// data directory.
     pub unfit: Option<String>,
@@ -164,6 +168,9 @@ pub(super) fn inspect_host(
         Ok((data, fault)) => (Some(data), fault),
         Err(fault) => (None, Some(fault)),
     };
+    let paths = data_paths(local, &fence).ok().filter(|_| fault.is_some() && !runs);
+    let corrupt_wal_index =
+        paths.and_then(|(data, wal)| data_dir::corrupt_wal_index(&data, wal.as_deref()));
     let unstartable =
         local.host.ensure_startable(&local.paths.data_dir).map_err(Failure::from).err();
     let unstartable = unstartable.map(|failure| {
@@ -189,6 +196,7 @@ pub(super) fn inspect_host(
         opened,
         fenced_by: fenced_by.filter(|other| other != id),
         data,
+        corrupt_wal_index,
         unfit: local.ensure_settings_match().err().map(|failure| failure.message),
         flags: local.cluster_wide_flags(),
         etcd: find_in_path(Path::new("etcd")),

@@ -1,14 +1,14 @@
 //! Applies the WAL entries that a database lacks to a copy of it. If the replayer stops early, etcd is
 //! started once on a copy of the data.
 
-use super::data_dir::default_wal_directory;
+use super::data_dir::{member_directory, wal_directory_of};
 use rekindle_etcd::raft::{Entry, EntryKind, HardState, promotion};
 use rekindle_etcd::replay::Replay;
 use rekindle_etcd::wal::Record;
 use rekindle_etcd::{MemberId, RaftIndex};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::source::{Source, SourceKind, find_database, read_wal};
 use rekindle_os::child::command_tied_to_parent;
@@ -98,13 +98,9 @@ fn replay_with_etcd(
 ) -> Result<ReplayedDatabase, Failure> {
     let data = source.path.as_path();
     let directory = temporary_directory(data)?;
-    let member = if data.join("member").is_dir() { data.join("member") } else { data.to_owned() };
     let copy = directory.path().join("data");
-    copy_files(&member.join("snap"), &copy.join("member/snap"))?;
-    copy_files(
-        &wal.map_or_else(|| default_wal_directory(&member), Path::to_owned),
-        &copy.join("member/wal"),
-    )?;
+    copy_files(&member_directory(data).join("snap"), &copy.join("member/snap"))?;
+    copy_files(&wal_directory_of(data, wal), &copy.join("member/wal"))?;
     commit_all(&copy.join("member/wal"), learner_id(source)?)?;
     let (mut child, client_port) = start(etcd, &copy, directory.path())?;
     let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
@@ -118,12 +114,14 @@ fn replay_with_etcd(
 /// members, so a `learner` is promoted first.
 fn commit_all(directory: &Path, learner: Option<MemberId>) -> Result<(), Failure> {
     let log = read_wal(directory)?;
+    if let Some(corruption) = log.corruption() {
+        // etcd may take the corruption for the end of the log, and start without the rest.
+        let message = format!("cannot apply the WAL, because it is corrupt: {corruption}");
+        return Err(Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptWal));
+    }
     let (Some((segment, end)), Some((term, last))) = (log.end, log.state.last_entry) else {
         return Ok(());
     };
-    if log.corruption().is_some() || end.offset == 0 {
-        return Ok(());
-    }
     let term = term.max(log.state.hard_state.term);
     let commit = RaftIndex(last.0.saturating_add(u64::from(learner.is_some())));
     let promotion = learner.map(promotion);

@@ -170,9 +170,8 @@ impl Participant<'_> {
             return Ok((staged, wal_dir));
         }
         let (data, wal) = steps::data_paths(&self.local, &fence)?;
-        let member_dir =
-            if data.join("member").is_dir() { data.join("member") } else { data.clone() };
-        Ok((data, wal.unwrap_or_else(|| member_dir.join("wal"))))
+        let wal_dir = data_dir::wal_directory_of(&data, wal.as_deref());
+        Ok((data, wal_dir))
     }
 
     /// Executes a step. Returns a log message, or `None` if the step requires no action.

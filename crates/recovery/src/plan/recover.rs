@@ -151,7 +151,7 @@ impl MemberData {
 
     /// Upper bound of the revision after the WAL is applied. Each entry creates at most one
     /// revision.
-    fn revision_max(&self) -> i64 {
+    pub(crate) fn revision_max(&self) -> i64 {
         let beyond = self.last_entry.1.saturating_sub(self.applied_index);
         self.revision.saturating_add(i64::try_from(beyond).unwrap_or(i64::MAX))
     }

@@ -152,8 +152,8 @@ pub struct DataOptions {
     /// apply itself [default: etcd in that host's PATH]
     #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
-    /// Continue if a WAL has entries that only etcd can apply, and there is no etcd binary. These
-    /// entries are lost, and may include acknowledged writes
+    /// Continue if a WAL is corrupt, or has entries that only etcd can apply and there is no etcd
+    /// binary. These entries are lost, and may include acknowledged writes
     #[arg(long, alias = "allow-lost-log")]
     pub allow_wal_loss: bool,
     /// If only corrupt data is left, restore what can be salvaged, even if keys are lost or

@@ -188,6 +188,7 @@ fn newer_corrupt_data(reports: &[HostReport], source: &HostReport) -> Vec<String
 
 fn wal_is_not_lost(it: &Proposal<'_>) -> Result<(), Failure> {
     let Some(source) = it.source else { return Ok(()) };
+    it.recovery.ensure_no_corrupt_wal_is_newer(it.survey, source)?;
     let unapplied = it.recovery.unapplied_wal(source, &it.survey.reports, it.survey.backup());
     it.recovery.ensure_wal_loss_allowed(unapplied.as_ref())
 }

@@ -14,7 +14,7 @@ use rekindle_ops::restore::later_changes;
 use rekindle_ops::restore::{KeepHistory, RestoreOptions};
 use rekindle_ops::source::point::{parse_source, selector_from_options};
 use rekindle_ops::source::{
-    ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
+    ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, WalFault, find_database,
 };
 use rekindle_ops::time::format_time;
 use std::fs::File;
@@ -74,7 +74,8 @@ pub(super) struct SourceDataDir {
     pub unapplied_entries: u64,
     /// What a replay without etcd achieves on them.
     pub replay: Option<ReplayReport>,
-    pub is_wal_corrupt: bool,
+    /// The fault of the WAL, if it may have destroyed writes that the database lacks.
+    pub wal_loss: Option<WalFault>,
 }
 
 /// Whether the options select a restore point other than the latest.
@@ -210,13 +211,13 @@ impl RecoveryBackup {
                  DIR/member/snap/db --skip-hash-check",
             ));
         }
-        let beyond = log.state.beyond(facts.consistent_index.unwrap_or_default());
+        let applied = facts.consistent_index.unwrap_or_default();
         let file = Some(find_database(&path)?);
         let replay = ReplayReport::of(&source)?;
         let revision = replay.as_ref().map_or(revision, |replay| replay.revision);
-        let is_wal_corrupt = log.corruption().is_some();
-        let directory =
-            Some(SourceDataDir { path, wal, unapplied_entries: beyond, replay, is_wal_corrupt });
+        let unapplied_entries = log.state.beyond(applied);
+        let wal_loss = log.loss(applied);
+        let directory = Some(SourceDataDir { path, wal, unapplied_entries, replay, wal_loss });
         // Giving a data directory always means that exactly this data should be restored.
         Ok(Self {
             is_explicit: true,

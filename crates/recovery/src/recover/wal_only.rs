@@ -3,8 +3,9 @@
 
 use super::Recovery;
 use super::source::RecoveryBackup;
-use crate::member::{HostReport, ReplayReport, ReplayedDatabase, wal_replay};
-use crate::plan::recover::RecoverySource;
+use super::survey::Survey;
+use crate::member::{HostReport, MemberDataReport, ReplayReport, ReplayedDatabase, wal_replay};
+use crate::plan::recover::{MemberData, RecoverySource};
 use rekindle_ops::error::Failure;
 use rekindle_os::exec::find_in_path;
 use std::path::PathBuf;
@@ -48,11 +49,15 @@ impl Recovery<'_> {
             RecoverySource::BackupFacts => {
                 let backup = backup?;
                 let directory = backup.directory.as_ref()?;
-                let etcd = named().or_else(|| find_in_path("etcd".as_ref()));
-                // etcd does not start on a corrupt WAL.
-                let etcd = etcd.filter(|_| !directory.is_wal_corrupt);
-                let replay = directory.replay.as_ref();
-                UnappliedWal::new(&backup.name, directory.unapplied_entries, replay, etcd)
+                let (entries, replay) = (directory.unapplied_entries, directory.replay.as_ref());
+                let Some(fault) = &directory.wal_loss else {
+                    let etcd = named().or_else(|| find_in_path("etcd".as_ref()));
+                    return UnappliedWal::new(&backup.name, entries, replay, etcd);
+                };
+                // etcd cannot read more of this WAL than Rekindle can.
+                let not_applied = replay.map_or(0, |replay| replay.not_applied);
+                let rest = Some(Rest { entries: not_applied, reason: fault.to_string() });
+                Some(UnappliedWal { entries, source_name: backup.name.clone(), rest, etcd: None })
             }
         }
     }
@@ -81,6 +86,49 @@ impl Recovery<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Requires consent if Rekindle chose `source` itself, and a member's corrupt WAL may have
+    /// later writes. A quorum that is only restarted has every acknowledged write.
+    pub(super) fn ensure_no_corrupt_wal_is_newer(
+        &self,
+        survey: &Survey,
+        source: RecoverySource,
+    ) -> Result<(), Failure> {
+        let data = &self.options.data;
+        let is_chosen = data.from.is_some() || survey.restored_from().is_some();
+        if is_chosen || data.allow_wal_loss || data.accept_loss {
+            return Ok(());
+        }
+        let facts = |report: &HostReport| report.data.as_ref().map(MemberDataReport::to_facts);
+        let may_be_newer = |report: &&HostReport| {
+            let Some(index) = report.corrupt_wal_index else { return false };
+            let own = facts(report).map(|own| MemberData { last_entry: (0, index), ..own });
+            match source {
+                RecoverySource::Restart => false,
+                RecoverySource::Host(at) => facts(&survey.reports[at]).is_some_and(|best| {
+                    index > best.last_entry.1 && own.is_none_or(|own| own.cluster == best.cluster)
+                }),
+                RecoverySource::BackupFacts => survey.backup().is_some_and(|backup| {
+                    !backup.is_explicit
+                        && !backup.is_salvaged
+                        && own.is_none_or(|own| own.revision_max() > backup.revision)
+                }),
+            }
+        };
+        let Some(HostReport { name, fault, .. }) = survey.reports.iter().find(may_be_newer) else {
+            return Ok(());
+        };
+        Err(Failure::refused(format!(
+            "acknowledged writes could be lost: the corrupt WAL of {name} may be newer than the \
+             source ({})",
+            fault.as_deref().unwrap_or_default()
+        ))
+        .remedy(
+            "run `rekindle salvage` on that member's data directory to see what it still has. To \
+             continue without those writes, add --allow-wal-loss",
+        )
+        .or_again_with(["--allow-wal-loss"], "recover without the corrupt WAL"))
     }
 
     /// Applies the WAL of a data directory source on this host.
