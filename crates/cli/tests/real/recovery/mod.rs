@@ -26,3 +26,4 @@ mod starts;
 mod topology;
 mod unattended;
 mod wal;
+mod wal_corruption;
