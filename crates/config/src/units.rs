@@ -175,6 +175,16 @@ pub fn is_dated(place: &str) -> bool {
     place.replace("%%", "").contains('%')
 }
 
+/// Separates the name of a replaced snapshot from the time and revision in the name of its copy.
+pub const KEPT_INFIX: &str = ".kept-";
+
+/// The name that a snapshot had before it was replaced, if `name` is that of the copy that was kept.
+#[must_use]
+pub fn name_before_kept(name: &str) -> Option<&str> {
+    let (original, suffix) = name.rsplit_once(KEPT_INFIX)?;
+    suffix.chars().all(|it| it.is_ascii_digit() || "TZ-r".contains(it)).then_some(original)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -110,6 +110,12 @@ impl Lineage {
         self.revision
     }
 
+    /// The raft index that was applied last; 0 if unknown.
+    #[must_use]
+    pub fn raft_index(&self) -> u64 {
+        self.index
+    }
+
     /// Whether `later` shows that the cluster left this history: it was emptied, rolled back, restored or replaced.
     /// Always false for a database that was never written to, which has nothing to lose.
     #[must_use]

@@ -125,7 +125,7 @@ pub fn prune_snapshots(
     options: &PruneSnapshotsOptions,
 ) -> Result<Outcome, Failure> {
     let policy = check_usage(options)?;
-    let Series { storage, snapshots: found, partial_files: parts } =
+    let Series { storage, snapshots: found, partial_files: parts, .. } =
         Series::find(context, &options.pattern, &options.store, ListingScope::Complete)?;
     let partial_files: Vec<_> =
         parts.iter().filter_map(|name| PartialFile::if_abandoned(name)).collect();

@@ -102,12 +102,20 @@ pub struct CommandFailure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PointCandidate {
-    /// The text that selects this restore point after the `@`.
+    /// The text that selects this restore point after the `@`, or the path or URL of a snapshot.
     pub point: String,
     /// What distinguishes it from the other candidates.
     pub description: String,
     /// Whether the user most likely means this one.
     pub recommended: bool,
+}
+
+impl PointCandidate {
+    /// The file name, if the candidate is a snapshot. No point of an archive contains a slash.
+    #[must_use]
+    pub fn snapshot_name(&self) -> Option<&str> {
+        self.point.rsplit_once('/').map(|(_, name)| name)
+    }
 }
 
 impl CommandFailure {

@@ -119,6 +119,7 @@ impl Cluster {
     /// The snapshot job that writes to `target`, which is a date pattern or a name that one produces.
     #[must_use]
     pub fn snapshots_to(&self, target: &str) -> Option<&Snapshots> {
+        let target = crate::units::name_before_kept(target).unwrap_or(target);
         let matches = |to: &String| {
             is_same_location(to, target) || parse_date_from_name(to, target).is_some()
         };

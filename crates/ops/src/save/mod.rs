@@ -134,6 +134,8 @@ pub fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure
             target: &target,
             recipients: &recipients,
             previous: previous.as_ref(),
+            pattern: &pattern,
+            store: &options.store,
             min_revision: candidates.min_revision,
             calls: &calls,
             met_defragmentation: AtomicBool::new(false),
@@ -495,6 +497,9 @@ struct SaveAttempt<'a> {
     /// Public keys to encrypt a file or object to; empty for no encryption.
     recipients: &'a [Recipient],
     previous: Option<&'a PreviousSnapshot>,
+    /// The target with its date fields.
+    pattern: &'a str,
+    store: &'a StorageOptions,
     min_revision: i64,
     calls: &'a CallRunner,
     /// Set if the stream was cancelled because the member started a defragmentation.

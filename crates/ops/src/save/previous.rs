@@ -3,7 +3,9 @@
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
-use crate::snapshots::{ListingScope, Series, SnapshotMetadata, Storage};
+use crate::snapshots::{
+    LastSnapshot, ListingScope, Series, SnapshotHistory, SnapshotMetadata, Storage,
+};
 use crate::time::now;
 use rekindle_archive::Recipient;
 use rekindle_config::units::is_dated;
@@ -117,4 +119,19 @@ impl PreviousSnapshot {
         ));
         Ok(Some(kept))
     }
+}
+
+/// The snapshot of `pattern` to restore instead of the one that was just `saved`. Errors are ignored,
+/// because the save has succeeded.
+pub(super) fn recommended_snapshot(
+    context: &Context,
+    pattern: &str,
+    store: &StorageOptions,
+    saved: SnapshotHistory,
+) -> Option<LastSnapshot> {
+    let mut series =
+        Series::find(context, pattern, store, ListingScope::BoundedWithMarkers).ok()?;
+    let now = now();
+    series.snapshots.retain(|snapshot| snapshot.at <= now);
+    series.into_list().recommended_instead_of(context, saved)
 }

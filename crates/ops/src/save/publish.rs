@@ -1,11 +1,12 @@
 //! The last step of saving to a file or an object: the checked snapshot gets its name.
 
 use super::encrypted::SpooledSnapshot;
+use super::previous::recommended_snapshot;
 use super::report::SavedSnapshot;
 use super::{SaveAttempt, SaveTarget, mounts, shared};
 use crate::error::Failure;
 use crate::outcome::Outcome;
-use crate::snapshots::Encryption;
+use crate::snapshots::{Encryption, SnapshotHistory};
 use crate::ui::STANDARD_STREAM;
 use bytes::Bytes;
 use rekindle_archive::Upload;
@@ -94,7 +95,12 @@ impl SaveAttempt<'_> {
             let recipients: Vec<_> = self.recipients.iter().map(ToString::to_string).collect();
             self.context.info(format!("encrypted to {}", recipients.join(", ")));
         }
-        Ok(Outcome { report: saved.output(location, is_encrypted, kept), status: Ok(()) })
+        let history = SnapshotHistory::of_database(lineage, &saved.checked.facts);
+        let recommended = self
+            .previous
+            .and_then(|_| recommended_snapshot(self.context, self.pattern, self.store, history));
+        let report = saved.output(location, is_encrypted, kept, recommended);
+        Ok(Outcome { report, status: Ok(()) })
     }
 
     fn write_to_stdout(

@@ -2,6 +2,7 @@
 
 use super::CheckedSnapshot;
 use crate::report::{Field, Output, Report};
+use crate::snapshots::LastSnapshot;
 use crate::status::INTACT_MESSAGE;
 use crate::text::{self, group_digits};
 use rekindle_etcd::digest::Sha256Digest;
@@ -27,8 +28,9 @@ impl SavedSnapshot {
         target: String,
         encrypted: bool,
         previous_kept: Option<String>,
+        recommended: Option<LastSnapshot>,
     ) -> Output {
-        Output::of(&SnapshotReport { saved: self, target, encrypted, previous_kept })
+        Output::of(&SnapshotReport { saved: self, target, encrypted, previous_kept, recommended })
     }
 
     pub(super) fn keys_line(&self) -> String {
@@ -64,6 +66,7 @@ struct SnapshotReport<'a> {
     target: String,
     encrypted: bool,
     previous_kept: Option<String>,
+    recommended: Option<LastSnapshot>,
 }
 
 impl Report for SnapshotReport<'_> {
@@ -82,6 +85,8 @@ impl Report for SnapshotReport<'_> {
         ("etcdVersion", "Etcd version"),
         ("encrypted", "Encrypted"),
         ("previousKept", "Previous kept"),
+        ("recommendedFile", "Recommended file"),
+        ("recommendedRevision", "Recommended revision"),
     ];
 
     fn json(&self) -> impl Serialize {
@@ -102,6 +107,8 @@ impl Report for SnapshotReport<'_> {
             etcd_version: saved.version.clone(),
             encrypted: self.encrypted,
             previous_kept: self.previous_kept.clone(),
+            recommended_file: self.recommended.as_ref().map(|it| it.location.clone()),
+            recommended_revision: self.recommended.as_ref().map(|it| it.revision.get()),
         }
     }
 

@@ -93,6 +93,8 @@ pub(super) fn save(
         target: &target,
         recipients,
         previous: previous.as_ref(),
+        pattern,
+        store: &options.store,
         min_revision: 0,
         calls: &context.calls()?,
         met_defragmentation: false.into(),

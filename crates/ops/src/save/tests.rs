@@ -27,6 +27,8 @@ fn save_bytes(
         target: &target,
         recipients: &[],
         previous: previous.as_ref(),
+        pattern: &pattern,
+        store: &options.store,
         min_revision,
         calls: &context.calls()?,
         met_defragmentation: false.into(),

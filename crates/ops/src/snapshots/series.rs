@@ -1,14 +1,17 @@
 //! Finds the snapshots whose names match a date pattern.
 
-use super::Storage;
+use super::storage::marked_name;
+use super::{SnapshotList, Storage};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Location, decode_legacy_name};
+use rekindle_config::units::name_before_kept;
 use rekindle_config::{fill_pattern, parse_date_from_name};
 use rekindle_os::fs::is_system_directory;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
@@ -36,6 +39,8 @@ pub(crate) enum ListingScope {
     Complete,
     /// A limited number of objects. If there are more, no snapshot is found.
     Bounded,
+    /// Like [`Self::Bounded`], and the rollback markers, whose names have another prefix.
+    BoundedWithMarkers,
 }
 
 /// The snapshots of one date pattern.
@@ -46,6 +51,11 @@ pub(crate) struct Series {
     pub snapshots: Vec<DatedSnapshot>,
     /// Files of saves that are running or were killed. An object store has none.
     pub partial_files: Vec<String>,
+    /// The copies of replaced snapshots that were kept because of a rollback, with the date in the
+    /// original name if it has one.
+    kept_copies: Vec<(Option<Moment>, String)>,
+    /// The snapshots that have a rollback marker.
+    marked: BTreeSet<String>,
 }
 
 impl Series {
@@ -56,8 +66,13 @@ impl Series {
         store: &StorageOptions,
         listing: ListingScope,
     ) -> Result<Self, Failure> {
-        let mut series =
-            Self { storage: Storage::Files, snapshots: Vec::new(), partial_files: Vec::new() };
+        let mut series = Self {
+            storage: Storage::Files,
+            snapshots: Vec::new(),
+            partial_files: Vec::new(),
+            kept_copies: Vec::new(),
+            marked: BTreeSet::new(),
+        };
         if let Some((scheme, _)) = pattern.split_once("://").filter(|(scheme, _)| *scheme != "file")
         {
             let fixed = fixed_prefix(pattern);
@@ -75,12 +90,26 @@ impl Series {
                 ListingScope::Bounded => {
                     store.list_prefix(prefix, MAX_LISTED_OBJECTS)?.unwrap_or_default()
                 }
+                ListingScope::BoundedWithMarkers => {
+                    let list = |prefix: &str| store.list_prefix(prefix, MAX_LISTED_OBJECTS);
+                    let mut listed = list(prefix)?.unwrap_or_default();
+                    if !prefix.is_empty() && prefix != rest {
+                        listed.extend(list(&format!(".{prefix}"))?.unwrap_or_default());
+                    }
+                    listed
+                }
             };
-            series.snapshots.extend(listed.into_iter().filter_map(|object| {
+            for object in listed {
                 let at = date_of(rest, &object.name)
-                    .or_else(|| date_of(rest, &decode_legacy_name(&object.name)?))?;
-                Some(DatedSnapshot { name: object.name, bytes: object.bytes, at })
-            }));
+                    .or_else(|| date_of(rest, &decode_legacy_name(&object.name)?));
+                match at {
+                    Some(at) => {
+                        let (name, bytes) = (object.name, object.bytes);
+                        series.snapshots.push(DatedSnapshot { name, bytes, at });
+                    }
+                    None => series.note_rollback(rest, object.name),
+                }
+            }
             series.storage = Storage::Objects(store);
         } else {
             // Refuses a mistyped URL.
@@ -95,19 +124,45 @@ impl Series {
         series.snapshots.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
         Ok(series)
     }
+
+    /// Records `name` if it is a marker or a kept copy of a snapshot of the pattern.
+    fn note_rollback(&mut self, pattern: &str, name: String) {
+        if let Some(marked) = marked_name(&name).filter(|it| date_of(pattern, it).is_some()) {
+            self.marked.insert(marked);
+        } else if let Some(original) = name_before_kept(&name) {
+            let at = date_of(pattern, original);
+            if at.is_some() || original == pattern {
+                self.kept_copies.push((at, name));
+            }
+        }
+    }
+
+    /// The snapshots and their kept copies, as the list from which one is selected.
+    pub(crate) fn into_list(self) -> SnapshotList {
+        let Self { storage, snapshots, kept_copies, mut marked, .. } = self;
+        marked.extend(kept_copies.iter().map(|(_, name)| name.clone()));
+        // A copy is older than the snapshot that replaced it.
+        let copies = kept_copies.into_iter().map(|(at, name)| (at, false, name));
+        let current =
+            snapshots.into_iter().map(|snapshot| (Some(snapshot.at), true, snapshot.name));
+        let sorted: BTreeSet<_> = copies.chain(current).collect();
+        let names = sorted.into_iter().rev().map(|(_, _, name)| name).collect();
+        SnapshotList { storage, names, marked }
+    }
 }
 
-/// Returns the path or URL of the newest snapshot whose name matches a date pattern.
+/// Returns the path or URL of the snapshot to restore: the newest one that matches a date pattern.
 ///
 /// # Errors
-/// The pattern is invalid, or its folder cannot be listed.
+/// The pattern is invalid, its folder cannot be listed, or an earlier snapshot reached further.
 pub fn newest_snapshot(context: &Context, pattern: &str) -> Result<Option<String>, Failure> {
     let store = StorageOptions::default().read_only();
     let series = Series::find(context, pattern, &store, ListingScope::Complete)?;
-    Ok(series.snapshots.first().map(|snapshot| match series.storage {
-        Storage::Files => snapshot.name.clone(),
-        Storage::Objects(_) => format!("{}{}", fixed_prefix(pattern), snapshot.name),
-    }))
+    if series.snapshots.is_empty() {
+        return Ok(None);
+    }
+    let newest = series.into_list().newest(context, None)?;
+    newest.map(|newest| newest.refusal.map_or(Ok(newest.location), Err)).transpose()
 }
 
 /// The leading directories of a pattern that contain no date field.
@@ -150,6 +205,8 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
                 series.snapshots.push(DatedSnapshot { name, bytes, at });
             } else if name.strip_suffix(".part").is_some_and(|it| date_of(pattern, it).is_some()) {
                 series.partial_files.push(name);
+            } else {
+                series.note_rollback(pattern, name);
             }
         }
     }

@@ -4,11 +4,13 @@ use super::Encryption;
 use crate::error::Failure;
 use bytes::Bytes;
 use jiff::Timestamp;
+use rekindle_archive::ancestry::has_restored_revisions;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{EncryptedHeader, Recipient, Store, StoreErrorKind};
 use rekindle_bolt::ReadAt;
+use rekindle_config::units::KEPT_INFIX;
 use rekindle_datadir::FileSource;
-use rekindle_etcd::{Backend, Lineage};
+use rekindle_etcd::{Backend, Facts, Lineage};
 use rekindle_os::directory::{Directory, split};
 use rekindle_os::fs::{Durability, remove_if_exists, write_atomic};
 use rekindle_protocol::exit::Code;
@@ -20,6 +22,9 @@ use std::path::Path;
 /// file's modification time is read.
 const MARKER_TEXT: &str = "The cluster was rolled back after the snapshot of this name was taken.\nrekindle \
      prune-snapshots uses this file to keep that snapshot.\n";
+
+/// Raft entries with which one member starts: one adds it, and one publishes its client URLs.
+const MEMBER_ENTRIES: u64 = 2;
 
 /// Where snapshots are stored. A name is a path for files, and is relative to the store for objects.
 #[derive(Clone)]
@@ -40,6 +45,46 @@ pub(crate) struct SnapshotMetadata {
     /// The snapshot's lineage, a summary that identifies its history. `None` if the snapshot is
     /// corrupt, compressed, or was encrypted by another program.
     pub lineage: Option<Lineage>,
+    /// As in [`SnapshotHistory`].
+    pub is_restored: bool,
+}
+
+/// What a snapshot shows about the history of its cluster.
+pub(crate) struct SnapshotHistory {
+    /// The summary by which snapshots are compared.
+    pub lineage: Lineage,
+    /// Whether the snapshot proves that its cluster began with a restore.
+    pub is_restored: bool,
+}
+
+impl SnapshotHistory {
+    /// Reads the history of a database; `earlier` is as for [`Lineage::of`].
+    pub(crate) fn read<S: ReadAt>(
+        backend: &Backend<S>,
+        earlier: Option<&Lineage>,
+    ) -> Result<Self, rekindle_etcd::Error> {
+        Ok(Self::of_database(Lineage::of(backend, earlier)?, &backend.facts()?))
+    }
+
+    /// The history of a database with this lineage and these facts.
+    pub(crate) fn of_database(lineage: Lineage, facts: &Facts) -> Self {
+        // etcd 3.4, whose database has no term, may add a member without saving the index.
+        if facts.term.is_none() {
+            return Self::of_lineage(lineage);
+        }
+        let started = facts.members.iter().filter(|member| !member.client_urls.is_empty());
+        Self::new(lineage, (facts.members.len() + started.count()) as u64)
+    }
+
+    /// The history of a snapshot whose members are unknown.
+    pub(super) fn of_lineage(lineage: Lineage) -> Self {
+        Self::new(lineage, MEMBER_ENTRIES)
+    }
+
+    fn new(lineage: Lineage, member_entries: u64) -> Self {
+        let (revision, index) = (lineage.revision().get(), lineage.raft_index());
+        Self { is_restored: has_restored_revisions(revision, index, member_entries), lineage }
+    }
 }
 
 impl Storage {
@@ -143,7 +188,7 @@ impl Storage {
         let time = Timestamp::from_millisecond(stored.modified.0).unwrap_or_default();
         let revision = stored.lineage.as_ref().map(|lineage| format!("-r{}", lineage.revision()));
         let time = time.strftime("%Y%m%dT%H%M%SZ");
-        let copy = format!("{name}.kept-{time}{}", revision.unwrap_or_default());
+        let copy = format!("{name}{KEPT_INFIX}{time}{}", revision.unwrap_or_default());
         // A copy that cannot be detected is written again, with the same contents.
         let is_concealed = matches!(self, Self::Objects(store) if store.is_concealed(&copy));
         if !is_concealed && self.modified(&copy)?.is_some() {
@@ -179,6 +224,12 @@ fn marker_name(name: &str) -> String {
     }
 }
 
+/// The snapshot that the marker file `name` flags, if it is such a file.
+pub(super) fn marked_name(name: &str) -> Option<String> {
+    let (folder, file) = name.split_at(name.rfind('/').map_or(0, |slash| slash + 1));
+    Some(format!("{folder}{}", file.strip_prefix('.')?.strip_suffix(".keep")?))
+}
+
 fn sync_parent(path: &Path) -> io::Result<()> {
     Directory::open_trusted(split(path)?.0)?.sync()
 }
@@ -192,14 +243,20 @@ fn read_metadata(
     let size = usize::try_from(source.size()).unwrap_or(usize::MAX);
     let mut start = vec![0; size.min(EncryptedHeader::BYTES)];
     source.read_exact_at(&mut start, 0).map_err(|error| Failure::io("reading", path, &error))?;
-    if let Some(EncryptedHeader { lineage }) = EncryptedHeader::parse(&start) {
-        return Ok(SnapshotMetadata { modified, is_encrypted: true, lineage });
-    }
-    let lineage = Backend::open(source).and_then(|backend| Lineage::of(&backend, earlier));
-    let lineage = match lineage.map_err(Failure::from) {
-        Ok(lineage) => Some(lineage),
-        Err(failure) if failure.code == Code::BadData => None,
-        Err(failure) => return Err(failure.with_path(path)),
+    let header = EncryptedHeader::parse(&start);
+    let is_encrypted = header.is_some();
+    let history = match header {
+        Some(header) => header.lineage.map(SnapshotHistory::of_lineage),
+        None => {
+            let read = Backend::open(source).and_then(|it| SnapshotHistory::read(&it, earlier));
+            match read.map_err(Failure::from) {
+                Ok(history) => Some(history),
+                Err(failure) if failure.code == Code::BadData => None,
+                Err(failure) => return Err(failure.with_path(path)),
+            }
+        }
     };
-    Ok(SnapshotMetadata { modified, is_encrypted: false, lineage })
+    let is_restored = history.as_ref().is_some_and(|history| history.is_restored);
+    let lineage = history.map(|history| history.lineage);
+    Ok(SnapshotMetadata { modified, is_encrypted, lineage, is_restored })
 }

@@ -1,9 +1,10 @@
 //! The backup folders of kOps, OpenShift, kubespray and k0s, on disk or in object storage.
 
-use super::find_database;
+use super::{AuthPolicy, find_database};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
+use crate::snapshots::{NewestSnapshot, SnapshotList, Storage, Unpack};
 use crate::time::now;
 use rekindle_archive::Location;
 use rekindle_archive::format::header::Moment;
@@ -61,18 +62,39 @@ pub(crate) fn list_backups(
 }
 
 /// The path or URL of the newest snapshot in a backup folder; `None` if `folder` is not one.
+///
+/// If an earlier snapshot reached further, a restore is refused; other commands only warn.
 pub(super) fn newest_backup(
     context: &Context,
     folder: &Location,
     store: &StorageOptions,
+    policy: AuthPolicy,
+    unpack: Option<Unpack<'_>>,
 ) -> Result<Option<String>, Failure> {
     let backups = list_backups(context, folder, store)?;
     let Some(name) = backups.last() else { return Ok(None) };
+    let names = backups.iter().rev();
+    let (storage, names) = match folder {
+        Location::Directory(_) => (Storage::Files, names.map(|name| join(folder, name)).collect()),
+        Location::Bucket { .. } => {
+            let store = store.clone().read_only().open(context, folder)?;
+            (Storage::Objects(store), names.cloned().collect())
+        }
+    };
+    let list = SnapshotList { storage, names, marked: BTreeSet::new() };
+    let Some(NewestSnapshot { location, refusal }) = list.newest(context, unpack)? else {
+        return Ok(None);
+    };
+    match refusal {
+        Some(refusal) if matches!(policy, AuthPolicy::Enforce(_)) => return Err(refusal),
+        Some(refusal) => context.warn(refusal.message),
+        None => {}
+    }
     context.info(match backups.len() {
         1 => format!("note: using the file {name} inside {folder}"),
         count => format!("note: using {name}, the newest of {count} backups inside {folder}"),
     });
-    Ok(Some(join(folder, name)))
+    Ok(Some(location))
 }
 
 /// The time at which the snapshot at the path or URL `file` was taken, if its backup states one.
@@ -202,8 +224,10 @@ mod tests {
             std::fs::write(path, bytes).unwrap();
         }
         let (context, store) = (test_context(), StorageOptions::default());
-        let newest =
-            |name| newest_backup(&context, &Location::Directory(root.path().join(name)), &store);
+        let newest = |name| {
+            let folder = Location::Directory(root.path().join(name));
+            newest_backup(&context, &folder, &store, AuthPolicy::Enforce(None), None)
+        };
         for folder in ["kops/main", "openshift", "etcd-2023-11-14_22:13:20"] {
             let file = newest(folder).unwrap().unwrap();
             assert_eq!(backup_time(&context, &file, &store), Some(Moment(1_700_000_000_000)));

@@ -5,6 +5,7 @@ use crate::context::{Context, OpenedSource};
 use crate::error::{Failure, FailureKind, suggest};
 use crate::old_versions::explain_snapshot;
 use crate::options::{PointOptions, ReadKeyOptions, StorageOptions};
+use crate::snapshots::SnapshotHistory;
 use crate::time::{format_time, now};
 use crate::ui::STANDARD_STREAM;
 use alternatives::{remedy_before_corruption, suggest_intact_point};
@@ -220,7 +221,13 @@ impl Source {
     /// Opens a file, an object, a pipe, a backup folder or a data directory.
     fn from_location(unpacker: &Unpacker<'_>, location: &Location) -> Result<Self, Failure> {
         let Unpacker { context, options, .. } = *unpacker;
-        let newest = || folder::newest_backup(context, location, options.store);
+        let open = |backup: &str| {
+            let path = Path::new(backup);
+            Self::from_single(&Unpacker { path, ..*unpacker }, &Location::parse(backup)?)
+        };
+        let unpack = |backup: &str| Ok(SnapshotHistory::read(&open(backup)?.backend()?, None)?);
+        let (store, policy) = (options.store, options.auth_policy);
+        let newest = || folder::newest_backup(context, location, store, policy, Some(&unpack));
         let backup = match location {
             Location::Directory(path) if path.is_dir() => match newest()? {
                 Some(backup) => backup,
@@ -234,14 +241,15 @@ impl Source {
             Location::Bucket { .. } => match Self::from_single(unpacker, location) {
                 Err(failure) if failure.code == Code::NotFound => match newest() {
                     Ok(Some(backup)) => backup,
-                    Err(several) if several.code == Code::Refused => return Err(several),
+                    Err(failure) if matches!(failure.code, Code::Refused | Code::Interrupted) => {
+                        return Err(failure);
+                    }
                     _ => return Err(explain_snapshot(context, location, options.store, failure)),
                 },
                 opened => return opened,
             },
         };
-        let path = Path::new(&backup);
-        Self::from_single(&Unpacker { path, ..*unpacker }, &Location::parse(&backup)?)
+        open(&backup)
     }
 
     /// Opens a file, an object or a pipe, decrypting and unpacking it first if necessary.

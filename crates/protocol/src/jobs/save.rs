@@ -36,6 +36,21 @@ pub struct SnapshotOutput {
     /// New name of the previous snapshot, if it was kept because the cluster was rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_kept: Option<String>,
+    /// Path or URL of an earlier snapshot that reached further, if the cluster has since been started
+    /// empty or rolled back, and not restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recommended_file: Option<String>,
+    /// Revision of that earlier snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recommended_revision: Option<i64>,
+}
+
+impl SnapshotOutput {
+    /// The file and the revision of the snapshot that advice names for a restore.
+    #[must_use]
+    pub fn into_recommended(self) -> (String, i64) {
+        self.recommended_file.zip(self.recommended_revision).unwrap_or((self.file, self.revision))
+    }
 }
 
 /// Output of `save` to an archive.

@@ -237,7 +237,12 @@ fn a_fixed_name_keeps_its_copy_from_before_the_cluster_went_back() {
         assert_eq!(scene.revision(saved["previousKept"].as_str().unwrap(), reading), 4, "{to}");
         // As in etcdutl, the revision of an empty database is 0.
         assert_eq!(scene.revision(saved["file"].as_str().unwrap(), reading), 0, "{to}");
-        assert_eq!(scene.save(to, after)["previousKept"], Value::Null, "{to}");
+        let next = scene.save(to, after);
+        assert_eq!(next["previousKept"], Value::Null, "{to}");
+        // Advice names the kept snapshot, however many have followed it.
+        for output in [&saved, &next] {
+            assert_eq!(output["recommendedFile"], saved["previousKept"], "{to}");
+        }
     }
     let saved = scene.save(&scene.path("given-up.db"), &["--allow-history-loss".to_owned()]);
     assert_eq!(saved["previousKept"], Value::Null);
