@@ -1,6 +1,7 @@
 //! Builds the commands that the dashboard shows, for the current state of a cluster.
 
 use super::Server;
+use crate::monitor::overview::Destination;
 use crate::state::ClusterState;
 use crate::state::known_members::KnownMember;
 use crate::text::format_rfc3339;
@@ -60,6 +61,12 @@ impl<'a> ClusterCommands<'a> {
     pub(super) fn on_archive(&self, subcommand: &'static str, name: &str) -> Option<ShellCommand> {
         let archive = self.cluster.archives.iter().find(|archive| archive.name == name)?;
         Some(self.reading(archive, ShellCommand::rekindle(subcommand).location(&archive.place)))
+    }
+
+    /// Returns the drill of a snapshot destination, if it has a snapshot.
+    pub(super) fn drill_snapshot(&self, destination: &Destination) -> Option<ShellCommand> {
+        let snapshot = destination.restore_source(self.state)?;
+        Some(self.configured(ShellCommand::rekindle("drill").location(snapshot)))
     }
 
     /// Returns `rekindle recover` for a backup location, with every host of the cluster.

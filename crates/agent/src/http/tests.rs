@@ -291,6 +291,44 @@ fn an_outage_offers_a_recovery_unless_another_step_is_advised() {
     }
 }
 
+/// In an outage, the last run of a snapshot job has usually failed.
+#[test]
+fn commands_name_the_snapshot_that_the_last_successful_save_recommends() {
+    let served = serve("{}");
+    let yaml = "clusters:\n- {name: prod, endpoints: ['h:1'], snapshots: [{name: s, schedule: '@hourly', \
+                destinations: ['/b/%s.db']}]}\n";
+    let saved = rekindle_protocol::jobs::SnapshotOutput {
+        file: "/b/emptied.db".to_owned(),
+        recommended_file: Some("/b/full.db".to_owned()),
+        recommended_revision: Some(9),
+        ..Default::default()
+    };
+    let report = serde_json::json!({"findings": [{"name": "NoQuorum"}]});
+    let thresholds = crate::state::health::HealthThresholds { failure: 1, success: 1 };
+    served.shared.with_cluster("prod", |state| {
+        state.cluster = Some(Arc::new(Config::parse(yaml).unwrap().clusters.remove(0)));
+        state.health.apply_report(serde_json::from_value(report).unwrap(), now(), thresholds);
+        let job = state.jobs.entry("snapshot-s".to_owned()).or_default();
+        let agent = AgentIdentity { id: "a".to_owned(), host: "h".to_owned() };
+        let run = JobRun {
+            cluster: "prod".to_owned(),
+            job: "snapshot-s".to_owned(),
+            slot: now(),
+            attempt: 1,
+        };
+        let record = |outcome| Record::new(&run, &agent, now(), now(), outcome);
+        let output = Some(serde_json::json!(saved));
+        job.apply_record(Record { output, ..record(Outcome::Done) }, true);
+        job.apply_record(record(Outcome::Failed), true);
+    });
+    // The page of drills shows its command only while no drill has run.
+    std::fs::remove_dir_all(served.state.path().join("clusters/prod/records")).unwrap();
+    for (path, command) in [("/clusters/prod", "recover"), ("/clusters/prod/drills", "drill")] {
+        let page = send_request(&served, "GET", path, &[], "").2;
+        assert!(page.contains(&format!("{command}</span> <span>/b/full.db")), "{page}");
+    }
+}
+
 /// Invalid parameters return a 4xx status, never a server error.
 #[test]
 fn invalid_parameters_return_client_errors() {

@@ -319,6 +319,16 @@ fn newest_of(place: &str, point: Option<(Timestamp, Option<i64>)>) -> Option<New
     point.map(|(at, revision)| Newest { at, revision, place: place.to_owned() })
 }
 
+impl Destination {
+    /// The path or URL that a suggested restore or drill names, if the destination has a backup.
+    pub(crate) fn restore_source<'a>(&'a self, state: &'a ClusterState) -> Option<&'a str> {
+        let job = state.jobs.get(&self.name).filter(|_| !self.is_archive);
+        let recommended =
+            job.and_then(|job| job.recommended_snapshot.as_ref()).map(|(_, file)| file);
+        self.newest.as_ref().map(|newest| recommended.unwrap_or(&newest.place).as_str())
+    }
+}
+
 /// Returns the job's last run if it succeeded.
 fn successful_run(job: &JobState) -> Option<&Record> {
     job.last_run.as_ref().filter(|record| record.outcome == Outcome::Done)

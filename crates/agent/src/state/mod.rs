@@ -248,6 +248,8 @@ pub struct JobState {
     pub data_loss_since: Option<Timestamp>,
     /// Time when a snapshot last showed that the cluster was rolled back or replaced.
     pub rolled_back_at: Option<Timestamp>,
+    /// End time of the last successful save, and the snapshot that it recommends for a restore.
+    pub recommended_snapshot: Option<(Timestamp, String)>,
     /// Certificates that the last run found in the host files.
     pub certificates: Vec<Certificate>,
     /// Number of runs on this agent, by [`Outcome::name`].
@@ -538,6 +540,8 @@ impl JobState {
         self.record_outcome(&record);
         if record.outcome == Outcome::Done {
             self.last_success = self.last_success.max(Some(record.ended));
+            let recommended = record.recommended_snapshot().map(|file| (record.ended, file));
+            self.recommended_snapshot = self.recommended_snapshot.take().max(recommended);
         }
         if record.shows_rollback() {
             self.rolled_back_at = self.rolled_back_at.max(Some(record.ended));

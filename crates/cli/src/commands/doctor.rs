@@ -36,7 +36,8 @@ pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
     diagnosis.exit_status()
 }
 
-/// File and revision of the last snapshot in this host's job records, for a cluster without archives.
+/// File and revision of the snapshot that this host's last save recommends, for a cluster without
+/// archives.
 fn last_snapshot(context: &Context) -> Option<(String, i64)> {
     let cluster = context.cluster().filter(|cluster| cluster.archives.is_empty())?;
     let state = context.state_dir().filter(|state| state.join("records").is_dir())?;
@@ -45,7 +46,7 @@ fn last_snapshot(context: &Context) -> Option<(String, i64)> {
     runs.retain(|run| run.outcome == Outcome::Done);
     runs.sort_by_key(|run| std::cmp::Reverse(run.ended));
     runs.iter().find_map(|run| match JobOutput::decode(run.output.as_ref()?)? {
-        output @ JobOutput::Snapshot(_) => Some((output.file()?.to_owned(), output.revision()?)),
+        JobOutput::Snapshot(output) => Some(output.into_recommended()),
         _ => None,
     })
 }

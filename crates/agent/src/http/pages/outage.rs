@@ -83,10 +83,12 @@ fn next_action(server: &Server, state: &ClusterState, view: &ClusterView) -> Mar
 fn preview(server: &Server, state: &ClusterState, view: &ClusterView) -> Option<ShellCommand> {
     let commands = ClusterCommands::new(server, state)?;
     let archives = &state.cluster.as_ref()?.archives;
-    let readable = view.destinations.iter().filter(|it| it.failure.is_none());
-    let newest =
-        readable.filter_map(|it| it.newest.as_ref()).rev().max_by_key(|it| it.at.as_second());
-    let place = newest.or(view.newest.as_ref()).map(|newest| &*newest.place);
+    let with_backup = view.destinations.iter().filter(|it| it.newest.is_some());
+    // A destination that works comes first, and of equally new ones the first.
+    let newest = with_backup.rev().max_by_key(|it| {
+        (it.failure.is_none(), it.newest.as_ref().map(|newest| newest.at.as_second()))
+    });
+    let place = newest.and_then(|destination| destination.restore_source(state));
     let recover = commands.recover(place).arg("--dry-run");
     Some(match archives.iter().find(|archive| Some(&*archive.place) == place) {
         Some(archive) => commands.reading(archive, recover),

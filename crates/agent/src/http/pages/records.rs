@@ -120,15 +120,12 @@ pub(in super::super) fn drills(server: &Server, request: &ApiRequest) -> Result<
     let name = request.cluster.clone().unwrap_or_default();
     let jobs = api::job_views(server, &request)?;
     let destinations = api::cluster_view(server, &request)?.destinations;
-    let drill_now =
-        server.suggest(&request, |commands| {
-            destinations.iter().find_map(|it| match it.is_archive {
-                true => commands.on_archive("drill", &it.name),
-                false => Some(commands.configured(
-                    ShellCommand::rekindle("drill").location(&it.newest.as_ref()?.place),
-                )),
-            })
-        })?;
+    let drill_now = server.suggest(&request, |commands| {
+        destinations.iter().find_map(|it| match it.is_archive {
+            true => commands.on_archive("drill", &it.name),
+            false => commands.drill_snapshot(it),
+        })
+    })?;
     let html = html! {
         section {
             h1 { "Drills" }

@@ -191,6 +191,14 @@ impl Record {
         matches!(self.decoded_output(), Some(JobOutput::Snapshot(it)) if it.previous_kept.is_some())
     }
 
+    /// The snapshot to restore: the one that the run saved, or an earlier one that reached further.
+    pub(crate) fn recommended_snapshot(&self) -> Option<String> {
+        match self.decoded_output()? {
+            JobOutput::Snapshot(snapshot) => Some(snapshot.into_recommended().0),
+            _ => None,
+        }
+    }
+
     /// Returns the bytes that the run added to an archive, or the size of its snapshot file.
     #[must_use]
     pub fn bytes(&self) -> Option<u64> {
