@@ -42,7 +42,8 @@ fn zone_note(at: &Zoned) -> String {
     format!("times without a zone are read as {zone}")
 }
 
-fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
+/// Like [`parse_time`], in the time zone of `now`.
+pub(crate) fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
     let text = text.trim();
     let parsed = parse_rfc3339(text)
         .or_else(|| parse_calendar(text, now))

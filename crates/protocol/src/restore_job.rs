@@ -13,6 +13,13 @@ pub const OUTCOME_PATH: &str = "/dev/termination-log";
 /// Maximum size of an outcome, in bytes. Kubernetes cuts off the rest.
 pub const OUTCOME_BYTES_MAX: usize = 4096;
 
+/// Introduces the choices in the refusal of an ambiguous restore point.
+pub const CHOICES_INTRO: &str = "create a new EtcdRestore with one of these:";
+/// Precedes a choice that is a point of an archive.
+pub const POINT_FIELD: &str = "spec.point.at:";
+/// Precedes a choice that is a snapshot.
+pub const SNAPSHOT_FIELD: &str = "spec.source.snapshot:";
+
 /// What one Job does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -29,6 +36,9 @@ pub struct Request {
     pub location: String,
     /// The restore point that the user asked for, as after `ARCHIVE@`.
     pub point: String,
+    /// The time from which a relative [`Self::point`] counts, in seconds since the Unix epoch: the
+    /// creation of the EtcdRestore. A time without a zone is in UTC.
+    pub created_s: Option<i64>,
     /// All members of the restored cluster.
     pub members: Vec<Member>,
     /// The data directory, at the same path as in etcd's container.

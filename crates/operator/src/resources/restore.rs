@@ -153,11 +153,18 @@ pub struct RestoreSource {
     pub snapshot: Option<String>,
 }
 
-/// A restore point, given as a time or as a revision.
+/// A restore point in the archive. Set exactly one field.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[x_kube(validation = ("has(self.time) != has(self.revision)", "set either time or revision, but not both"))]
+#[x_kube(validation = ("(has(self.at) ? 1 : 0) + (has(self.time) ? 1 : 0) + (has(self.revision) ? 1 : 0) == 1",
+    "set exactly one of at, time and revision"))]
 #[serde(rename_all = "camelCase")]
 pub struct RestorePoint {
+    /// Any restore point that the command line accepts after `ARCHIVE@`, such as `before-upgrade`,
+    /// `CLUSTER:latest` or `10 minutes ago`. A relative time counts from the creation of the
+    /// EtcdRestore, and a time without a zone is in UTC.
+    #[schemars(length(min = 1, max = 300), regex(pattern = r"^[^@#]+$"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
     /// Time to restore to, in RFC 3339, such as `2026-01-31T12:00:00Z`.
     #[schemars(length(max = 40), extend("format" = "date-time"))]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -172,6 +172,7 @@ fn request(context: &JobContext<'_>, order: &JobOrder, source: Option<&Source>) 
         config: source.map(|_| format!("{CONFIG_DIR}/{CONFIG_KEY}")).unwrap_or_default(),
         location: source.map(|source| source.location.clone()).unwrap_or_default(),
         point: source.map(|source| source.point.clone()).unwrap_or_default(),
+        created_s: context.restore.creation_timestamp().map(|created| created.0.as_second()),
         members: order.target.members.iter().map(member).collect(),
         data_dir: order.target.data_dir.clone(),
         wal_dir: order.target.wal_dir.clone(),

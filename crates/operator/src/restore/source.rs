@@ -146,15 +146,21 @@ fn restore_point(spec: &EtcdRestoreSpec, is_archive: bool) -> Result<String, Str
              spec.source.snapshot if configuration {} has `capture`",
             spec.source.configuration
         )),
-        Some(RestorePoint { time: Some(time), revision: None }) => {
+        // The Plan Job parses the text, and rejects any that could name another location.
+        Some(RestorePoint { at: Some(point), time: None, revision: None }) if !point.is_empty() => {
+            Ok(point.clone())
+        }
+        Some(RestorePoint { at: None, time: Some(time), revision: None }) => {
             time.parse::<jiff::Timestamp>().map(|time| time.to_string()).map_err(|_| {
                 format!("invalid point.time {time:?}: expected a time such as 2026-01-31T12:00:00Z")
             })
         }
-        Some(RestorePoint { time: None, revision: Some(revision @ 1..) }) => {
+        Some(RestorePoint { at: None, time: None, revision: Some(revision @ 1..) }) => {
             Ok(revision.to_string())
         }
-        Some(_) => Err("invalid point: set either a time or a revision of at least 1".to_owned()),
+        Some(_) => {
+            Err("invalid point: set one of at, time, and a revision of at least 1".to_owned())
+        }
     }
 }
 
@@ -286,6 +292,7 @@ mod tests {
         for (configuration, restore, want) in [
             (json!({}), json!({}), "s3://one/a/archive-prod latest"),
             (json!({}), json!({"point": {"revision": 7}}), "s3://one/a/archive-prod 7"),
+            (json!({}), json!({"point": {"at": "a1:10m"}}), "s3://one/a/archive-prod a1:10m"),
             (json!({}), time, "s3://one/a/archive-prod 2026-01-31T12:00:00Z"),
             (json!({}), source("storage", "far"), "gs://two/archive-prod latest"),
             (json!({}), source("snapshot", "x.db"), "s3://one/a/x.db latest"),
@@ -334,6 +341,7 @@ mod tests {
                 "a restore point requires",
             ),
             (json!({}), json!({"point": {"time": "10m"}}), "invalid point.time"),
+            (json!({}), json!({"point": {"at": "a", "revision": 7}}), "invalid point"),
             (json!({}), tls, "cannot use spec.etcd.tlsSecretRef: Secret missing not found"),
         ] {
             let refusal = resolved(&configuration, &restore, "1").err().unwrap();

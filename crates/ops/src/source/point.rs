@@ -6,12 +6,14 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{MomentOptions, PointOptions, StorageOptions};
 use crate::text::group_digits;
-use crate::time::{assumed_zone, format_time, now, parse_time};
-use jiff::Timestamp;
+use crate::time::{assumed_zone, format_time, now, parse_in};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, Zoned};
 use rekindle_archive::Archive;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Position, Selector};
+use rekindle_config::parse_point_name;
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_os::advice;
 use rekindle_os::command::{Input, ShellCommand, quote_for_display};
@@ -25,10 +27,34 @@ const CLUSTER_ID_DIGITS: std::ops::RangeInclusive<usize> = 14..=16;
 /// parsed as `CLUSTER:REVISION` with a hexadecimal cluster ID.
 const LAST_HOUR: u64 = 0x23;
 
-/// Parses the text after the `@`: `latest`, a revision, a time (see [`parse_time`]) or a base
+/// Parses the text after the `@`: `latest`, a revision, a time in this host's zone or a base
 /// backup's name. A cluster ID, a timeline ID or a base backup's name and a colon may precede it. An
 /// ID alone means its newest restore point.
 pub fn parse_selector(text: &str, now: Moment) -> Result<Selector, Failure> {
+    parse_selector_in(text, &in_local_zone(now))
+}
+
+/// Rewrites the text after an `@`, which may be a name, so that it means the same on every host and
+/// at any time. Relative times count from `now`, and times without a zone are in its zone.
+///
+/// # Errors
+/// The text is not a restore point. The result is safe to append to a location.
+pub fn absolute_point(text: &str, now: &Zoned) -> Result<String, Failure> {
+    if text.contains(['@', '#']) {
+        let message = format!("invalid restore point {text:?}: it must not contain @ or #");
+        return Err(Failure::usage(message).remedy("give only the part after the @"));
+    }
+    match parse_selector_in(text, now) {
+        Ok(selector) => Ok(point_text(&selector)),
+        Err(failure) => parse_point_name(text).map_err(|_| failure),
+    }
+}
+
+fn in_local_zone(now: Moment) -> Zoned {
+    Timestamp::from_millisecond(now.0).unwrap_or_default().to_zoned(TimeZone::system())
+}
+
+fn parse_selector_in(text: &str, now: &Zoned) -> Result<Selector, Failure> {
     let parse_cluster = |id| u64::from_str_radix(id, 16).ok().map(ClusterId);
     let named = |name: &str| {
         let name = name.rsplit('/').next().unwrap_or(name);
@@ -47,11 +73,11 @@ pub fn parse_selector(text: &str, now: Moment) -> Result<Selector, Failure> {
             ..Selector::default()
         };
         if scope.has_scope() {
-            return narrow(scope, parse_selector(rest, now)?);
+            return narrow(scope, parse_selector_in(rest, now)?);
         }
     }
     if let Some((name, rest)) = text.split_once(".base:") {
-        return narrow(named(name), parse_selector(rest, now)?);
+        return narrow(named(name), parse_selector_in(rest, now)?);
     }
     match text.strip_suffix(".base") {
         Some(name) => Ok(named(name)),
@@ -59,7 +85,7 @@ pub fn parse_selector(text: &str, now: Moment) -> Result<Selector, Failure> {
     }
 }
 
-fn parse_position(text: &str, now: Moment) -> Result<Position, Failure> {
+fn parse_position(text: &str, now: &Zoned) -> Result<Position, Failure> {
     if text == "latest" {
         return Ok(Position::Latest);
     }
@@ -77,9 +103,8 @@ fn parse_position(text: &str, now: Moment) -> Result<Position, Failure> {
     })
 }
 
-fn parse_time_position(text: &str, now: Moment) -> Result<Position, Failure> {
-    let time = parse_time(text, Timestamp::from_millisecond(now.0).unwrap_or_default())?;
-    Ok(Position::Time(Moment(time.as_millisecond())))
+fn parse_time_position(text: &str, now: &Zoned) -> Result<Position, Failure> {
+    Ok(Position::Time(Moment(parse_in(text, now)?.as_millisecond())))
 }
 
 /// Restricts `selector` to the cluster, timeline and base backup that `scope` names.
@@ -154,7 +179,7 @@ fn selector_from_moment(options: &MomentOptions, now: Moment) -> Result<Option<S
     if let Some(text) = &options.to_time {
         return match parse_selector(text, now) {
             Ok(selector @ Selector { at: Position::Time(_), .. }) => Ok(Some(selector)),
-            _ => Ok(Some(parse_time_position(text, now)?.into())),
+            _ => Ok(Some(parse_time_position(text, &in_local_zone(now))?.into())),
         };
     }
     Ok(options.latest.then(Selector::default))
@@ -249,6 +274,24 @@ mod tests {
     }
 
     #[test]
+    fn an_absolute_point_depends_on_no_clock_and_names_no_location() {
+        let now: Zoned = "2026-07-20T14:00[Europe/Berlin]".parse().unwrap();
+        for (text, want) in [
+            ("before-1.34", "before-1.34"),
+            ("4,711", "4711"),
+            ("a1:10 minutes ago", "a1:2026-07-20T11:50:00.000Z"),
+            ("x.base:today 09:30", "x.base:2026-07-20T07:30:00.000Z"),
+            ("../../other/x.base", "x.base"),
+        ] {
+            assert_eq!(absolute_point(text, &now).unwrap(), want);
+            assert_eq!(absolute_point(want, &Zoned::default()).unwrap(), want);
+        }
+        for text in ["", "../other", "-other@5", "x@y.base", "x#y.base", "$(NAME)"] {
+            assert_eq!(absolute_point(text, &now).unwrap_err().code, Code::Usage, "{text}");
+        }
+    }
+
+    #[test]
     fn contradicting_scopes_select_nothing() {
         let timelines = format!("{}:{}", TimelineId([3; 16]), TimelineId([4; 16]));
         for text in ["a1:b2:5", &timelines, "x.base:y.base", "10:15:00"] {
@@ -261,7 +304,7 @@ mod tests {
     /// Revisions can be pasted from `archive list`.
     #[test]
     fn parses_revision_as_listed() {
-        let parsed = |text| parse_position(text, Moment(0)).ok();
+        let parsed = |text| parse_position(text, &Zoned::default()).ok();
         assert_eq!(parsed("1,004,711"), Revision::new(1_004_711).map(Position::Revision));
         assert_eq!(parsed("47,11"), None);
     }

@@ -1,10 +1,20 @@
 //! Turns advice for the command line into advice that an EtcdRestore can follow.
 
 use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_protocol::diagnostics::PointCandidate;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::restore_job::{
+    CHOICES_INTRO, OUTCOME_BYTES_MAX, POINT_FIELD, SNAPSHOT_FIELD,
+};
+
+/// Maximum size of the list of candidates. The rest of an outcome is left for the message.
+const CHOICES_BYTES_MAX: usize = OUTCOME_BYTES_MAX / 4 * 3;
 
 /// Replaces the remedy of a failure, unless it names no flag or command.
 pub(super) fn for_resource(failure: Failure) -> Failure {
+    if !failure.candidates.is_empty() {
+        return with_choices(failure);
+    }
     let own = failure.remedy.as_ref().map(ToString::to_string);
     let own = own.filter(|remedy| !names_command_line(remedy));
     let remedy = match failure.kind {
@@ -23,9 +33,6 @@ pub(super) fn for_resource(failure: Failure) -> Failure {
         FailureKind::WrongKey => {
             Some("create a new EtcdRestore with the backup's private key in spec.identitySecretRef")
         }
-        FailureKind::Ambiguous => {
-            Some("create a new EtcdRestore with a spec.point.time at which the wanted cluster ran")
-        }
         FailureKind::StorageDenied | FailureKind::StorageUnavailable | FailureKind::NoArchive => {
             Some("check the storage and its credentials in the EtcdBackupConfiguration")
         }
@@ -37,6 +44,34 @@ pub(super) fn for_resource(failure: Failure) -> Failure {
     };
     let message = without_command_line(&failure.message);
     Failure { message, remedy: remedy.map(Into::into), ..failure }
+}
+
+/// Lists the candidates as values of the spec: the recommended one, and then the newest that fit.
+fn with_choices(failure: Failure) -> Failure {
+    let mut candidates: Vec<_> = failure.candidates.iter().rev().collect();
+    candidates.sort_by_key(|candidate| !candidate.recommended);
+    let mut remedy = CHOICES_INTRO.to_owned();
+    for (listed, candidate) in candidates.iter().enumerate() {
+        let choice = describe_choice(candidate);
+        if remedy.len() + choice.len() > CHOICES_BYTES_MAX {
+            remedy += &format!(" or one of {} older ones", candidates.len() - listed);
+            break;
+        }
+        remedy += &choice;
+    }
+    // The later lines list the candidates for the command line.
+    let message = without_command_line(failure.message.lines().next().unwrap_or_default());
+    Failure { message, ..failure }.remedy(remedy.trim_end_matches(';'))
+}
+
+/// The value is quoted, because YAML reads some points as numbers.
+fn describe_choice(candidate: &PointCandidate) -> String {
+    let (field, value) = match candidate.snapshot_name() {
+        Some(name) => (SNAPSHOT_FIELD, name),
+        None => (POINT_FIELD, &*candidate.point),
+    };
+    let mark = if candidate.recommended { "recommended: " } else { "" };
+    format!(" {field} {value:?} ({mark}{});", candidate.description)
 }
 
 fn names_command_line(text: &str) -> bool {
@@ -66,5 +101,24 @@ mod tests {
         assert!(remedy.unwrap().to_string().contains("spec.point"));
         let own = for_resource(Failure::refused("changed").remedy("stop the pod"));
         assert_eq!(own.remedy.unwrap().to_string(), "stop the pod");
+    }
+
+    #[test]
+    fn many_candidates_fit_an_outcome_and_the_recommended_one_is_first() {
+        let candidate = |number| PointCandidate {
+            point: format!("{number}:latest"),
+            description: "d".repeat(150),
+            recommended: number == 3,
+        };
+        let failure = Failure::refused("ambiguous\n  s3://bucket/archive@3:latest");
+        let failure =
+            for_resource(Failure { candidates: (0..99).map(candidate).collect(), ..failure });
+        let text = format!("{}; {}", failure.message, failure.remedy_text());
+        let start = format!("ambiguous; {CHOICES_INTRO} spec.point.at: \"3:latest\" (recommended");
+        assert!(
+            text.starts_with(&start) && text.contains("spec.point.at: \"98:latest\""),
+            "{text}"
+        );
+        assert!(text.ends_with("older ones") && text.len() < OUTCOME_BYTES_MAX - 500, "{text}");
     }
 }

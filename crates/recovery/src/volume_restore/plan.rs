@@ -4,12 +4,14 @@ use super::advice::without_command_line;
 use super::{USER_REMEDY, client_at, restore_options};
 use crate::acceptance::is_denied;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use rekindle_client::Member;
 use rekindle_etcd::{Boots, Revision, Version};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{Preview, RESTART_ADVICE, preview};
 use rekindle_ops::snapshots::newest_snapshot;
+use rekindle_ops::source::point::absolute_point;
 use rekindle_ops::text::group_digits;
 use rekindle_protocol::restore_job::{Backup, ClusterState, Outcome, Request};
 use std::time::Duration;
@@ -36,14 +38,16 @@ struct Answer {
 pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Failure> {
     let answers = ask_members(context, request)?;
     let live_revision = answers.iter().filter_map(|answer| answer.revision).max();
-    let (source, bump) = match (&request.backup, &*request.point) {
-        (Some(backup), _) => (backup.source.clone(), Some(backup.bump_revision)),
-        (None, "" | "latest") => (latest_source(context, request)?, request.bump_revision),
-        (None, point) => (format!("{}@{point}", request.location), request.bump_revision),
-    };
-    let mut options = restore_options(request, &source, bump);
-    options.revisions.highest_revision = live_revision;
-    let (found, source_warnings) = context.collect_warnings(|context| preview(context, &options));
+    let (found, source_warnings) = context.collect_warnings(|context| {
+        let (source, bump) = match (&request.backup, &*request.point) {
+            (Some(backup), _) => (backup.source.clone(), Some(backup.bump_revision)),
+            (None, "" | "latest") => (latest_source(context, request)?, request.bump_revision),
+            (None, _) => (point_source(request)?, request.bump_revision),
+        };
+        let mut options = restore_options(request, &source, bump);
+        options.revisions.highest_revision = live_revision;
+        preview(context, &options)
+    });
     let found = found?;
     ensure_can_verify(context, &found)?;
     let time = found.time.and_then(|time| Timestamp::from_millisecond(time.0).ok());
@@ -72,6 +76,13 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
     warnings.extend(source_warnings.iter().map(|warning| without_command_line(warning)));
     warnings.extend(client_warnings(&found, cluster.latest_revision));
     Ok(Outcome::Planned { backup, cluster, warnings })
+}
+
+/// `ARCHIVE@POINT`, with a point that is the same whenever and wherever a Job plans it.
+fn point_source(request: &Request) -> Result<String, Failure> {
+    let created = request.created_s.and_then(|second| Timestamp::from_second(second).ok());
+    let created = created.unwrap_or_else(Timestamp::now).to_zoned(TimeZone::UTC);
+    Ok(format!("{}@{}", request.location, absolute_point(&request.point, &created)?))
 }
 
 /// The request's location, or the cluster's newest snapshot if its snapshot job writes into that

@@ -1898,6 +1898,16 @@ spec:
                   at the time of planning is used.
                 nullable: true
                 properties:
+                  at:
+                    description: |-
+                      Any restore point that the command line accepts after `ARCHIVE@`, such as `before-upgrade`,
+                      `CLUSTER:latest` or `10 minutes ago`. A relative time counts from the creation of the
+                      EtcdRestore, and a time without a zone is in UTC.
+                    maxLength: 300
+                    minLength: 1
+                    nullable: true
+                    pattern: ^[^@#]+$
+                    type: string
                   revision:
                     description: Revision to restore to.
                     format: int64
@@ -1912,8 +1922,9 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: set either time or revision, but not both
-                  rule: has(self.time) != has(self.revision)
+                - message: set exactly one of at, time and revision
+                  rule: '(has(self.at) ? 1 : 0) + (has(self.time) ? 1 : 0) + (has(self.revision)
+                    ? 1 : 0) == 1'
               source:
                 description: The backups to restore from.
                 properties:

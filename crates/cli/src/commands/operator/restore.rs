@@ -5,7 +5,7 @@ use super::{DEFAULT_NAMESPACE, kube_client};
 use crate::output::print;
 use crate::terminal::stop_flag;
 use clap::Args as ClapArgs;
-use jiff::Timestamp;
+use jiff::{Timestamp, Zoned};
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use rekindle_archive::points::Position;
@@ -18,13 +18,16 @@ use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{MomentOptions, PointOptions};
-use rekindle_ops::source::point::selector_from_options;
+use rekindle_ops::source::point::{
+    absolute_point, parse_selector, point_text, selector_from_options,
+};
 use rekindle_ops::time::now;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::failure_kind::FailureKind;
+use rekindle_protocol::restore_job::{CHOICES_INTRO, POINT_FIELD, SNAPSHOT_FIELD};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -53,6 +56,9 @@ pub(crate) struct RestoreArgs {
     pub container: Option<String>,
     #[command(flatten)]
     pub moment: MomentOptions,
+    /// Any restore point that may follow ARCHIVE@, such as a name, CLUSTER:POINT or TIMELINE:POINT.
+    #[arg(long, value_name = "POINT", conflicts_with_all = ["to_time", "to_revision", "latest", "snapshot"])]
+    pub point: Option<String>,
     /// Remote storage of the configuration to restore from [default: the first]
     #[arg(long, value_name = "NAME")]
     pub storage: Option<String>,
@@ -118,24 +124,30 @@ pub(super) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> 
     }
 }
 
-fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
+/// The restore point of the flags. Times are resolved with this host's clock and zone. A plain time
+/// or revision goes into its own field, which older operators understand too.
+fn restore_point(args: &RestoreArgs) -> Result<Option<RestorePoint>, Failure> {
     let options = PointOptions { moment: args.moment.clone(), timeline: None };
-    let selector = selector_from_options(&options, now())?.unwrap_or_default();
-    if selector.has_scope() {
-        return Err(Failure::usage("an EtcdRestore cannot select a cluster, timeline or base")
-            .remedy("pass only a time or a revision"));
-    }
-    let point = match selector.at {
-        Position::Latest | Position::Base => None,
-        Position::Revision(revision) => {
-            Some(RestorePoint { time: None, revision: Some(revision.get()) })
-        }
-        Position::Time(moment) => {
-            let time = Timestamp::from_millisecond(moment.0)
-                .map_err(|error| Failure::usage(format!("invalid time for --to-time: {error}")))?;
-            Some(RestorePoint { time: Some(time.to_string()), revision: None })
-        }
+    let text = match &args.point {
+        Some(text) => absolute_point(text, &Zoned::now())?,
+        None => point_text(&selector_from_options(&options, now())?.unwrap_or_default()),
     };
+    let plain = parse_selector(&text, now()).ok().filter(|selector| !selector.has_scope());
+    let mut point = RestorePoint::default();
+    match plain.map(|selector| selector.at) {
+        Some(Position::Latest | Position::Base) => return Ok(None),
+        Some(Position::Revision(revision)) => point.revision = Some(revision.get()),
+        Some(Position::Time(moment)) => {
+            let time = Timestamp::from_millisecond(moment.0)
+                .map_err(|error| Failure::usage(format!("invalid time {text}: {error}")))?;
+            point.time = Some(time.to_string());
+        }
+        None => point.at = Some(text),
+    }
+    Ok(Some(point))
+}
+
+fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
     Ok(EtcdRestoreSpec {
         stateful_set: StatefulSetRef {
             name: args.stateful_set.clone(),
@@ -147,7 +159,7 @@ fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
             storage: args.storage.clone(),
             snapshot: args.snapshot.clone(),
         },
-        point,
+        point: restore_point(args)?,
         allow_live_cluster: args.allow_live_cluster,
         owner_paused: args.owner_paused,
         allow_pre_stop_hook: args.allow_pre_stop_hook,
@@ -318,7 +330,10 @@ fn refusal(status: &RestoreStatus) -> Failure {
     // The status names the fields of the resource, which this command sets with flags.
     let message = escape_controls(&status.message)
         .replace("set spec.ownerPaused to true", "pass --owner-paused")
-        .replace("set spec.allowPreStopHook to true", "pass --allow-pre-stop-hook");
+        .replace("set spec.allowPreStopHook to true", "pass --allow-pre-stop-hook")
+        .replace(CHOICES_INTRO, "run the command again with one of these:")
+        .replace(POINT_FIELD, "--point")
+        .replace(SNAPSHOT_FIELD, "--snapshot");
     let failure = Failure::refused(message).of_kind(kind);
     match kind {
         FailureKind::LiveCluster => {
@@ -421,6 +436,20 @@ mod tests {
         assert_eq!(time("2026-07-20T14:00:00+02:00"), "2026-07-20T12:00:00Z");
         assert!(time("10 minutes ago").parse::<Timestamp>().unwrap() < Timestamp::now());
         assert_eq!(point(&["--to-time", "soon"]).unwrap_err().code, Code::Usage);
+        let at = |flag, text| point(&[flag, text]).unwrap().unwrap().at.unwrap();
+        assert_eq!(at("--point", "before-upgrade"), "before-upgrade");
+        assert_eq!(at("--point", "bases/x.base"), "x.base");
+        assert_eq!(at("--to-revision", "a1:7"), "a1:7");
+        assert!(at("--point", "a1:10m").strip_prefix("a1:").unwrap().parse::<Timestamp>().is_ok());
+        assert_eq!(point(&["--point", "7"]).unwrap().unwrap().revision, Some(7));
+        assert_eq!(point(&["--point", "other@7"]).unwrap_err().code, Code::Usage);
+    }
+
+    #[test]
+    fn candidates_are_offered_as_flags() {
+        let message = format!("{CHOICES_INTRO} {POINT_FIELD} \"a1:7\"; {SNAPSHOT_FIELD} \"x.db\"");
+        let failure = refusal(&RestoreStatus { message, ..Default::default() });
+        assert!(failure.message.ends_with(r#"these: --point "a1:7"; --snapshot "x.db""#));
     }
 
     #[test]

@@ -12,7 +12,7 @@ mod discovery;
 mod drills;
 mod files;
 mod fleet;
-mod harness;
+pub mod harness;
 mod hour;
 mod idle;
 mod init;

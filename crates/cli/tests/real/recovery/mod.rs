@@ -22,6 +22,7 @@ mod replace;
 mod restore_job;
 mod restored;
 mod scene;
+mod selection;
 mod starts;
 mod topology;
 mod unattended;

@@ -40,6 +40,7 @@ impl Jobs {
             config: path("config.yaml"),
             location: path("archive"),
             point: "2".to_owned(),
+            created_s: None,
             members: members.collect(),
             data_dir: String::new(),
             wal_dir: None,
