@@ -98,6 +98,29 @@ pub enum Task {
     Reinstate(usize),
 }
 
+/// How a task depends on [`Request::config`] and [`Request::location`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceUse {
+    /// The task cannot run without them.
+    Required,
+    /// The task records its decision in the archive if it has them. Otherwise both are empty.
+    Optional,
+    /// Both are always empty.
+    Unused,
+}
+
+impl Task {
+    /// How the task depends on the backups and their credentials.
+    #[must_use]
+    pub fn source_use(&self) -> SourceUse {
+        match self {
+            Self::Plan | Self::Stage(_) | Self::Verify { .. } => SourceUse::Required,
+            Self::Activate(0) | Self::Reinstate(_) => SourceUse::Optional,
+            Self::Activate(_) | Self::Deactivate(_) => SourceUse::Unused,
+        }
+    }
+}
+
 /// The result of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -21,7 +21,9 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{LocalObjectReference, Pod, Secret};
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
-use rekindle_protocol::restore_job::{Member, OUTCOME_PATH, REQUEST_VARIABLE, Request, Task};
+use rekindle_protocol::restore_job::{
+    Member, OUTCOME_PATH, REQUEST_VARIABLE, Request, SourceUse, Task,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -63,19 +65,16 @@ pub struct JobContext<'a> {
     pub pull_secrets: &'a [LocalObjectReference],
 }
 
-/// Whether a task needs the [`Source`] and the temporary Secret.
-#[must_use]
-pub fn needs_source(task: &Task) -> bool {
-    matches!(task, Task::Plan | Task::Stage(_) | Task::Verify { .. })
-}
-
-/// Builds the manifest of a Job. It mounts the temporary Secret if `source` is given.
+/// Builds the manifest of a Job. It mounts the temporary Secret if `source` is given and the task
+/// uses it.
 #[must_use]
 pub fn job(context: &JobContext<'_>, order: &JobOrder, source: Option<&Source>) -> Value {
     let uid = context.restore.uid().unwrap_or_default();
     let template = json!(context.stateful_set.map(|set| &set.spec.template.spec));
     let data = data_volumes(order);
-    let (volumes, mounts) = volumes_and_mounts(data, source.is_some());
+    let source_use = source.map_or(SourceUse::Unused, |_| order.task.source_use());
+    let source = source.filter(|_| source_use != SourceUse::Unused);
+    let (volumes, mounts) = volumes_and_mounts(data, source_use);
     // Kubernetes expands `$(NAME)` and `$$` in the value of a variable.
     let request = json!(request(context, order, source)).to_string().replace('$', "\\u0024");
     let mut env = vec![json!({"name": REQUEST_VARIABLE, "value": request})];
@@ -206,7 +205,7 @@ fn data_volumes(order: &JobOrder) -> &[MemberVolume] {
     }
 }
 
-fn volumes_and_mounts(data: &[MemberVolume], has_secret: bool) -> (Vec<Value>, Vec<Value>) {
+fn volumes_and_mounts(data: &[MemberVolume], source_use: SourceUse) -> (Vec<Value>, Vec<Value>) {
     let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
     // A pod that lists a claim twice never starts.
     let claims: BTreeSet<_> = data.iter().map(|volume| &volume.claim).collect();
@@ -225,10 +224,14 @@ fn volumes_and_mounts(data: &[MemberVolume], has_secret: bool) -> (Vec<Value>, V
         volumes.push(json!({"name": "tmp", "emptyDir": {}}));
         mounts.push(json!({"name": "tmp", "mountPath": "/tmp"}));
     }
-    if has_secret {
+    if source_use != SourceUse::Unused {
         // The files belong to root. Adding an `fsGroup` would change the data volumes too, so they
         // are readable by all. The Job makes private copies in the state directory.
-        let secret = json!({"secretName": RESTORE_SECRET, "defaultMode": 0o444});
+        let mut secret = json!({"secretName": RESTORE_SECRET, "defaultMode": 0o444});
+        if source_use == SourceUse::Optional {
+            // Otherwise the pod would not start if the Secret is deleted in the meantime.
+            secret["optional"] = true.into();
+        }
         volumes.push(json!({"name": "given", "secret": secret}));
         mounts.push(json!({"name": "given", "mountPath": SECRET_MOUNT_PATH, "readOnly": true}));
         volumes.push(json!({"name": "state", "emptyDir": {"medium": "Memory"}}));

@@ -131,7 +131,7 @@ pub enum Action {
         /// The name of the claim.
         claim: String,
     },
-    /// Creates the temporary Secret if the task needs it, and then the Job, unless they exist.
+    /// Creates the temporary Secret if the task uses it, and then the Job, unless they exist.
     CreateJob(Box<JobOrder>),
     /// Deletes the named Job in the foreground, so that it is observed until its pods are gone.
     DeleteJob(String),

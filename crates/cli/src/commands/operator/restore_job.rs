@@ -11,7 +11,7 @@ use rekindle_os::panics::{self, Panicked};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{
-    OUTCOME_BYTES_MAX, OUTCOME_PATH, Outcome, REQUEST_VARIABLE, Request,
+    OUTCOME_BYTES_MAX, OUTCOME_PATH, Outcome, REQUEST_VARIABLE, Request, SourceUse,
 };
 use rekindle_recovery::volume_restore;
 use std::path::{Path, PathBuf};
@@ -35,8 +35,8 @@ pub(super) fn run(context: &Context, args: &RestoreJobArgs) -> Result<(), Failur
         next_hook(info);
     }));
     let result = panics::catch(|| {
-        let request = read_request()?;
-        copy_credentials(&request)?;
+        let mounted = (Path::new(SECRET_MOUNT_PATH), Path::new(CONFIG_DIR));
+        let request = with_credentials(context, read_request()?, mounted)?;
         volume_restore::run(context, &request)
     });
     let failure = match result {
@@ -66,14 +66,22 @@ fn read_request() -> Result<Request, Failure> {
 }
 
 /// Copies the mounted Secret, whose files all users can read, to private files. An identity with a
-/// wider mode would be refused.
-fn copy_credentials(request: &Request) -> Result<(), Failure> {
-    let (from, to) = (Path::new(SECRET_MOUNT_PATH), Path::new(CONFIG_DIR));
-    if Path::new(&request.config).starts_with(to) {
-        sync_mounted_files(from, to, &|_| None)
-            .map_err(|error| Failure::io("copying the restore's credentials to", to, &error))?;
+/// wider mode would be refused. If an optional Secret is gone, the request loses its source.
+fn with_credentials(
+    context: &Context,
+    request: Request,
+    (from, to): (&Path, &Path),
+) -> Result<Request, Failure> {
+    if !Path::new(&request.config).starts_with(to) {
+        return Ok(request);
     }
-    Ok(())
+    let Err(error) = sync_mounted_files(from, to, &|_| None) else { return Ok(request) };
+    let failure = Failure::io("copying the restore's credentials to", to, &error);
+    if request.task.source_use() == SourceUse::Required {
+        return Err(failure);
+    }
+    context.warn(format!("continuing without access to the backups: {}", failure.message));
+    Ok(Request { config: String::new(), location: String::new(), ..request })
 }
 
 /// Writes in place, because the termination log is a mounted file.
@@ -120,7 +128,26 @@ fn texts(outcome: &mut Outcome) -> &mut [String] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rekindle_ops::recording::{Answer, RecordingUi};
     use rekindle_protocol::restore_job::{Backup, ClusterState};
+
+    /// The volume of an optional Secret that does not exist is an empty directory.
+    #[test]
+    fn only_a_task_that_requires_the_secret_fails_without_it() {
+        let (empty, to) = (tempfile::tempdir().unwrap(), Path::new("/nonexistent"));
+        let (_, context) = RecordingUi::with_context(Answer::No);
+        let prepare = |task: &str| {
+            let request = serde_json::json!({
+                "id": "r", "task": {task: 0}, "config": to.join("config"), "location": "s3://b/a",
+                "point": "latest", "members": [], "dataDir": "/data",
+            });
+            with_credentials(&context, serde_json::from_value(request).unwrap(), (empty.path(), to))
+        };
+        assert!(prepare("stage").is_err());
+        for request in ["activate", "reinstate"].map(|task| prepare(task).unwrap()) {
+            assert!(request.config.is_empty() && request.location.is_empty());
+        }
+    }
 
     #[test]
     fn every_outcome_fits_the_termination_log_and_holds_no_key() {

@@ -3,6 +3,9 @@
 //! The temporary Secret has a fixed name, so restores in one namespace take turns: it is written or
 //! deleted only while no unfinished Job of another restore mounts it.
 
+#[cfg(test)]
+mod tests;
+
 use super::observe::Observation;
 use super::{Executor, Memory, has_code};
 use crate::resources::EtcdRestore;
@@ -16,7 +19,13 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, ServiceAccount};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
+use rekindle_agent::log::Level;
+use rekindle_protocol::restore_job::{SourceUse, Task};
 use serde_json::json;
+use std::time::Duration;
+
+/// Time limit for writing the temporary Secret for a Job that can run without it.
+const OPTIONAL_SECRET_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Executor {
     /// Runs one action, or returns the reason why it failed.
@@ -66,11 +75,8 @@ impl Executor {
                 (format!("create PersistentVolumeClaim {claim}"), ignore(409, created))
             }
             Action::CreateJob(order) => {
-                let source = jobs::needs_source(&order.task).then_some(source.as_ref());
-                let source = source.transpose().map_err(Clone::clone)?;
-                if let Some(source) = source {
-                    self.write_secret(restore, seen, source, memory).await?;
-                }
+                let source =
+                    self.provide_source(&order.task, restore, seen, source, memory).await?;
                 let created = async {
                     let job = self.job_manifest(restore, &seen.observed, order, source).await?;
                     self.api::<Job>(restore).create(&PostParams::default(), &job).await
@@ -103,6 +109,39 @@ impl Executor {
         let patch = json!({"metadata": {"resourceVersion": version, "finalizers": finalizers}});
         let (api, name) = (self.restores(), restore.name_any());
         api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+    }
+
+    /// Writes the temporary Secret if the task uses it, and returns the source for its Job. Only a
+    /// task that requires the source waits for it.
+    async fn provide_source<'s>(
+        &self,
+        task: &Task,
+        restore: &EtcdRestore,
+        seen: &Observation,
+        source: &'s Result<Source, String>,
+        memory: &mut Memory,
+    ) -> Result<Option<&'s Source>, String> {
+        let provided = async {
+            let source = source.as_ref().map_err(Clone::clone)?;
+            self.write_secret(restore, seen, source, memory).await.map(|()| Some(source))
+        };
+        match task.source_use() {
+            SourceUse::Required => provided.await,
+            SourceUse::Unused => Ok(None),
+            SourceUse::Optional => {
+                let provided = tokio::time::timeout(OPTIONAL_SECRET_TIMEOUT, provided).await;
+                let timed_out = |_| Err("the API server did not respond in time".to_owned());
+                provided.unwrap_or_else(timed_out).or_else(|reason| {
+                    let name = restore.name_any();
+                    let text = format!(
+                        "EtcdRestore {name} runs the task {task:?} without access to the backups: \
+                         {reason}"
+                    );
+                    self.log_line(Level::Warning, text);
+                    Ok(None)
+                })
+            }
+        }
     }
 
     async fn write_secret(
@@ -164,7 +203,6 @@ impl Executor {
             image: &self.settings.image,
             pull_secrets: &account.and_then(|it| it.image_pull_secrets).unwrap_or_default(),
         };
-        let source = source.filter(|_| jobs::needs_source(&order.task));
         serde_json::from_value(jobs::job(&context, order, source)).map_err(kube::Error::SerdeError)
     }
 }

@@ -10,7 +10,7 @@ use kube::api::{PatchParams, PostParams};
 use rekindle_protocol::restore_job::Task;
 
 /// One task for each kind of pod. The other Jobs differ only in their request and their claim.
-const TASKS: [Task; 3] = [Task::Plan, Task::Stage(0), Task::Activate(0)];
+const TASKS: [Task; 3] = [Task::Plan, Task::Stage(0), Task::Deactivate(0)];
 
 impl Executor {
     /// Returns the reason why a Job, its pod or the scaling would be rejected. It asks before and

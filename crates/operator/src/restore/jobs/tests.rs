@@ -55,7 +55,7 @@ fn pod_template_for(task: Task, target: Target) -> Value {
         ..TargetMember::default()
     };
     let pod = json!({"metadata": {"name": "etcd-0"}, "status": {"podIP": "2001:db8::1"}});
-    let source = needs_source(&task).then(|| Source {
+    let source = (task.source_use() == SourceUse::Required).then(|| Source {
         files: BTreeMap::new(),
         identity: None,
         location: "s3://bucket/archive".to_owned(),
