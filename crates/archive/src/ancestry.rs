@@ -1,11 +1,13 @@
-//! Evidence of where a cluster came from. A restore writes nothing to the archive and leaves no mark
-//! in the database, so the evidence is in the base backups of the new cluster.
+//! Evidence of where a cluster came from, for restores that left no history record. A restore leaves
+//! no mark in the database, so the evidence is in the base backups of the new cluster.
 
 use crate::catalog::Archive;
 use crate::error::Error;
 use crate::plan::entry::BaseEntry;
 use crate::read::{BaseRecords, from_records_error, read_base};
-use rekindle_etcd::{Backend, RaftTerm, RecordKey, Records, Revision};
+use rekindle_bolt::ReadAt;
+use rekindle_etcd::{Backend, KeyValue, RaftTerm, RecordKey, Records, Revision};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Raft entries that a cluster needs at least to start: one adds a member, and one publishes its
@@ -15,6 +17,63 @@ const MIN_MEMBER_ENTRIES: u64 = 2;
 const MAX_MEMBER_ENTRIES: u64 = 32;
 /// Number of a base backup's oldest records that are compared with those of another.
 const COMPARED_RECORDS: usize = 64;
+
+/// Digests of the oldest key versions of a keyspace, by revision. They tell a history from one that
+/// an empty start has begun with the same IDs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordSample(BTreeMap<i64, u32>);
+
+impl RecordSample {
+    /// Samples a database, as far as it can be read.
+    #[must_use]
+    pub fn of_database<S: ReadAt>(backend: &Backend<S>) -> Self {
+        let mut sample = Self::default();
+        // `None` ends the scan when the sample is complete.
+        let _: Result<(), Option<rekindle_etcd::Error>> =
+            backend.for_each_record(&[], |key, kv| {
+                sample.add(key, &kv);
+                if sample.is_complete() { Err(None) } else { Ok(()) }
+            });
+        sample
+    }
+
+    /// Samples the records of a restore point, as far as they can be read.
+    pub(crate) fn of_records(mut records: BaseRecords) -> Self {
+        let mut sample = Self::default();
+        while !sample.is_complete()
+            && let Ok(Some(pair)) = records.next_record()
+        {
+            if let (Ok(key), Ok(kv)) = (RecordKey::parse(pair.key), KeyValue::parse(pair.value)) {
+                sample.add(key, &kv);
+            }
+        }
+        sample
+    }
+
+    /// Adds a revision's first record, unless it is a deletion, a revision bump or an erasure.
+    fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
+        if key.sub == 0 && !key.tombstone && !kv.key.is_empty() {
+            let digest = blake3::Hasher::new().update(kv.key).update(kv.value).finalize();
+            let start = digest.as_bytes().first_chunk().copied().unwrap_or_default();
+            self.0.insert(key.revision.get(), u32::from_le_bytes(start));
+        }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.0.len() >= COMPARED_RECORDS
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the revisions that both samples have are equal. `None` if they share none.
+    pub(crate) fn agrees_with(&self, other: &Self) -> Option<bool> {
+        let shared =
+            self.0.iter().filter_map(|(revision, own)| Some(own == other.0.get(revision)?));
+        shared.reduce(|all, is_equal| all && is_equal)
+    }
+}
 
 /// Whether a cluster has more revisions than its raft log can have created, which proves a restore.
 /// An entry creates at most one revision. A restore keeps the revisions, but starts a new log.

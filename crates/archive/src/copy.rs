@@ -18,9 +18,9 @@ use crate::plan::verdict::{FindingKind, ObjectState, PointState, Verdict, Verifi
 use crate::read::fallback::{EpochScope, find_substitutes};
 use crate::read::log_tail::ErasedObjects;
 use crate::read::read_base;
-use crate::store::{ListedObject, Store, StoreErrorKind};
+use crate::store::{Store, StoreErrorKind};
 use crate::verify::reading::{ExpectedKind, ObjectCheck, read_all};
-use crate::verify::{Verification, VerifyProgress, VerifyRequest, object_state};
+use crate::verify::{self, Verification, VerifyProgress, VerifyRequest, object_state};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -101,7 +101,8 @@ impl<'a> Transfer<'a> {
         let going =
             marks::soon_deleted_objects(&Archive::open(to.clone())?, &of_there, request.now)?;
         for (name, reading) in &source.checks {
-            if unwanted.contains(name) {
+            // The destination may have given a name to another backup, so the caller copies names.
+            if unwanted.contains(name) || matches!(reading.kind, ExpectedKind::Name) {
                 continue;
             }
             match there.get(&**name) {
@@ -188,6 +189,9 @@ impl<'a> Transfer<'a> {
         let mut transfer = Self::new(from, archive.store(), &source);
         let mut wanted = transfer.lost_log(&here, &source)?;
         wanted.extend(lost_keys(&source, &there));
+        // Nothing deletes a history record, so one that only the copy has is lost.
+        let records = source.checks.keys().filter(|name| names::is_history_record(name));
+        wanted.extend(records.filter(|name| !there.contains_key(&***name)).cloned());
         let mut bases = Vec::new();
         for found in verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost) {
             let name: Arc<str> = found.object.as_str().into();
@@ -204,12 +208,16 @@ impl<'a> Transfer<'a> {
                     }
                 }
                 (Some(_), _) => {
+                    let lost_base = source.missing_named_base(&name, &here).unwrap_or(&name);
                     let mut points = source.observed.points.iter();
-                    let base = points.find(|point| *point.entry.name == *name);
-                    if let Some(point) = base.filter(|_| !there.contains_key(&*name)) {
-                        transfer.needs.insert(Arc::clone(&name), point.needs.clone());
+                    if let Some(point) = points.find(|point| point.entry.name == lost_base) {
+                        let base: Arc<str> = point.entry.name.as_str().into();
+                        if !there.contains_key(&*base) {
+                            transfer.needs.insert(Arc::clone(&base), point.needs.clone());
+                        }
+                        bases.push(point);
+                        wanted.insert(base);
                     }
-                    bases.extend(base);
                     wanted.insert(name);
                 }
                 // Gaps in the log were already handled above.
@@ -630,10 +638,7 @@ fn lost_keys(source: &Verification<'_>, there: &BTreeMap<String, u64>) -> Vec<Ar
 }
 
 fn list_sizes(store: &Store) -> Result<BTreeMap<String, u64>, Error> {
-    let mut listed = store.list(names::TIMELINES)?;
-    listed.extend(store.list(names::KEYS)?);
-    listed.extend(store.list(names::HOSTS)?);
-    Ok(listed.into_iter().map(|ListedObject { name, bytes }| (name, bytes)).collect())
+    verify::list_sizes(store, &verify::FOLDERS)
 }
 
 fn check_same_archive(one: &Archive, other: &Archive) -> Result<(), Error> {

@@ -1,8 +1,10 @@
 //! Encodes and parses the JSON files of an archive, and checks their version and features.
 
 use crate::error::Error;
+use crate::format::TimelineId;
 use crate::format::header::Moment;
-use serde::{Deserialize, Serialize};
+use rekindle_etcd::{ClusterId, Revision};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The `requires` entry of an unencrypted archive.
 pub(crate) const UNENCRYPTED: &str = "unencrypted";
@@ -67,4 +69,53 @@ pub(crate) fn from_json<T: for<'a> Deserialize<'a>>(
 /// Formats a time as RFC 3339 for the JSON files.
 pub(crate) fn format_time(moment: Moment) -> String {
     jiff::Timestamp::from_millisecond(moment.0).map_or_else(|_| String::new(), |at| at.to_string())
+}
+
+/// Defines a module for `#[serde(with)]` that stores a type in another form.
+macro_rules! stored_as {
+    ($(#[$doc:meta])* $module:ident: $type:ty => $stored:ty, $write:expr, $parse:expr) => {
+        $(#[$doc])*
+        pub(crate) mod $module {
+            use super::*;
+
+            pub(crate) fn serialize<S: Serializer>(value: &$type, to: S) -> Result<S::Ok, S::Error> {
+                $write(*value).serialize(to)
+            }
+
+            pub(crate) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<$type, D::Error> {
+                let invalid = || de::Error::custom(concat!("invalid ", stringify!($module)));
+                $parse(<$stored>::deserialize(from)?).ok_or_else(invalid)
+            }
+        }
+    };
+}
+
+stored_as! {
+    /// A cluster ID in hexadecimal.
+    cluster_id: ClusterId => String,
+    |id: ClusterId| id.to_string(),
+    |text: String| u64::from_str_radix(&text, 16).ok().map(ClusterId)
+}
+stored_as! {
+    /// A time in RFC 3339.
+    time: Moment => String,
+    format_time,
+    |text: String| text.parse().ok().map(|at: jiff::Timestamp| Moment(at.as_millisecond()))
+}
+stored_as! {
+    /// A revision as a number.
+    revision: Revision => i64, Revision::get, Revision::new
+}
+
+impl Serialize for TimelineId {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl<'a> Deserialize<'a> for TimelineId {
+    fn deserialize<D: Deserializer<'a>>(from: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(from)?)
+            .ok_or_else(|| de::Error::custom("invalid timeline"))
+    }
 }

@@ -30,6 +30,7 @@ mod plan;
 pub mod points;
 mod prune;
 mod read;
+mod restore_note;
 pub mod stats;
 mod store;
 pub mod undelete;
@@ -37,6 +38,9 @@ mod verify;
 mod write;
 
 pub use catalog::dispute::Dispute;
+pub use catalog::history_record::{
+    GivenUp, HistoryEvent, HistoryPoint, HistoryRecord, HistoryRecords,
+};
 pub use catalog::host_files::HostFilesEntry;
 pub use catalog::marks::GRACE_PERIOD_MS;
 pub use catalog::point_names::NamedPoint;
@@ -71,6 +75,7 @@ pub use read::past_revision::TruncatedBase;
 pub use read::survey::{LogCursor, Survey};
 pub use read::{BaseRecords, objects_to_read, read_base};
 pub use rekindle_net::tls::CaBundle;
+pub use restore_note::RestoreNote;
 pub use stats::{AgeUsage, KindUsage, Stats, dead, stats};
 pub use store::{HiddenObjects, Omission};
 pub use store::{

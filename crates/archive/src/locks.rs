@@ -20,6 +20,7 @@ impl Archive {
         }
         let mut needed = self.objects_of_parts(parts)?;
         needed.insert(names::timeline(timeline));
+        needed.extend(self.store().list(names::HISTORY_RECORDS)?.into_iter().map(|it| it.name));
         self.lock_with_keys(needed)
     }
 

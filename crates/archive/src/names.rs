@@ -14,6 +14,7 @@
 //! host/<host>/<time>-<id>.files                               host files
 //! names/<name>.json                                           the name of a base backup
 //! prune/<id>.json                                             a deletion mark
+//! records/_history/<id>.record                                a history record
 //! verified/<id>.json                                          verification results
 //! ```
 //!
@@ -43,7 +44,7 @@ pub fn is_archive_folder(folder: &str) -> bool {
             ["log", level] => level.parse::<u8>().is_ok(),
             _ => false,
         },
-        // Job runs of agents, and the statements of automatic recovery.
+        // Job runs of agents, history records, and the statements of automatic recovery.
         ["records" | "recovery", ..] => true,
         _ => false,
     }
@@ -111,6 +112,19 @@ pub(crate) fn point_name(name: &str) -> String {
 pub(crate) fn parse_point_name(object: &str) -> Option<&str> {
     let name = object.strip_prefix(POINT_NAMES)?.strip_prefix('/')?.strip_suffix(".json")?;
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)).then_some(name)
+}
+
+/// The directory of the history records.
+pub(crate) const HISTORY_RECORDS: &str = "records/_history";
+
+pub(crate) fn history_record(id: ObjectId) -> String {
+    format!("{HISTORY_RECORDS}/{id}.record")
+}
+
+/// Whether a name was built by [`history_record`].
+pub(crate) fn is_history_record(name: &str) -> bool {
+    let id = name.strip_suffix(".record").and_then(|stem| stem.rsplit('/').next());
+    id.and_then(ObjectId::parse).is_some_and(|id| history_record(id) == name)
 }
 
 /// The directory of deletion marks.

@@ -6,6 +6,7 @@ use crate::error::Failure;
 use crate::ui::{Progress, Ui};
 use rekindle_archive::Store;
 use rekindle_archive::format::Fingerprint;
+use rekindle_archive::points::MemberEvidence;
 use rekindle_config::{Archive, Cluster, Config};
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::suggestion::Argument;
@@ -34,6 +35,8 @@ pub struct Context {
     stores: Arc<Mutex<BTreeMap<String, (Store, ArchiveUse)>>>,
     /// The sources that were opened.
     sources: Arc<Mutex<BTreeSet<OpenedSource>>>,
+    /// What the command has found on the members.
+    evidence: Arc<[MemberEvidence]>,
     /// The warnings so far, inside [`Context::collect_warnings`].
     warnings: Option<Arc<Mutex<Vec<String>>>>,
 }
@@ -95,6 +98,7 @@ impl Context {
             archives: Arc::default(),
             stores: Arc::default(),
             sources: Arc::default(),
+            evidence: Arc::default(),
             warnings: None,
         }
     }
@@ -108,6 +112,18 @@ impl Context {
     /// See [`Context::with_host_configs`].
     pub(crate) fn host_configs(&self) -> &[PathBuf] {
         &self.host_configs
+    }
+
+    /// A context in which an archive's restore points are those of the history that these members
+    /// continue.
+    #[must_use]
+    pub fn with_evidence(&self, evidence: impl IntoIterator<Item = MemberEvidence>) -> Self {
+        Self { evidence: evidence.into_iter().collect(), ..self.clone() }
+    }
+
+    /// See [`Context::with_evidence`].
+    pub fn evidence(&self) -> &[MemberEvidence] {
+        &self.evidence
     }
 
     /// Sets the flags with which [`Context::suggest`] completes a command.

@@ -17,6 +17,7 @@ pub mod etcdctl;
 #[cfg(test)]
 mod fixtures;
 pub mod hashkv;
+pub mod history_records;
 pub mod host_files;
 pub mod import;
 pub mod init;

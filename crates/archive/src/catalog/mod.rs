@@ -3,6 +3,7 @@
 mod condensed;
 pub(crate) mod dependencies;
 pub(crate) mod dispute;
+pub(crate) mod history_record;
 pub(crate) mod host_files;
 pub(crate) mod index;
 pub(crate) mod inventory;

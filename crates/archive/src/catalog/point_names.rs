@@ -48,19 +48,35 @@ impl NamedPoint {
         self.expires.is_some_and(|expires| expires <= now)
     }
 
-    /// Whether `base` is the named backup. An erasure rewrites a backup under a name that differs
+    /// Whether `object` is the named backup. An erasure rewrites a backup under a name that differs
     /// only in its last part, the random ID.
-    #[must_use]
-    pub fn is_of(&self, base: &BaseEntry) -> bool {
+    fn is_of(&self, object: &str) -> bool {
         let stem = |name: &str| name.rsplit_once('-').map(|(stem, _)| stem.to_owned());
-        stem(&self.base) == stem(&base.name)
+        object.ends_with(".base") && stem(&self.base) == stem(object)
+    }
+
+    /// Fails if the name has not expired, and none of `objects` is its backup. The name's file may
+    /// be corrupt, so any backup may be the one that it should keep.
+    pub(crate) fn ensure_backup_exists<'a>(
+        &self,
+        archive: &Archive,
+        mut objects: impl Iterator<Item = &'a str>,
+        now: Moment,
+    ) -> Result<(), Error> {
+        if self.has_expired(now) || objects.any(|object| self.is_of(object)) {
+            return Ok(());
+        }
+        Err(Error::Json {
+            object: archive.store().full_name(&names::point_name(&self.name)),
+            fault: "the name refers to a base backup that is not in the archive".to_owned(),
+        })
     }
 
     /// The named backup among `bases`.
     #[must_use]
     pub fn find<'a>(&self, bases: &'a [BaseEntry]) -> Option<&'a BaseEntry> {
         let exact = bases.iter().find(|base| base.name == self.base);
-        exact.or_else(|| bases.iter().rfind(|base| self.is_of(base)))
+        exact.or_else(|| bases.iter().rfind(|base| self.is_of(&base.name)))
     }
 }
 
@@ -90,12 +106,17 @@ impl Archive {
             Err(error) if error.kind == StoreErrorKind::NotFound => return Ok(None),
             read => read?,
         };
-        let object = self.store().full_name(&object);
-        let NameFile { base, expires, request, .. } = from_json(&object, &bytes)?;
+        self.parse_named_point(name, &bytes).map(Some)
+    }
+
+    /// Parses the file of a name.
+    pub(crate) fn parse_named_point(&self, name: &str, bytes: &[u8]) -> Result<NamedPoint, Error> {
+        let object = self.store().full_name(&names::point_name(name));
+        let NameFile { base, expires, request, .. } = from_json(&object, bytes)?;
         let expires = expires.map(|text| text.parse::<jiff::Timestamp>()).transpose();
         let expires = expires.map_err(|error| Error::Json { object, fault: error.to_string() })?;
         let expires = expires.map(|at| Moment(at.as_millisecond()));
-        Ok(Some(NamedPoint { name: name.to_owned(), base, expires, request }))
+        Ok(NamedPoint { name: name.to_owned(), base, expires, request })
     }
 
     /// Stores a name. Returns false if another backup has it, and it has not expired.

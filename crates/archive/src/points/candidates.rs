@@ -3,11 +3,14 @@
 use super::catalog::{Catalog, ClusterSpan};
 use super::resolution::Choice;
 use super::selector::{Position, Selector};
+use crate::ancestry::RecordSample;
+use crate::catalog::history_record::HistoryRecord;
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
 use crate::plan::entry::BaseEntry;
 use rekindle_etcd::{ClusterId, Revision};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 /// Minimum time without a backup, in milliseconds, after which a recommendation assumes that a
@@ -22,10 +25,21 @@ pub(super) struct Candidate {
     pub span: ClusterSpan,
     /// The newest timeline, which identifies a history.
     pub id: TimelineId,
+    /// The timelines that have base backups.
+    pub timelines: Vec<TimelineId>,
+    /// The raft term of its last write, or 0 if that is unknown.
+    pub term: u64,
     /// Whether it is proven to have started with a restore.
     pub is_restored: bool,
     /// Time of the newest change or base backup. Unlike `span.last_seen`, it may be in the future.
     pub last_written: Moment,
+}
+
+impl Candidate {
+    /// When it was last seen, even if that time is in the future.
+    pub(super) fn last_active(&self) -> Moment {
+        self.span.last_seen.max(self.last_written)
+    }
 }
 
 /// The candidates of an archive.
@@ -35,6 +49,10 @@ pub(super) struct Candidates<'a> {
     bases: BTreeMap<TimelineId, Vec<&'a BaseEntry>>,
     /// The candidates in the order in which they started.
     pub all: Vec<Candidate>,
+    /// The history records of restores.
+    restores: Vec<&'a HistoryRecord>,
+    /// The results of [`Self::sample`].
+    samples: RefCell<BTreeMap<TimelineId, Option<RecordSample>>>,
 }
 
 impl<'a> Candidates<'a> {
@@ -64,13 +82,30 @@ impl<'a> Candidates<'a> {
             all.extend(read_candidate(catalog, *id, bases, now)?);
         }
         all.sort_by_key(|candidate| (candidate.span.first_seen, candidate.span.cluster));
-        let mut candidates = Self { catalog, bases, all };
-        let reverted: Vec<_> =
-            candidates.all.iter().map(|candidate| candidates.is_reverted(candidate)).collect();
-        for (candidate, is_reverted) in candidates.all.iter_mut().zip(reverted) {
-            candidate.is_restored &= !is_reverted;
+        let restores = catalog.records()?.valid.iter().filter(|it| it.is_restore()).collect();
+        let mut candidates = Self { catalog, bases, all, restores, samples: RefCell::default() };
+        let is_restored = |it: &Candidate| {
+            candidates.records_of(it).next().is_some()
+                || it.is_restored && !candidates.is_reverted(it)
+        };
+        let restored: Vec<_> = candidates.all.iter().map(is_restored).collect();
+        for (candidate, is_restored) in candidates.all.iter_mut().zip(restored) {
+            candidate.is_restored = is_restored;
         }
         Ok(candidates)
+    }
+
+    /// The records of the restore that began a candidate.
+    fn records_of(&self, candidate: &Candidate) -> impl Iterator<Item = &HistoryRecord> {
+        let cluster = candidate.span.cluster;
+        let began = move |record: &&HistoryRecord| match record.first_timeline {
+            // A backup continues an older timeline if it misses the restore.
+            Some(timeline) => {
+                candidate.timelines.contains(&timeline) && record.time <= candidate.span.first_seen
+            }
+            None => self.of_cluster(cluster).next() == Some(candidate),
+        };
+        self.restores.iter().copied().filter(move |record| record.cluster == cluster).filter(began)
     }
 
     fn bases_of(&self, candidate: &Candidate) -> &[&'a BaseEntry] {
@@ -108,10 +143,77 @@ impl<'a> Candidates<'a> {
 
     /// Whether the records prove that `later` does not descend from `earlier`.
     pub(super) fn is_unrelated(&self, later: &Candidate, earlier: &Candidate) -> bool {
+        let mut sources = self.records_of(later).filter_map(|record| record.continues_from);
+        if sources.any(|source| earlier.timelines.contains(&source.timeline)) {
+            return false;
+        }
         // The first base backup of a cluster may be from before its first write.
         let with_records = self.bases_of(later).iter().find(|base| base.header.facts.records > 0);
         let pair = with_records.zip(self.bases_of(earlier).last());
         pair.is_some_and(|(later, earlier)| self.catalog.is_unrelated(later, earlier))
+    }
+
+    /// Whether `later` has none of the records of `earlier`, or fewer than half as many keys.
+    pub(super) fn lacks_data_of(&self, later: &Candidate, earlier: &Candidate) -> bool {
+        self.is_unrelated(later, earlier) || self.has_lost_keys(later, earlier)
+    }
+
+    fn has_lost_keys(&self, later: &Candidate, earlier: &Candidate) -> bool {
+        self.count_keys(later).0.saturating_mul(2) < self.count_keys(earlier).0
+    }
+
+    /// Whether etcd appears to have begun a history on an empty or reverted disk, in place of one
+    /// of the histories that `is_real` selects.
+    pub(super) fn has_started_over(
+        &self,
+        history: &Candidate,
+        is_real: impl Fn(&Candidate) -> bool,
+    ) -> bool {
+        let first = self.of_cluster(history.span.cluster).next();
+        let has_left = |earlier: &Candidate| {
+            let went_back = history.span.last_revision < earlier.span.last_revision;
+            if earlier.span.cluster == history.span.cluster {
+                (Some(earlier) == first || self.is_parent(earlier, history))
+                    && (went_back || self.lacks_data_of(history, earlier))
+            } else {
+                !earlier.span.runs_beside(&history.span)
+                    && (went_back || self.has_lost_keys(history, earlier))
+            }
+        };
+        let is_earlier = |other: &&Candidate| {
+            *other != history
+                && (self.is_parent(other, history)
+                    || other.span.first_seen <= history.span.first_seen
+                        && !self.is_parent(history, other))
+        };
+        !history.is_restored
+            && self.all.iter().filter(|other| is_real(other)).filter(is_earlier).any(has_left)
+    }
+
+    /// Whether a timeline of `child` branched off `parent`. Unlike their times, this shows their
+    /// order even if a clock was wrong.
+    fn is_parent(&self, parent: &Candidate, child: &Candidate) -> bool {
+        let parent_of = |timeline: &TimelineId| self.catalog.archive().parent_of(*timeline).ok()?;
+        parent.span.cluster == child.span.cluster
+            && child
+                .timelines
+                .iter()
+                .filter_map(parent_of)
+                .any(|(it, _)| parent.timelines.contains(&it))
+    }
+
+    /// Whether a history ends with other data than it began with. A backup that cannot be compared
+    /// with the previous one continues its timeline, even after an empty start.
+    pub(super) fn is_spliced(&self, history: &Candidate) -> bool {
+        let bases = self.bases_of(history);
+        let pair = bases.last().zip(bases.iter().find(|base| base.header.facts.records > 0));
+        pair.is_some_and(|(last, first)| last != first && self.catalog.is_unrelated(last, first))
+    }
+
+    /// The oldest key versions at the end of a candidate, if they can be read.
+    pub(super) fn sample(&self, candidate: &Candidate) -> Option<RecordSample> {
+        let read = || self.catalog.sample(self.bases_of(candidate).last()?).ok();
+        self.samples.borrow_mut().entry(candidate.id).or_insert_with(read).clone()
     }
 
     /// The candidates in the selector's scope. For a revision, only those that have it.
@@ -214,14 +316,19 @@ fn read_candidate(
     let newest: BTreeMap<_, _> =
         by_revision.into_iter().map(|base| (base.timeline(), base)).collect();
     let mut last_written = span.last_seen;
+    let mut term = bases.iter().map(|base| base.header.facts.term).max().unwrap_or_default();
+    let timelines = newest.keys().copied().collect();
     for (timeline, base) in newest {
         let log = catalog.log_after(base)?;
-        let newest = match log.newest() {
+        let newest = match log.last_header() {
             Err(error @ Error::Store(_)) => return Err(error),
             // Corrupt data of one cluster must not block the restore of another.
             newest => newest.ok().flatten(),
         };
-        last_written = last_written.max(newest.map(|newest| newest.at).unwrap_or_default());
+        if let Some(newest) = newest {
+            last_written = last_written.max(newest.facts.state_at);
+            term = term.max(newest.facts.term);
+        }
         span.last_seen = span.last_seen.max(log.end_time_and_gap()?.0.unwrap_or_default());
         span.last_revision = span.last_revision.max(log.last());
         // A prune may have deleted the first base backups, so use the timeline's recorded start.
@@ -231,7 +338,7 @@ fn read_candidate(
     // Clamp future timestamps: one clock that ran ahead would make all other clusters look retired.
     span.last_seen = span.last_seen.max(last_written).min(now);
     let is_restored = bases.first().is_some_and(|first| catalog.shows_restore(first));
-    Ok(Some(Candidate { span, id, is_restored, last_written }))
+    Ok(Some(Candidate { span, id, timelines, term: term.0, is_restored, last_written }))
 }
 
 /// The last candidate that does not appear to have lost data. Of clusters that still run side by

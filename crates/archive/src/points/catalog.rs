@@ -1,8 +1,11 @@
 //! The clusters, histories and timelines of an archive, from one listing of its base backups.
 
-use super::selector::Selector;
-use crate::ancestry;
+use super::evidence::MemberEvidence;
+use super::selector::{Position, Selector};
+use super::standing::Standing;
+use crate::ancestry::{self, RecordSample};
 use crate::catalog::dispute::Dispute;
+use crate::catalog::history_record::{HistoryPoint, HistoryRecords};
 use crate::catalog::{Archive, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
@@ -12,6 +15,7 @@ use crate::history::Histories;
 use crate::plan::cover::SegmentEntry;
 use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::{LogAfterBase, LogRange};
+use crate::read::{BaseRecords, read_base};
 use rekindle_etcd::{ClusterId, Revision};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +35,17 @@ pub struct Catalog<'a> {
     histories: OnceCell<Histories>,
     /// The results of [`Self::histories_among`].
     partial_histories: RefCell<BTreeMap<BTreeSet<TimelineId>, Histories>>,
+    records: OnceCell<HistoryRecords>,
+    /// What the command has found on the members.
+    evidence: Vec<MemberEvidence>,
+    standing: OnceCell<Option<Standing>>,
+}
+
+/// The part of a catalogue that a position may mean.
+pub(super) struct Narrowed<'a> {
+    pub catalog: Catalog<'a>,
+    /// A restored cluster that had no backup yet, and the point that it was restored from.
+    pub restored: Option<(ClusterId, HistoryPoint)>,
 }
 
 /// The period during which an archive has backups of one cluster or history.
@@ -97,14 +112,38 @@ impl<'a> Catalog<'a> {
             restorable_ranges: OnceCell::new(),
             histories: OnceCell::new(),
             partial_histories: RefCell::default(),
+            records: OnceCell::new(),
+            evidence: Vec::new(),
+            standing: OnceCell::new(),
         }
+    }
+
+    /// Prefers the history that these members continue.
+    #[must_use]
+    pub fn with_evidence(self, evidence: &[MemberEvidence]) -> Self {
+        Self { evidence: evidence.to_vec(), standing: OnceCell::new(), ..self }
+    }
+
+    pub(super) fn evidence(&self) -> &[MemberEvidence] {
+        &self.evidence
     }
 
     /// The catalogue of some of the readable base backups.
     #[must_use]
     pub fn filtered(&self, keep: impl Fn(&BaseEntry) -> bool) -> Self {
         let bases = self.bases().iter().filter(|base| keep(base)).cloned().collect();
-        Self::new(self.archive, Listing { bases, unreadable: Vec::new() })
+        let part = Self::new(self.archive, Listing { bases, unreadable: Vec::new() });
+        Self { records: self.records.clone(), ..part }
+    }
+
+    /// The catalogue of some whole histories, without the evidence. It keeps what has been read.
+    pub(super) fn of_histories(&self, keep: impl Fn(TimelineId) -> bool) -> Self {
+        Self {
+            logs: self.logs.clone(),
+            log_ranges: self.log_ranges.clone(),
+            histories: self.histories.clone(),
+            ..self.filtered(|base| keep(base.timeline()))
+        }
     }
 
     /// The archive that this catalogue describes.
@@ -237,6 +276,70 @@ impl Catalog<'_> {
         let histories = part.histories()?.clone();
         self.partial_histories.borrow_mut().insert(timelines, histories.clone());
         Ok(histories)
+    }
+
+    /// The history records.
+    pub fn records(&self) -> Result<&HistoryRecords, Error> {
+        cached(&self.records, || self.archive.history_records())
+    }
+
+    pub(super) fn standing(&self, now: Moment) -> Result<Option<&Standing>, Error> {
+        cached(&self.standing, || Standing::read(self, now)).map(Option::as_ref)
+    }
+
+    /// The histories that a position may mean according to the records and the evidence. If none
+    /// of them has a base backup that `is_wanted`, those that were ever the real one. `None` if
+    /// these have none either, or if nothing is known.
+    pub(super) fn narrowed(
+        &self,
+        at: Position,
+        now: Moment,
+        is_wanted: impl Fn(&BaseEntry) -> bool,
+    ) -> Result<Option<Narrowed<'_>>, Error> {
+        let Some(standing) = self.standing(now)? else { return Ok(None) };
+        let narrow = |at| {
+            let view = standing.view(at);
+            let catalog = self.of_histories(|timeline| view.timelines.contains(&timeline));
+            Narrowed { catalog, restored: view.restored }
+        };
+        let mut views = [at, Position::Revision(Revision::FIRST)].into_iter().map(narrow);
+        Ok(views.find(|view| view.catalog.bases().iter().any(&is_wanted)))
+    }
+
+    /// The catalogue of the histories that came before and after that of a base backup. It lacks
+    /// the copies and the discarded histories, unless the base backup belongs to one.
+    pub fn lineage_of(&self, base: &BaseEntry, now: Moment) -> Result<Catalog<'_>, Error> {
+        let at = Position::Revision(base.revision());
+        let narrowed = self.narrowed(at, now, |other| other.timeline() == base.timeline())?;
+        Ok(narrowed.map_or_else(|| self.of_histories(|_| true), |it| it.catalog))
+    }
+
+    /// Whether the archive has several clusters, or a timeline that went further than the newest
+    /// base backup. Unlike [`Self::histories`], this compares no timelines.
+    pub(super) fn may_have_several_histories(&self) -> Result<bool, Error> {
+        let Some(newest) = self.bases().last() else { return Ok(false) };
+        let mut others = self.bases().iter().filter(|base| base.timeline() != newest.timeline());
+        if others.clone().next().is_none() {
+            return Ok(false);
+        }
+        let is_longer = |range: &LogRange| {
+            range.timeline != newest.timeline() && range.last > newest.revision()
+        };
+        Ok(others.any(|it| it.cluster() != newest.cluster() || it.revision() > newest.revision())
+            || self.log_ranges()?.iter().any(is_longer))
+    }
+
+    /// The oldest key versions of a base backup, and of the change log after it if they are few.
+    pub(super) fn sample(&self, entry: &BaseEntry) -> Result<RecordSample, Error> {
+        let base = read_base(self.archive, entry)?;
+        let sample = RecordSample::of_records(BaseRecords::new(self.archive, entry, &base)?);
+        let log = self.log_after(entry)?;
+        if sample.is_complete() || log.last() == entry.revision() {
+            return Ok(sample);
+        }
+        let (base, tail) = log.plan_restore(base, log.last())?;
+        BaseRecords::with_tail(self.archive, entry, &base, Some(&tail))
+            .map(RecordSample::of_records)
     }
 
     /// The change logs that a later snapshot contradicted.

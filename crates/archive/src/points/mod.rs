@@ -3,7 +3,8 @@
 //! A [`Catalog`] holds the facts, and [`resolve()`] chooses the point that a [`Selector`] names. The
 //! rules print nothing, read no clock, and reach the storage only through the catalogue.
 //!
-//! Three rules choose among the clusters of an archive, and they differ on purpose:
+//! The history records and the evidence of the members come first: `standing.rs` removes the
+//! histories that a position cannot mean. Three rules choose among the rest, and differ on purpose:
 //!
 //! | Rule | Chooses | Where |
 //! |---|---|---|
@@ -13,16 +14,21 @@
 
 mod candidates;
 mod catalog;
+mod decision;
+mod evidence;
 mod newest;
 mod ranges;
 mod resolution;
 mod resolve;
 mod selector;
+mod standing;
 #[cfg(test)]
 mod tests;
 
 pub use catalog::{Catalog, ClusterSpan};
-pub use newest::{CurrentBackups, LiveCluster, longer_timeline};
+pub use decision::{Decision, DecisionSource, record_decision};
+pub use evidence::MemberEvidence;
+pub use newest::{CurrentBackups, LiveCluster, longer_timeline, other_writers};
 pub use resolution::{
     Ambiguity, AmbiguityCause, Choice, Note, Outcome, Reason, Resolution, ResolvedPoint,
 };

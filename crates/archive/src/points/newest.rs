@@ -1,10 +1,11 @@
 //! Whether the newest restore point can be trusted, and which cluster an archive stands for.
 
 use super::candidates::{Candidate, Candidates};
-use super::catalog::Catalog;
+use super::catalog::{Catalog, ClusterSpan};
 use super::resolution::{Ambiguity, AmbiguityCause, Outcome};
-use super::resolve::resolve;
-use super::selector::Selector;
+use super::resolve::{RETIRED_AFTER_MS, resolve};
+use super::selector::{Position, Selector};
+use super::standing::Standing;
 use crate::error::Error;
 use crate::format::header::Moment;
 use crate::plan::entry::BaseEntry;
@@ -23,6 +24,8 @@ pub fn longer_timeline(
     now: Moment,
 ) -> Result<Option<Ambiguity>, Error> {
     let own = base.timeline();
+    let narrowed = catalog.narrowed(Position::Latest, now, |other| other.timeline() == own)?;
+    let catalog = narrowed.as_ref().map_or(catalog, |narrowed| &narrowed.catalog);
     let mut longer = Vec::new();
     for timeline in catalog.timelines_of(base.cluster()).into_iter().filter(|other| *other != own) {
         let highest = catalog.bases_of_timeline(timeline).max_by_key(|base| base.revision());
@@ -88,24 +91,40 @@ impl CurrentBackups {
         live: Option<LiveCluster>,
         now: Moment,
     ) -> Result<Option<Self>, Error> {
-        let candidates = Candidates::of_histories(catalog, now)?;
+        let narrowed = catalog.narrowed(Position::Latest, now, |_| true)?;
+        let part = narrowed.as_ref().map_or(catalog, |narrowed| &narrowed.catalog);
+        let mut candidates = Candidates::of_histories(part, now)?;
+        if let Some((_, source)) = narrowed.as_ref().and_then(|narrowed| narrowed.restored) {
+            for history in &mut candidates.all {
+                if history.timelines.contains(&source.timeline) {
+                    history.span.last_revision = history.span.last_revision.min(source.revision);
+                }
+            }
+        }
         let all: Vec<_> = candidates.all.iter().collect();
         let Some(recommended) = candidates.recommend(&all) else { return Ok(None) };
-        let latest = &Selector::default();
-        let mut selected = None;
-        let ambiguity = match resolve(catalog, latest, now).map(|resolution| resolution.outcome) {
-            Ok(Outcome::Point(point)) => {
-                let longer = longer_timeline(catalog, latest, &point.entry, point.revision(), now)?;
-                selected = longer.is_none().then_some(point.entry.cluster());
-                longer
-            }
-            Ok(Outcome::Ambiguous(ambiguity)) => Some(ambiguity),
-            // Corrupt data is not a matter of choice, and reading the restore point reports it.
-            Ok(Outcome::Unavailable(_)) | Err(_) => None,
+        let standing = catalog.standing(now)?;
+        let continued = standing.and_then(Standing::continued_history);
+        // The members' disks may be lost by the time that `latest` is restored.
+        let (selected, mut ambiguity) = if catalog.evidence().is_empty() {
+            latest_cluster(catalog, now)?
+        } else {
+            latest_cluster(&catalog.of_histories(|_| true), now)?
         };
+        if let Some((ambiguity, continued)) = ambiguity.as_mut().zip(continued) {
+            for choice in &mut ambiguity.choices {
+                choice.is_recommended = choice.span == continued.span;
+            }
+        }
         let newest_of = |cluster| candidates.of_cluster(cluster).last();
-        let current = live.and_then(|live| newest_of(live.id));
-        let current = current.or_else(|| newest_of(selected?)).unwrap_or(recommended).span;
+        let running =
+            live.and_then(|live| newest_of(live.id).or_else(|| standing?.copy_with_id(live.id)));
+        let current = running.or_else(|| newest_of(selected?)).unwrap_or(recommended).span;
+        let records = &catalog.records()?.valid;
+        let live = live.map(|live| {
+            let is_recorded = records.iter().any(|it| it.is_restore() && it.cluster == live.id);
+            LiveCluster { is_restored: live.is_restored || is_recorded, ..live }
+        });
         Ok(Some(Self {
             cluster: current.cluster,
             newest: (current.last_revision, current.last_seen),
@@ -113,6 +132,46 @@ impl CurrentBackups {
             ambiguity,
         }))
     }
+}
+
+/// The cluster that `latest` selects, or why a restore of `latest` would be refused.
+fn latest_cluster(
+    catalog: &Catalog<'_>,
+    now: Moment,
+) -> Result<(Option<ClusterId>, Option<Ambiguity>), Error> {
+    let latest = &Selector::default();
+    Ok(match resolve(catalog, latest, now).map(|resolution| resolution.outcome) {
+        Ok(Outcome::Point(point)) => {
+            let longer = longer_timeline(catalog, latest, &point.entry, point.revision(), now)?;
+            (longer.is_none().then_some(point.entry.cluster()), longer)
+        }
+        Ok(Outcome::Ambiguous(ambiguity)) => (None, Some(ambiguity)),
+        // Corrupt data is not a matter of choice, and reading the restore point reports it.
+        Ok(Outcome::Unavailable(_)) | Err(_) => (None, None),
+    })
+}
+
+/// The clusters other than `own` that may still write to an archive: no record has given them up,
+/// and their backups have not stopped. Needs no private key.
+///
+/// # Errors
+/// A storage request fails.
+pub fn other_writers(
+    catalog: &Catalog<'_>,
+    own: ClusterId,
+    now: Moment,
+) -> Result<Vec<ClusterSpan>, Error> {
+    if catalog.bases().iter().all(|base| base.cluster() == own) {
+        return Ok(Vec::new());
+    }
+    let candidates = Candidates::of_histories(catalog, now)?;
+    let standing = Standing::of_records(&candidates, &catalog.records()?.valid, now);
+    let others = candidates.all.iter().filter(|history| {
+        history.span.cluster != own
+            && !standing.is_given_up(history)
+            && !history.span.is_silent(now, RETIRED_AFTER_MS)
+    });
+    Ok(others.map(|history| history.span).collect())
 }
 
 /// The highest revision of the cluster's own histories, and of the history that it has displaced

@@ -39,12 +39,14 @@ pub struct ResolvedPoint {
     /// If the selector is a time: the newest revision after the target that may also have been
     /// written before that time.
     pub uncertain_until: Option<Revision>,
+    /// Whether the position was moved back to this point, because a recovery gave up what follows.
+    pub has_given_up_later: bool,
 }
 
 impl ResolvedPoint {
     pub(super) fn new(entry: &BaseEntry, revision: Revision) -> Self {
         let target = Some(revision).filter(|revision| *revision != entry.revision());
-        Self { entry: entry.clone(), target, uncertain_until: None }
+        Self { entry: entry.clone(), target, uncertain_until: None, has_given_up_later: false }
     }
 
     /// The revision of the restore point.
@@ -79,6 +81,20 @@ pub enum Note {
         /// The same revision in each earlier cluster.
         earlier: Vec<Selector>,
     },
+    /// The cluster that a recovery created had no backup, so the point that it was restored from
+    /// was chosen.
+    RestoredWithoutBackup {
+        /// The restored cluster.
+        cluster: ClusterId,
+        /// The revision that it was restored from.
+        revision: Revision,
+        /// The last of the later revisions, which the recovery gave up.
+        given_up: Selector,
+    },
+    /// A history ran at the requested time, but a recovery or a rollback has discarded it.
+    Discarded(Selector),
+    /// A history record cannot be used, for this reason.
+    RecordIgnored(String),
     /// A later base backup may have a revision closer to the time, but it cannot be read.
     LaterBaseUnreadable(Error),
 }

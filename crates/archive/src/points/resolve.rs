@@ -1,4 +1,5 @@
-//! Resolves a selector to a base backup and a revision, in three steps:
+//! Resolves a selector to a base backup and a revision. Among the histories that the records and the
+//! evidence leave, that takes three steps:
 //!
 //! 1. [`Resolver::choose_cluster`] adds the cluster if the archive has several.
 //! 2. [`Resolver::find`] looks for the position, and treats each timeline as a history of its own.
@@ -6,11 +7,12 @@
 //!    Comparing timelines is expensive, so it happens only if the answer depends on it.
 
 use super::candidates::{Candidate, Candidates};
-use super::catalog::{Catalog, ClusterSpan};
+use super::catalog::{Catalog, ClusterSpan, Narrowed};
 use super::resolution::{
     Ambiguity, AmbiguityCause, Note, Outcome, Reason, Resolution, ResolvedPoint,
 };
 use super::selector::{Position, Selector};
+use crate::catalog::Listing;
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
@@ -33,7 +35,118 @@ pub fn resolve(
     selector: &Selector,
     now: Moment,
 ) -> Result<Resolution, Error> {
-    let mut resolver = Resolver { catalog, now, notes: Vec::new() };
+    let listing = catalog.listing();
+    if selector.names_timeline() {
+        return infer(catalog, listing, selector, now);
+    }
+    let mut resolution = match catalog.narrowed(selector.at, now, |it| selector.is_in_scope(it))? {
+        Some(narrowed) => resolve_narrowed(catalog, &narrowed, selector, now)?,
+        None => infer(catalog, listing, selector, now)?,
+    };
+    resolution.notes.extend(catalog.records()?.ignored.iter().cloned().map(Note::RecordIgnored));
+    Ok(resolution)
+}
+
+/// Resolves a selector in a part of the catalogue `whole`, and notes what was left out.
+fn resolve_narrowed(
+    whole: &Catalog<'_>,
+    narrowed: &Narrowed<'_>,
+    selector: &Selector,
+    now: Moment,
+) -> Result<Resolution, Error> {
+    let Narrowed { catalog, restored } = narrowed;
+    let Resolution { outcome, mut notes } = infer(catalog, whole.listing(), selector, now)?;
+    let (mut point, standing) = match (outcome, whole.standing(now)?, selector.at) {
+        (Outcome::Point(point), Some(standing), _) => (point, standing),
+        // A revision that only a copy or a discarded history has can mean nothing else.
+        (Outcome::Unavailable(_), _, Position::Revision(_)) => {
+            return infer(whole, whole.listing(), selector, now);
+        }
+        (Outcome::Ambiguous(ambiguity), ..) => {
+            let refusal = Resolution { outcome: Outcome::Ambiguous(ambiguity), notes };
+            return Ok(infer_within(whole, catalog, selector, now)?.unwrap_or(refusal));
+        }
+        (outcome, ..) => return Ok(Resolution { outcome, notes }),
+    };
+    if selector.has_scope() || matches!(selector.at, Position::Revision(_)) {
+        return Ok(Resolution { outcome: Outcome::Point(point), notes });
+    }
+    let history = standing.history_with(point.timeline());
+    let source = restored.map(|(_, source)| standing.history_with(source.timeline));
+    // Records settle no choice in favour of a history that they do not explain, or by wrong dates.
+    let is_unexplained = history.is_some_and(|it| standing.is_unexplained(it))
+        || source.is_some_and(|source| source != history)
+        || standing.has_wrong_dates(selector.at);
+    if is_unexplained {
+        let inferred = infer_within(whole, catalog, selector, now)?;
+        return inferred.map_or_else(|| ask(whole, catalog, selector, now), Ok);
+    }
+    let cluster = point.entry.cluster();
+    let others = standing.spans_except(cluster);
+    notes.retain(|note| !matches!(note, Note::ClusterChosen { .. }));
+    notes.extend((!others.is_empty()).then_some(Note::ClusterChosen { cluster, others }));
+    if let Position::Time(time) = selector.at
+        && let Some(discarded) = standing.discarded_at(time)
+    {
+        notes.push(Note::Discarded(Selector::in_timeline(discarded.id, selector.at)));
+    }
+    if let Some((cluster, source)) = *restored
+        && point.revision() > source.revision
+        && standing.history_with(source.timeline) == history
+    {
+        let exact = Selector::in_timeline(source.timeline, Position::Revision(source.revision));
+        if let Outcome::Point(origin) = infer(catalog, whole.listing(), &exact, now)?.outcome {
+            let given_up =
+                Selector::in_timeline(point.timeline(), Position::Revision(point.revision()));
+            notes.push(Note::RestoredWithoutBackup {
+                cluster,
+                revision: source.revision,
+                given_up,
+            });
+            point = Box::new(ResolvedPoint { has_given_up_later: true, ..*origin });
+        }
+    }
+    Ok(Resolution { outcome: Outcome::Point(point), notes })
+}
+
+/// The restore point that the backups of the catalogue `whole` suggest, if it lies in its `part`.
+fn infer_within(
+    whole: &Catalog<'_>,
+    part: &Catalog<'_>,
+    selector: &Selector,
+    now: Moment,
+) -> Result<Option<Resolution>, Error> {
+    let inferred = infer(whole, whole.listing(), selector, now)?;
+    let is_within =
+        matches!(&inferred.outcome, Outcome::Point(point) if part.bases().contains(&point.entry));
+    Ok(is_within.then_some(inferred))
+}
+
+/// A refusal that lists the histories of the catalogue `whole`, and recommends one of its `part`.
+fn ask(
+    whole: &Catalog<'_>,
+    part: &Catalog<'_>,
+    selector: &Selector,
+    now: Moment,
+) -> Result<Resolution, Error> {
+    let choices = |catalog| Candidates::of_histories(catalog, now)?.choices(selector);
+    let recommended = choices(part)?.into_iter().find(|choice| choice.is_recommended);
+    let mut choices = choices(whole)?;
+    for choice in &mut choices {
+        choice.is_recommended = recommended.as_ref().is_some_and(|it| it.span == choice.span);
+    }
+    let outcome = Outcome::Ambiguous(Ambiguity { cause: AmbiguityCause::Clusters, choices });
+    Ok(Resolution { outcome, notes: Vec::new() })
+}
+
+/// Resolves a selector from the backups alone. `listing` has the unreadable base backups.
+fn infer(
+    catalog: &Catalog<'_>,
+    listing: &Listing,
+    selector: &Selector,
+    now: Moment,
+) -> Result<Resolution, Error> {
+    let mut resolver = Resolver { catalog, listing, now, notes: Vec::new() };
     let selector = &resolver.choose_cluster(selector)?;
     let found = resolver.find(selector);
     let outcome = match resolver.find_across_restarts(selector, found) {
@@ -79,6 +192,8 @@ type Found = Result<ResolvedPoint, Miss>;
 
 pub(super) struct Resolver<'a> {
     pub catalog: &'a Catalog<'a>,
+    /// The listing of the whole archive.
+    pub listing: &'a Listing,
     pub now: Moment,
     pub notes: Vec<Note>,
 }
@@ -388,7 +503,7 @@ impl<'a> Resolver<'a> {
         let Some(&newest) = matching.last() else {
             return Err(Miss::Unavailable(Reason::NoBase(selector.clone())));
         };
-        let listing = self.catalog.listing();
+        let listing = self.listing;
         let unreadable: Vec<_> = match selector.at {
             Position::Revision(revision) => listing.unreadable_at(revision).collect(),
             _ => listing.unreadable_not_older_than(newest).collect(),

@@ -75,7 +75,8 @@ fn check(bases: &[BaseEntry], selector: impl Into<Selector>, want: &str) {
 fn select_base(listing: Listing, at: Position) -> Result<String, Miss> {
     let archive = empty_archive();
     let catalog = Catalog::new(&archive, listing);
-    let resolver = Resolver { catalog: &catalog, now: NOW, notes: Vec::new() };
+    let resolver =
+        Resolver { catalog: &catalog, listing: catalog.listing(), now: NOW, notes: Vec::new() };
     resolver.select_base(&at.into()).map(|base| base.file_name().to_owned())
 }
 
@@ -172,7 +173,8 @@ fn born(cluster: u64, first: i64, until: i64, last: i64) -> Candidate {
         last_revision: Revision::new(last).unwrap(),
         max_interval_ms: 0,
     };
-    Candidate { span, id: TimelineId([0; 16]), is_restored: false, last_written: Moment(until) }
+    let (id, last_written) = (TimelineId([0; 16]), Moment(until));
+    Candidate { span, id, timelines: vec![id], term: 0, is_restored: false, last_written }
 }
 
 fn restored(cluster: u64, first: i64, until: i64, last: i64) -> Candidate {

@@ -10,7 +10,8 @@
 //!
 //! - The backups that retention always keeps are never deleted: a cluster's newest, its newest
 //!   verified, its newest complete, and the newest of a timeline that reached a higher revision.
-//! - A backup with a name that has not expired is never deleted.
+//! - A backup with a name that has not expired is never deleted. Nothing is deleted while such a
+//!   name is corrupt or refers to no backup.
 //! - A cluster counts as replaced only if its backups and those of its successor prove it.
 //! - Data that an existing or unfinished base backup may need is never deleted.
 //! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
@@ -153,6 +154,11 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
         archive.named_points()?.into_iter().partition(|point| point.has_expired(request.now));
     for point in named {
         let base = point.find(&state.bases);
+        if base.is_none() {
+            // The named backup may be newer than the listing.
+            let listed = archive.list_base_objects()?;
+            point.ensure_backup_exists(archive, listed.iter().map(|it| &*it.name), request.now)?;
+        }
         let index =
             state.bases.iter().position(|other| Some(&other.name) == base.map(|it| &it.name));
         if let Some(reason) = index

@@ -372,9 +372,14 @@ impl<'a> LogAfterBase<'a> {
     /// # Errors
     /// Fails if a segment cannot be read.
     pub fn newest(&self) -> Result<Option<RevisionTime>, Error> {
+        Ok(self.last_header()?.as_ref().map(end_of))
+    }
+
+    /// The header of the last segment with records, if there is one.
+    pub(crate) fn last_header(&self) -> Result<Option<Header>, Error> {
         self.with_substitutes(|this| {
             let last = this.segments.last().map(std::slice::from_ref).unwrap_or_default();
-            Ok(this.headers(last)?.first().map(end_of))
+            Ok(this.headers(last)?.pop())
         })
     }
 

@@ -25,7 +25,7 @@ use crate::plan::verdict::{ObjectState, Observations, PointState, derive_verdict
 use crate::read::fallback::{EpochScope, find_substitutes};
 use crate::read::log_tail::TailSlice;
 use crate::read::{forks, read_base};
-use crate::store::StoreErrorKind;
+use crate::store::{Store, StoreErrorKind};
 use proof::RecordCheckResult;
 use reading::{ExpectedKind, ObjectCheck};
 use rekindle_etcd::Revision;
@@ -36,6 +36,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The age, in milliseconds, at which an unreferenced object is an orphan. A save may take at most
 /// half of this time.
 const ORPHAN_AGE_MS: i64 = 24 * 60 * 60 * 1000;
+
+/// The folders that a verification covers. A name is written after its backup, so the names are
+/// listed first.
+pub(crate) const FOLDERS: [&str; 5] =
+    [names::POINT_NAMES, names::HISTORY_RECORDS, names::TIMELINES, names::KEYS, names::HOSTS];
+/// The folders that restore points need.
+const POINT_FOLDERS: [&str; 2] = [names::TIMELINES, names::KEYS];
+
+/// The size of each object in these folders in bytes, by name.
+pub(crate) fn list_sizes(store: &Store, folders: &[&str]) -> Result<BTreeMap<String, u64>, Error> {
+    let mut sizes = BTreeMap::new();
+    for folder in folders {
+        sizes.extend(store.list(folder)?.into_iter().map(|found| (found.name, found.bytes)));
+    }
+    Ok(sizes)
+}
 
 /// The parameters of a verification.
 #[derive(Clone, Debug)]
@@ -104,12 +120,8 @@ impl<'a> Verification<'a> {
     /// # Errors
     /// [`Error::Store`] if the archive cannot be listed. Also fails on formats of a later release.
     pub fn begin(archive: &'a Archive, request: &VerifyRequest) -> Result<Self, Error> {
-        let mut listed = archive.store().list(names::TIMELINES)?;
-        listed.extend(archive.store().list(names::KEYS)?);
-        if request.only.is_none() {
-            listed.extend(archive.store().list(names::HOSTS)?);
-        }
-        let listed: BTreeMap<_, _> = listed.into_iter().map(|it| (it.name, it.bytes)).collect();
+        let folders: &[_] = if request.only.is_none() { &FOLDERS } else { &POINT_FOLDERS };
+        let listed = list_sizes(archive.store(), folders)?;
         let (level, observed, readings) = (request.level, Observations::default(), BTreeMap::new());
         let listing = archive.list()?;
         let inventory =
@@ -143,6 +155,7 @@ impl<'a> Verification<'a> {
         let erased = this.unwrap_marks(marks::erased_objects(archive))?;
         this.observed.marked = this.unwrap_marks(marks::marked_objects(archive))?;
         this.require_keys();
+        this.check_names_and_records(request.now)?;
         match &request.only {
             None => this.require_all(&erased),
             Some(only) => this.require_log(|segment| only.contains(&segment.name)),
@@ -364,10 +377,9 @@ impl<'a> Verification<'a> {
         if self.is_partial || !has_trouble && !objects.values().any(is_bad) {
             return Ok(());
         }
-        let mut existing = self.archive.store().list(names::TIMELINES)?;
-        existing.extend(self.archive.store().list(names::HOSTS)?);
-        existing.extend(self.archive.store().list(names::PRUNE)?);
-        let existing: BTreeSet<_> = existing.into_iter().map(|found| found.name).collect();
+        let folders = [&FOLDERS[..], &[names::PRUNE]].concat();
+        let existing: BTreeSet<_> =
+            list_sizes(self.archive.store(), &folders)?.into_keys().collect();
         if !points.iter().any(|point| existing.contains(&point.entry.name)) {
             // A prune always keeps the newest backup, so this is not the result of one.
             return Ok(());
@@ -527,6 +539,13 @@ impl<'a> Verification<'a> {
         };
         let reading = self.checks.get(name).cloned();
         reading.or_else(|| Some(ObjectCheck::new(ExpectedKind::Base, base()?.bytes)))
+    }
+
+    /// If `object` is a name's file, the base backup that it names here, unless `other` has it.
+    pub(crate) fn missing_named_base(&self, object: &str, other: &Self) -> Option<&str> {
+        let point = self.archive.named_point(names::parse_point_name(object)?).ok()??;
+        let base = point.find(&self.bases).filter(|_| point.find(&other.bases).is_none());
+        base.map(|base| &*base.name)
     }
 
     /// The names of the segments that overlap a range of revisions.

@@ -44,6 +44,9 @@ pub(crate) enum ExpectedKind {
     Witness,
     Files,
     Base,
+    /// The name of a restore point.
+    Name,
+    HistoryRecord,
 }
 
 impl ObjectCheck {
@@ -71,7 +74,10 @@ impl ObjectCheck {
 
     fn fetch(&self, archive: &Archive, name: &str) -> PendingRequest<Bytes> {
         let most = match self.kind {
-            ExpectedKind::Timeline | ExpectedKind::Key => crate::json::MAX_JSON_BYTES,
+            ExpectedKind::Timeline
+            | ExpectedKind::Key
+            | ExpectedKind::Name
+            | ExpectedKind::HistoryRecord => crate::json::MAX_JSON_BYTES,
             ExpectedKind::Pack(_)
             | ExpectedKind::Base
             | ExpectedKind::Witness
@@ -103,6 +109,11 @@ impl ObjectCheck {
                     false => Err(damaged(FormatError::Invalid { what: "the base backup" })),
                 }
             }
+            ExpectedKind::Name => {
+                let point = names::parse_point_name(name).unwrap_or_default();
+                archive.parse_named_point(point, bytes).map(drop)
+            }
+            ExpectedKind::HistoryRecord => archive.parse_history_record(name, bytes).map(drop),
             ExpectedKind::Witness => witness::check(archive, name, bytes.clone()).map(drop),
             ExpectedKind::Files => host_files::check(archive, name, bytes.clone()).map(drop),
             ExpectedKind::Segment => {

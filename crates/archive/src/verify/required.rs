@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{MAX_HEADER_LEN, Moment};
 use crate::format::{FormatError, ObjectKind};
+use crate::json::MAX_JSON_BYTES;
 use crate::names::{self, SegmentName};
 use crate::plan::cover::{SegmentEntry, SegmentSlice};
 use crate::plan::entry::BaseEntry;
@@ -107,6 +108,41 @@ impl Verification<'_> {
         let name: Arc<str> = name.into();
         self.checks.insert(Arc::clone(&name), reading());
         name
+    }
+
+    /// Checks the names of restore points and the history records. They are small, and decide which
+    /// data is restored and kept, so they are read at every level.
+    pub(super) fn check_names_and_records(&mut self, now: Moment) -> Result<(), Error> {
+        let archive = self.archive;
+        let is_either =
+            |name: &str| names::is_history_record(name) || names::parse_point_name(name).is_some();
+        let listed = self.listed.iter().filter(|(name, _)| is_either(name));
+        let listed: Vec<_> = listed
+            .map(|(name, bytes)| ListedObject { name: name.clone(), bytes: *bytes })
+            .collect();
+        let contents = archive.store().read_starts(listed.clone(), MAX_JSON_BYTES);
+        for (ListedObject { name, bytes }, content) in listed.into_iter().zip(contents) {
+            let point = names::parse_point_name(&name);
+            let kind = point.map_or(ExpectedKind::HistoryRecord, |_| ExpectedKind::Name);
+            let checked =
+                content.map_err(Error::from).and_then(|content| match point {
+                    Some(point) => archive
+                        .parse_named_point(point, &content)?
+                        .ensure_backup_exists(archive, self.listed.keys().map(String::as_str), now),
+                    None => archive.parse_history_record(&name, &content).map(drop),
+                });
+            let check = ObjectCheck { is_verified: true, ..ObjectCheck::new(kind, bytes) };
+            let name = self.require(name, || check);
+            let mut state = object_state(checked)?;
+            if let ObjectState::Lost(reason) = &mut state {
+                reason.push_str(match names::parse_point_name(&name) {
+                    Some(_) => ". Without a copy, remove it with rekindle archive remove-name",
+                    None => ". The record is ignored. Without a copy, delete it",
+                });
+            }
+            self.observed.objects.insert(name, state);
+        }
+        Ok(())
     }
 
     /// Checks the needed objects that have no state yet against the listing. Unlisted objects and

@@ -358,6 +358,8 @@ impl BaseTask<'_> {
         let written = prepared.publish((self.now)())?;
         let contradicts = matches!(written.comparison, BaseComparison::Contradicted { .. });
         self.members.conflicts().record_base(origin.member, contradicts);
+        // The next base backup tries again, and no restore point depends on the record.
+        let _ = self.archive.record_origin(&[self.spool.to_owned()], &written.facts);
         Ok(written)
     }
 

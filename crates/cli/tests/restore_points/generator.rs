@@ -57,15 +57,15 @@ pub enum Event {
     DeleteSegment(usize),
 }
 
-struct Cluster {
-    id: ClusterId,
-    keyspace: Keyspace,
+pub struct Cluster {
+    pub id: ClusterId,
+    pub keyspace: Keyspace,
     spool: TempDir,
     capture: Option<(LogWriter, Journal)>,
 }
 
 impl Cluster {
-    fn new(id: ClusterId, keyspace: Keyspace) -> Self {
+    pub fn new(id: ClusterId, keyspace: Keyspace) -> Self {
         Self { id, keyspace, spool: a_spool(), capture: None }
     }
 }
@@ -84,33 +84,45 @@ pub struct Contents {
     segments: Vec<String>,
 }
 
-struct Generator<'a> {
+pub struct Generator<'a> {
     archive: &'a Archive,
-    cluster: Cluster,
+    pub cluster: Cluster,
+    /// The timeline of the last base backup.
+    pub timeline: Option<TimelineId>,
     aside: Option<Cluster>,
     image: Keyspace,
-    elapsed_s: i64,
+    pub elapsed_s: i64,
     skew_s: i64,
     contents: Contents,
 }
 
 /// Runs a script on a cluster with the ID 0xa1.
 pub fn generate(archive: &Archive, script: &[Event]) -> Contents {
-    let mut generator = Generator {
-        archive,
-        cluster: Cluster::new(ClusterId(0xa1), Keyspace::new()),
-        aside: None,
-        image: Keyspace::new(),
-        elapsed_s: 0,
-        skew_s: 0,
-        contents: Contents::default(),
-    };
+    let mut generator = Generator::new(archive);
     script.iter().for_each(|event| generator.apply(*event));
     generator.contents
 }
 
-impl Generator<'_> {
-    fn apply(&mut self, event: Event) {
+impl<'a> Generator<'a> {
+    pub fn new(archive: &'a Archive) -> Self {
+        Self {
+            archive,
+            cluster: Cluster::new(ClusterId(0xa1), Keyspace::new()),
+            timeline: None,
+            aside: None,
+            image: Keyspace::new(),
+            elapsed_s: 0,
+            skew_s: 0,
+            contents: Contents::default(),
+        }
+    }
+
+    /// What the host's clock shows.
+    pub fn now(&self) -> Moment {
+        Moment(START.0 + (self.elapsed_s + self.skew_s) * 1000)
+    }
+
+    pub fn apply(&mut self, event: Event) {
         let store = self.archive.store();
         match event {
             Event::Write(count) => self.write(count, false),
@@ -166,7 +178,7 @@ impl Generator<'_> {
         self.elapsed_s += EVENT_INTERVAL_S;
         self.contents.times.push(Moment(START.0 + (self.elapsed_s + 1) * 1000));
         self.contents.revisions.insert(self.cluster.keyspace.revision);
-        Moment(START.0 + (self.elapsed_s + self.skew_s) * 1000)
+        self.now()
     }
 
     fn replace(&mut self, id: u64, keyspace: Keyspace) {
@@ -195,8 +207,8 @@ impl Generator<'_> {
             builder.add(&[Change { kv, is_delete: false }], now).unwrap();
         }
         let Some((writer, journal)) = &mut self.cluster.capture else { return };
-        let member =
-            SourceMember { cluster: self.cluster.id, member: MemberId(2), term: RaftTerm(5) };
+        let term = RaftTerm(5 + self.cluster.keyspace.elections);
+        let member = SourceMember { cluster: self.cluster.id, member: MemberId(2), term };
         let segment = builder.take_segment(member, now).unwrap();
         journal.add(&segment).unwrap();
         writer.append(&segment, now).unwrap();
@@ -238,12 +250,13 @@ impl Generator<'_> {
         if !self.contents.timelines.contains(&timeline) {
             self.contents.timelines.push(timeline);
         }
+        self.timeline = Some(timeline);
         self.contents.bases.push((base.name, keyspace.revision, now));
         timeline
     }
 
     fn start_capture(&mut self, timeline: TimelineId) {
-        let now = Moment(START.0 + (self.elapsed_s + self.skew_s) * 1000);
+        let now = self.now();
         self.cluster.capture = None;
         let directory = self.cluster.spool.path().join(format!("journal-{}", self.elapsed_s));
         let journal = Journal::open(&directory, 1 << 30, now).unwrap();

@@ -12,6 +12,7 @@ mod generator;
 mod keyspaces;
 mod private_keys;
 mod scripts;
+mod seeded;
 
 use generator::{Contents, Event, START, generate};
 use rekindle_archive::format::header::Moment;

@@ -2,10 +2,12 @@
 //! warning.
 
 use super::agent::is_agent_job;
+use crate::configured;
 use crate::context::Context;
 use crate::error::{Failure, FailureKind};
 use crate::text;
 use rekindle_config::Cluster;
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -80,6 +82,18 @@ impl Spool {
             .of_kind(FailureKind::NoSpace)
             .remedy(format!("free some space, or {} to choose another disk", how_to_move())))
     }
+}
+
+/// The spools of this host: the command's own first, then the default one and those of the agent.
+pub(crate) fn host_spools(context: &Context, own: Option<&Path>) -> Vec<PathBuf> {
+    let own = Spool::new(context, own, "any").map(|spool| spool.directory().to_owned());
+    let agents = context.host_configs().iter().filter_map(|path| configured::read(path).ok());
+    let agents = agents.flat_map(|config| {
+        Vec::from_iter(config.clusters.iter().map(|cluster| config.spool_dir_of(cluster)))
+    });
+    let all = own.into_iter().chain(context.spool_dir()).chain(default_directory()).chain(agents);
+    let mut seen = BTreeSet::new();
+    all.filter(|spool| seen.insert(spool.clone())).collect()
 }
 
 /// The setting that moves the spool. The user cannot add a flag to a command that the agent or `init` starts.

@@ -84,6 +84,9 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
     let request = VerifyRequest { level: VerificationLevel::Listed, only, now: now() };
     let transfer = Transfer::copy(&from, to.store(), &request)?;
     let done = run_transfer(context, "copying", transfer)?;
+    if request.only.is_some() {
+        from.copy_history_records(&to)?;
+    }
     let names = from.named_points()?;
     let copied = if names.is_empty() { Vec::new() } else { to.list()?.bases };
     for point in names.iter().filter(|it| !it.has_expired(now()) && it.find(&copied).is_some()) {

@@ -13,8 +13,8 @@ use crate::text::group_digits;
 use crate::time::format_time;
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{
-    Archive, BaseEntry, Dispute, Histories, Listing, LogRange, NamedPoint, VerificationLevel,
-    VerificationRecord,
+    Archive, BaseEntry, Dispute, Histories, HistoryEvent, HistoryPoint, HistoryRecord, Listing,
+    LogRange, NamedPoint, VerificationLevel, VerificationRecord,
 };
 use rekindle_etcd::Revision;
 use rekindle_protocol::exit::Code;
@@ -86,6 +86,12 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
         let (revision, time) = (group_digits(base.revision()), format_time(base.time()));
         ("name", format!("{}: revision {revision} of {time}, kept until {until}", point.name))
     }));
+    match catalog.records() {
+        Ok(records) => {
+            log.rows.extend(records.valid.iter().map(|it| ("record", describe_record(it))))
+        }
+        Err(error) => context.warn(format!("cannot show the history records: {error}")),
+    }
     let report = ListReport {
         names: &names,
         archive: &archive,
@@ -113,6 +119,25 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
         }
     };
     Ok(Outcome::new(&report, status))
+}
+
+fn describe_record(record: &HistoryRecord) -> String {
+    let what = match record.event {
+        HistoryEvent::Restore => "was restored by a recovery",
+        HistoryEvent::Start => "was kept by a recovery",
+        HistoryEvent::Rollback => "was rolled back",
+        HistoryEvent::Origin => "was restored",
+        HistoryEvent::Copy => "was restored as a copy",
+    };
+    let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
+    if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
+        text += &format!("; continues from {timeline}:{revision}");
+    }
+    let given_up = record.given_up.iter().filter_map(|history| Some(history.timeline?.to_string()));
+    match given_up.collect::<Vec<_>>().join(", ") {
+        none if none.is_empty() => text,
+        timelines => format!("{text}; given up: {timelines}"),
+    }
 }
 
 /// The state of the change log. Every revision in a range is a restore point.

@@ -4,8 +4,8 @@
 use crate::access::archive::open_archive;
 use crate::access::key_files::unlock;
 use crate::context::Context;
-use crate::error::Failure;
 use crate::error::suggest;
+use crate::error::{Failure, split_name_file};
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Report};
@@ -170,10 +170,11 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
 /// Wraps a planning error. Nothing may be deleted unless the dependencies of every base backup are
 /// known.
 fn planning_error(error: Error) -> Failure {
+    let is_name = matches!(&error, Error::Json { object, .. } if split_name_file(object).is_some());
     let mut failure = Failure::from(error);
     failure.message = format!("prune failed, and nothing was deleted: {}", failure.message);
     match failure.code {
-        Code::BadData => failure.remedy(advice!(
+        Code::BadData if !is_name => failure.remedy(advice!(
             "repair the archive from a copy with ",
             suggest::repair_archive(),
             ". If there is no copy, delete the unreadable object; a prune may then delete \

@@ -19,6 +19,11 @@ fn other_point_remedy() -> Advice {
     .describing([suggest::repair_archive()])
 }
 
+/// The archive and the name, if `object` is the file of a restore point's name.
+pub(crate) fn split_name_file(object: &str) -> Option<(&str, &str)> {
+    object.strip_suffix(".json")?.rsplit_once("/names/").filter(|(_, name)| !name.contains('/'))
+}
+
 fn corrupt_archive(message: String) -> Failure {
     Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive)
 }
@@ -292,6 +297,17 @@ impl Failure {
                     "recover the keys from a copy of the archive: ",
                     suggest::repair_archive()
                 )),
+            Error::Json { ref object, .. }
+                if let Some((archive, name)) = split_name_file(object) =>
+            {
+                let remove = ShellCommand::rekindle("archive remove-name").location(archive);
+                corrupt_archive(message).remedy(advice!(
+                    "restore the name from a copy of the archive with ",
+                    suggest::repair_archive(),
+                    ", or give it up with ",
+                    remove.arg(name).purpose("remove the name")
+                ))
+            }
             Error::Corrupt { .. } | Error::Json { .. } | Error::Misplaced { .. } => {
                 corrupt_archive(message).remedy(other_point_remedy())
             }

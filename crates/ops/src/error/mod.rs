@@ -4,7 +4,7 @@ mod archive;
 mod cluster;
 pub mod suggest;
 
-pub(crate) use archive::host_files_failure;
+pub(crate) use archive::{host_files_failure, split_name_file};
 pub use cluster::explain;
 
 use rekindle_etcd::restore::RebuildError;

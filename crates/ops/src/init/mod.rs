@@ -10,6 +10,7 @@ mod files;
 mod paths;
 mod plan;
 mod report;
+mod sharing;
 mod storage;
 mod systemd;
 

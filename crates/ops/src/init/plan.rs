@@ -3,6 +3,7 @@
 use super::config_file::{self, ConfigValues};
 use super::files::{PRIVATE_MODE, PUBLIC_MODE, PlannedFile, read_existing};
 use super::paths::{SetupPaths, absolute};
+use super::sharing::warn_of_other_writers;
 use super::systemd::{self, InstalledService, ServiceAccess, ServiceSetup};
 use super::{SetupOptions, etcd, storage};
 use crate::access::agent::AgentWriter;
@@ -104,6 +105,9 @@ impl SetupPlan {
             host_files: archives(&config).any(|archive| archive.host_files.is_some()),
         };
         plan.plan_archive(context, options, &config)?;
+        if let Some(archive) = &plan.existing {
+            warn_of_other_writers(context, archive, &etcd.client, &config);
+        }
         if is_root {
             plan.plan_service(context, &[etcd.inputs, storage.inputs].concat())?;
         }

@@ -1,10 +1,12 @@
 //! Creates the data directories of a new cluster from a backup.
 
+mod copy;
 mod highest_revision;
 mod history;
 mod kubernetes;
 pub mod later_changes;
 mod local;
+mod note;
 mod options;
 pub mod peer_urls;
 mod peers;
@@ -26,6 +28,7 @@ use crate::error::Failure;
 use crate::local_etcd::LocalEtcd;
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::time::{self, format_time, now};
+pub use copy::Original;
 pub use history::{CompactedSource, KeepHistory};
 pub use kubernetes::RESTART_ADVICE;
 pub(crate) use kubernetes::is_kubernetes;
@@ -135,6 +138,8 @@ fn restore_from(
 ) -> Result<(), Failure> {
     separate_hosts::check(options, source, settings, local)?;
     let prepared = PreparedRestore::new(context, options, source, settings)?;
+    let original = options.copy.then(|| Original::of(source)).transpose()?;
+    original.iter().try_for_each(|original| prepared.ensure_apart_from(original))?;
     let now = unused_time(prepared.targets.iter().map(|target| &target.place))?;
     let later_changes = match &source.kind {
         SourceKind::Base(base) => later_changes::describe(context, base),
@@ -187,6 +192,11 @@ fn restore_from(
     let places = prepared.targets.iter().map(|target| &target.place);
     let written: Vec<_> = places.flat_map(local::written_directories).collect();
     let restored = prepared.execute(context, source, &now)?;
+    note::leave(
+        context,
+        options.spool.directory(),
+        &note::of(source, &prepared, original.as_ref()),
+    );
     let mut text = report::result_text(source, &prepared.plan, &prepared.targets, &restored);
     if prepared.is_kubernetes {
         text += &format!("then: {RESTART_ADVICE}\n");

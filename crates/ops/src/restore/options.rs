@@ -43,6 +43,10 @@ pub struct RestoreOptions {
     /// that cannot be read are lost, and may include acknowledged writes.
     #[arg(long)]
     pub allow_wal_loss: bool,
+    /// Restore a copy that will run beside the original cluster, for example in staging. The
+    /// restore is refused if a member has the original's data or peer URL.
+    #[arg(long, conflicts_with_all = ["rollback", "resume"])]
+    pub copy: bool,
     /// Print the plan and change nothing.
     #[arg(long)]
     pub dry_run: bool,

@@ -1,5 +1,6 @@
 //! Plans a restore, checks that it is safe, and builds the data directories.
 
+use super::copy::Original;
 use super::history::CompactedSource;
 use super::kubernetes::is_kubernetes;
 use super::options::RestoreOptions;
@@ -9,7 +10,7 @@ use super::{highest_revision, separate_hosts};
 use crate::access::spool::free_space;
 use crate::context::Context;
 use crate::error::{Failure, FailureKind};
-use crate::source::{Source, SourceKind, read_wal};
+use crate::source::{Source, SourceKind, WalSummary, read_wal};
 use crate::text::format_bytes;
 use rekindle_bolt::{Layout, check};
 use rekindle_datadir::{
@@ -110,6 +111,19 @@ impl<'a> PreparedRestore<'a> {
             is_kubernetes,
             refusal,
         })
+    }
+
+    /// Refuses a copy whose members have a peer URL or the data of its original.
+    pub(super) fn ensure_apart_from(&self, original: &Original) -> Result<(), Failure> {
+        for member in &self.plan.cluster.members {
+            original.ensure_other_urls(&member.name, &member.peer_urls)?;
+        }
+        for Target { member, place } in &self.targets {
+            if let Some(found) = existing_wal(place).and_then(|log| log.state.metadata) {
+                original.ensure_other_data(&member.name, found.cluster.0, found.member.0)?;
+            }
+        }
+        Ok(())
     }
 
     /// Builds the data directories while another thread verifies the SHA-256. Nothing is moved into
@@ -330,13 +344,8 @@ fn ensure_not_source(source: &Source, place: &Place) -> Result<(), Failure> {
 /// member would forget its votes and acknowledged writes, on which the other members rely.
 fn ensure_never_joined(plan: &Plan, target: &Target) -> Result<(), Failure> {
     let place = &target.place;
-    let default_wal_dir = place.data_dir.join("member/wal");
-    let log_dir = place.wal.as_ref().map_or(default_wal_dir, |wal| wal.wal_dir.clone());
-    if !log_dir.is_dir() {
-        return Ok(());
-    }
     // An unreadable WAL is moved aside with the rest of the directory.
-    let Ok(log) = read_wal(&log_dir) else { return Ok(()) };
+    let Some(log) = existing_wal(place) else { return Ok(()) };
     let is_same = log.state.metadata.is_some_and(|found| found.cluster == plan.cluster.id);
     match log.state.last_entry {
         Some((_, index)) if is_same && index > plan.index() => {
@@ -356,6 +365,13 @@ fn ensure_never_joined(plan: &Plan, target: &Target) -> Result<(), Failure> {
         }
         _ => Ok(()),
     }
+}
+
+/// The WAL that the restore would move aside, if it is readable.
+fn existing_wal(place: &Place) -> Option<WalSummary> {
+    let default_wal_dir = place.data_dir.join("member/wal");
+    let log_dir = place.wal.as_ref().map_or(default_wal_dir, |wal| wal.wal_dir.clone());
+    log_dir.is_dir().then(|| read_wal(&log_dir).ok())?
 }
 
 /// Whether the data directory has contents that the restore would move aside.

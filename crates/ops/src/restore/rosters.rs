@@ -2,35 +2,42 @@
 
 use crate::error::Failure;
 use crate::source::{Source, SourceKind};
-use rekindle_archive::read_base;
+use rekindle_archive::{Archive, BaseEntry, read_base};
 use rekindle_etcd::{Backend, Member, Revision, Roster};
 
 /// The members at the restore point and, for an archive, at its newest base backup: the cluster may
-/// have grown since the restore point.
+/// have grown since the restore point. The backups of a copy do not count.
 ///
 /// # Errors
 /// The source's metadata cannot be read.
 pub fn rosters(source: &Source) -> Result<Vec<(Revision, Roster)>, Failure> {
-    let backend = source.backend()?;
-    let facts = backend.facts()?;
-    let roster = match &source.kind {
-        SourceKind::DataDir(log) => {
-            backend.roster_with_log(&log.state, facts.consistent_index.unwrap_or_default())?
-        }
-        _ => backend.roster()?,
-    };
-    Ok(std::iter::once((facts.revision(), roster)).chain(newest_base_roster(source)).collect())
+    let mut rosters = vec![(source.backend()?.facts()?.revision(), own_roster(source)?)];
+    if let SourceKind::Base(point) = &source.kind
+        && let newest = &point.newest_in_lineage
+        && newest.name != point.entry.name
+    {
+        rosters.extend(base_roster(&point.archive, newest).map(|it| (newest.revision(), it)));
+    }
+    Ok(rosters)
 }
 
-/// The revision and the members of the archive's newest base backup. `None` if that backup cannot
-/// be read, which must not block the restore of an earlier one.
-fn newest_base_roster(source: &Source) -> Option<(Revision, Roster)> {
-    let SourceKind::Base(base) = &source.kind else { return None };
-    let listing = base.archive.list().ok()?;
-    let newest = listing.bases.last().filter(|newest| newest.name != base.entry.name)?;
-    let frame = read_base(&base.archive, newest).ok()?.frame;
-    let roster = Backend::open(&frame).ok()?.roster().ok()?;
-    Some((newest.header.facts.last, roster))
+/// The members at the restore point.
+pub(super) fn own_roster(source: &Source) -> Result<Roster, Failure> {
+    let backend = source.backend()?;
+    Ok(match &source.kind {
+        SourceKind::DataDir(log) => {
+            let applied = backend.facts()?.consistent_index.unwrap_or_default();
+            backend.roster_with_log(&log.state, applied)?
+        }
+        _ => backend.roster()?,
+    })
+}
+
+/// The members in a base backup. `None` if it cannot be read, which must not block the restore of
+/// an earlier one.
+pub(crate) fn base_roster(archive: &Archive, base: &BaseEntry) -> Option<Roster> {
+    let frame = read_base(archive, base).ok()?.frame;
+    Backend::open(&frame).ok()?.roster().ok()
 }
 
 /// The voters among `members`. A restore by etcd 3.4 leaves the old members in the database, so

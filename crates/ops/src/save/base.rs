@@ -4,7 +4,7 @@ use super::report::SavedSnapshot;
 use super::{CheckedSnapshot, SaveOptions, member_failure};
 use crate::access::host_pins::HostPins;
 use crate::access::key_files::{unlock, with_signing_key};
-use crate::access::spool::Spool;
+use crate::access::spool::{Spool, host_spools};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ReadKeyOptions;
@@ -141,6 +141,10 @@ impl ArchiveTarget {
         // The base backup is already stored, so a failure here is only a warning.
         if let Err(failure) = self.pin.save(context) {
             context.warn(&failure.message);
+        }
+        let spools = host_spools(context, Some(self.spool.directory()));
+        if let Err(error) = self.archive.record_origin(&spools, &written.facts) {
+            context.warn(format!("cannot write a history record to the archive: {error}"));
         }
         Ok(Ok((checked, SavedBase { archive: &self.archive, naming: &self.naming, written })))
     }

@@ -21,7 +21,7 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::points::{Catalog, ClusterSpan, Position, ResolvedPoint, Selector};
+use rekindle_archive::points::{Catalog, Position, ResolvedPoint, Selector};
 use rekindle_archive::{
     Archive, BaseEntry, Error, HistoryReader, StoreErrorKind, Tail, TruncatedBase, objects_to_read,
     read_base,
@@ -62,8 +62,10 @@ pub struct ArchivePoint {
     newest: BaseEntry,
     /// Whether `newest` belongs to this restore point's history.
     is_newest_history: bool,
-    /// The clusters that succeeded this one in the archive.
-    successors: Vec<ClusterSpan>,
+    /// The newest base backup of each cluster that succeeded this one in the archive.
+    successors: Vec<BaseEntry>,
+    /// The archive's newest base backup, except for copies and discarded histories.
+    pub(crate) newest_in_lineage: BaseEntry,
     /// The cluster that preceded this one in the archive. A host that is restored after the other
     /// hosts must use the predecessor's backup, as they did.
     pub(crate) predecessor: Option<ClusterId>,
@@ -126,7 +128,7 @@ fn find_fallback_base(
          {revision}",
         resolved.entry.name, other.entry.name
     ));
-    Some((ResolvedPoint { uncertain_until: resolved.uncertain_until, ..other }, base))
+    Some((ResolvedPoint { entry: other.entry, target: other.target, ..*resolved }, base))
 }
 
 /// Resolves a selector and reads its base backup. Also returns the catalogue that was used.
@@ -137,7 +139,7 @@ fn resolve_and_read<'a>(
 ) -> Result<(Catalog<'a>, ResolvedPoint, Base), Failure> {
     let lost = known_corrupt_bases(archive);
     loop {
-        let catalog = Catalog::read(archive)?;
+        let catalog = Catalog::read(archive)?.with_evidence(context.evidence());
         let resolved = resolve_point(context, &catalog, selector)?;
         let entry = &resolved.entry;
         let read = read_base(archive, entry);
@@ -280,7 +282,7 @@ impl ArchivePoint {
         let (catalog, resolved, base) = resolve_and_read(context, archive, selector)?;
         let catalog = &catalog;
         let pinned_spec = check_one_history(context, catalog, selector, &resolved)?;
-        let ResolvedPoint { entry, target, uncertain_until } = resolved;
+        let ResolvedPoint { entry, target, uncertain_until, has_given_up_later } = resolved;
         let own_revision = entry.revision();
         let adjusted = AdjustedBase::at_revision(context, catalog, entry.clone(), base, target)
             .map_err(|failure| {
@@ -292,7 +294,7 @@ impl ArchivePoint {
         let AdjustedBase { entry, base, tail, .. } = adjusted;
         let base_revision = Some(own_revision).filter(|own| *own > entry.revision());
         warn_of_erased_data(context, &base, tail.as_ref(), entry.revision());
-        if selector.at == Position::Latest && !selector.names_timeline() {
+        if selector.at == Position::Latest && !selector.names_timeline() && !has_given_up_later {
             let last = tail.as_ref().map_or(entry.revision(), |tail| tail.to);
             ensure_no_later_data_missing(context, archive, &entry, last)?;
             check_no_longer_timeline(context, catalog, selector, &entry, last, policy)?;
@@ -303,16 +305,18 @@ impl ArchivePoint {
         if let Some(tail) = &tail {
             ensure_undisputed(context, catalog, tail, selector, policy)?;
         }
-        let newest =
-            catalog.bases_of_cluster(entry.cluster()).next_back().unwrap_or(&entry).clone();
-        let successors = catalog.successors_of(entry.cluster());
-        let newer = newer_bases(catalog, &entry, base_revision.is_some(), &successors);
+        let lineage = &catalog.lineage_of(&entry, now())?;
+        let newest_of = |cluster| lineage.bases_of_cluster(cluster).next_back();
+        let newest = newest_of(entry.cluster()).unwrap_or(&entry).clone();
+        let successors = lineage.successors_of(entry.cluster());
+        let newer = newer_bases(lineage, &entry, base_revision.is_some(), &successors);
         let (base, later_auth_time) = apply_policy(context, catalog, base, &entry, newer, policy)?;
         check_auth_changes_in_log(context, catalog, &entry, &base, policy)?;
         let opened = Self {
             archive: archive.clone(),
             is_newest_history: is_one_history(catalog, &entry, &newest),
-            predecessor: catalog.predecessor_of(entry.cluster()),
+            predecessor: lineage.predecessor_of(entry.cluster()),
+            newest_in_lineage: lineage.bases().last().unwrap_or(&entry).clone(),
             entry,
             base,
             tail,
@@ -321,11 +325,11 @@ impl ArchivePoint {
             is_before_base_time: adjusted.is_before_base_time,
             unknown_leases_from: adjusted.unknown_leases_from,
             newest,
-            successors,
+            successors: successors.iter().filter_map(|it| newest_of(it.cluster)).cloned().collect(),
             auth_time: later_auth_time.or(adjusted.auth_time),
             pinned_spec,
         };
-        if let Position::Time(requested) = selector.at {
+        if let (Position::Time(requested), false) = (selector.at, has_given_up_later) {
             opened.report_time_match(context, requested, uncertain_until, catalog)?;
             opened.warn_of_longer_timeline(context, catalog)?;
         }
@@ -416,10 +420,15 @@ impl ArchivePoint {
         })
     }
 
+    /// The newest base backup of this point's cluster, and of each cluster that succeeded it.
+    pub(crate) fn newest_of_each_generation(&self) -> impl Iterator<Item = &BaseEntry> {
+        std::iter::once(&self.newest).chain(&self.successors)
+    }
+
     /// Describes each successor cluster. None of their data is in this restore point.
     pub(crate) fn describe_successors(&self) -> impl Iterator<Item = String> {
-        self.successors.iter().map(|span| {
-            let (cluster, until) = (span.cluster, format_time(span.last_seen));
+        self.successors.iter().map(|newest| {
+            let (cluster, until) = (newest.cluster(), format_time(newest.time()));
             format!(
                 "all data of the later cluster {cluster}, whose newest base backup is from {until}"
             )
@@ -544,8 +553,11 @@ impl ArchivePoint {
 
     /// A note that the successor cluster may have revisions from before the requested time.
     fn successor_overlap_note(&self, requested: Moment, catalog: &Catalog<'_>) -> Option<String> {
-        let next = self.successors.iter().find(|span| span.first_seen > requested)?.cluster;
-        let first = catalog.bases_of_cluster(next).min_by_key(|base| base.time())?;
+        let first_of = |newest: &BaseEntry| {
+            catalog.bases_of_cluster(newest.cluster()).min_by_key(|it| it.time())
+        };
+        let first = self.successors.iter().filter_map(first_of).find(|it| it.time() > requested)?;
+        let next = first.cluster();
         Some(format!(
             "; the next cluster is {next}, and its first base backup is at revision {} ({}). The \
              earlier revisions of that cluster have no timestamps, and some may be older than the \

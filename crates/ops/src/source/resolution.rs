@@ -61,6 +61,17 @@ fn report_note(context: &Context, location: &str, note: Note) {
                 earlier.join(" or ")
             ));
         }
+        Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
+            "using revision {revision}, from which a recovery restored cluster {cluster}. That \
+             cluster had no backup yet. For the later revisions, which the recovery gave up, use {}",
+            source_argument(location, &given_up)
+        )),
+        Note::Discarded(selector) => context.warn(format!(
+            "a cluster that was started empty or rolled back ran at the requested time, so the \
+             last state before it is used. For the data of that cluster, use {}",
+            source_argument(location, &selector)
+        )),
+        Note::RecordIgnored(reason) => context.warn(format!("ignoring a history record: {reason}")),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
         }

@@ -121,7 +121,7 @@ fn inspect_archive(
         Some(Ok(unlocked)) => unlocked,
         None => opened,
     };
-    let catalog = Catalog::read(&opened)?;
+    let catalog = Catalog::read(&opened)?.with_evidence(context.evidence());
     let Some(current) = CurrentBackups::of(&catalog, live, rekindle_ops::time::now())? else {
         return Ok(facts);
     };
@@ -143,6 +143,8 @@ fn inspect_archive(
     let latest = Selector::in_cluster(current.cluster, Position::Latest);
     // The point is only reported, not restored, so revoked access does not matter.
     match ArchivePoint::open(context, opened.clone(), keys, &latest, AuthPolicy::Unchecked) {
+        // A recovery may have given up the last revisions of that cluster.
+        Ok(point) if point.revision() > current.newest.0 => {}
         Ok(point) => facts.newest = dated(point.revision(), point.time()),
         // For example, two histories conflict within one timeline.
         Err(Failure { code: Code::Refused, message, remedy, .. }) => {

@@ -15,7 +15,7 @@ use crate::health::{
     Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe,
     observe_with,
 };
-use crate::member::{LocalMember, MemberOptions, data_dir, recorded_peers};
+use crate::member::{LocalMember, MemberOptions, data_dir, evidence, recorded_peers};
 use crate::remedy::Action;
 use crate::replace::peers::with_other_members;
 use crate::runbook::default_procedure_values;
@@ -132,8 +132,11 @@ pub fn diagnose(
         calls.wait(async { Ok::<_, Failure>(observed.await) }).ok()?.revision()
     };
     let findings = &mut examination.findings;
+    let disk = examination.local.as_ref().and_then(|LocalMember { paths, .. }| {
+        evidence::of_data_dir(&paths.data_dir, Some(&data_dir::wal_directory(paths)))
+    });
     findings.extend(backups::check_backups(
-        context,
+        &context.with_evidence(evidence::with_running(disk, &observed)),
         &observed,
         now,
         &options.keys,

@@ -227,7 +227,8 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     if let Some(why) = &archive.ambiguity {
         let message = format!("a restore from {place} requires a choice: {why}");
         let remedy = remedy![
-            "name one of these restore points when you restore; ",
+            "name one of these restore points when you restore. With `recover`, also add \
+             --unless-newer, so that newer data on a member is kept. ",
             Action::ArchiveList,
             " shows them all. Use a separate archive for each cluster that runs at the same time"
         ];

@@ -196,6 +196,7 @@ impl ToArgs for StepRestore {
             store,
             revisions,
             checks,
+            copy,
             // The host sets these for its own member, or a recovery keeps their defaults.
             spool: _,
             target: _,
@@ -229,7 +230,8 @@ impl ToArgs for StepRestore {
             .optional("--bump-revision", *bump_revision)
             .switch("--mark-compacted", *mark_compacted)
             .optional("--highest-revision", *highest_revision)
-            .switch("--allow-live-peers", *allow_live_peers);
+            .switch("--allow-live-peers", *allow_live_peers)
+            .switch("--copy", *copy);
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 pub mod data_dir;
+pub(crate) mod evidence;
 pub mod framing;
 mod host_step;
 mod obstacles;

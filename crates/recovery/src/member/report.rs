@@ -2,9 +2,10 @@
 
 use super::data_dir::{self, MemberDataReport};
 use super::steps::{WAS_RUNNING, data_paths, source_label_path, was_running_path};
-use super::{LocalMember, Obstacle};
+use super::{LocalMember, Obstacle, evidence};
 use crate::health::{ObservedMember, observe};
 use crate::host::{ServiceManager, StartSettings};
+use rekindle_archive::points::MemberEvidence;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;
 use rekindle_ops::access::cluster::connect;
@@ -83,6 +84,16 @@ pub struct HostReport {
     /// Whether the host accepts `on-host --framed` and `on-host salvage`.
     #[serde(default)]
     pub frames: bool,
+    /// Whether the host's `restore` accepts `--copy`.
+    #[serde(default)]
+    pub copies: bool,
+    /// The ID of the restored cluster, once its data is in place. Older releases report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_cluster: Option<u64>,
+    /// What the member's data shows about its history, even if it is in use or corrupt. Older
+    /// releases report none: use [`Self::evidence`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    evidence: Option<MemberEvidence>,
     /// Whether the host's journal has writes that an archive lacks, or that cannot be compared with
     /// an unreachable archive. Such a host accepts `on-host deliver`.
     #[serde(default)]
@@ -108,6 +119,21 @@ impl HostReport {
     /// The obstacles to an operation that moves the member's data aside, or to one that does not.
     pub(crate) fn obstacles_if(&self, moves_data: bool) -> impl Iterator<Item = &Obstacle> {
         self.obstacles.iter().filter(move |obstacle| moves_data || !obstacle.is_only_for_moves)
+    }
+
+    /// What the member's data shows about its history. The WAL may be ahead of the database.
+    pub(crate) fn evidence(&self) -> Option<MemberEvidence> {
+        let Some(data) = self.data.as_ref().map(MemberDataReport::to_facts) else {
+            return self.evidence.clone();
+        };
+        Some(MemberEvidence {
+            cluster: data.cluster,
+            member: data.member,
+            revision: data.revision,
+            term: data.last_entry.0,
+            voters: data.voters.len(),
+            sample: self.evidence.clone().unwrap_or_default().sample,
+        })
     }
 
     /// etcd's systemd unit. For an older release, it is taken from the start action.
@@ -208,6 +234,11 @@ pub(super) fn inspect_host(
         },
         compacts: true,
         frames: true,
+        copies: true,
+        restored_cluster: local.identity().filter(|_| opened).map(|member| member.cluster),
+        evidence: data_paths(local, &fence)
+            .ok()
+            .and_then(|(data, wal)| evidence::of_data_dir(&data, wal.as_deref())),
         has_journal: false,
         has_moved: false,
         unit_state: local.host.unit_state(),

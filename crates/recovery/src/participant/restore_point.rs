@@ -1,12 +1,14 @@
 //! Finds the newest restore point for automatic recovery, and saves a member's data to an archive.
 
-use super::messages::{DiskSummary, LedgerContents, LedgerPoint};
+use super::messages::{DiskSummary, LedgerContents, LedgerPoint, PlanRecord};
 use super::remedies::advise;
 use crate::member::{LocalMember, steps, wal_replay};
 use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::points::{Catalog, Position, Selector};
-use rekindle_archive::{BaseComparison, BaseRequest, SnapshotOrigin, WriteProgress, prepare_base};
+use rekindle_archive::points::{Catalog, Decision, MemberEvidence, Position, Selector};
+use rekindle_archive::{
+    BaseComparison, BaseRequest, HistoryEvent, SnapshotOrigin, WriteProgress, prepare_base,
+};
 use rekindle_config::Cluster;
 use rekindle_datadir::{Fence, RealDisk};
 use rekindle_etcd::{ClusterId, MemberId};
@@ -16,7 +18,9 @@ use rekindle_ops::access::key_files::with_signing_key;
 use rekindle_ops::access::spool::Spool;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::history_records;
 use rekindle_ops::options::{ReadKeyOptions, WriteKeyOptions};
+use rekindle_ops::restore::RestoreOptions;
 use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source};
 use rekindle_ops::time::now;
 use std::collections::BTreeSet;
@@ -104,6 +108,17 @@ fn newest_point_in(
 /// Whether the current cluster was created by an automatic recovery plan, and not adopted.
 fn is_created_by_plan(contents: &LedgerContents) -> bool {
     contents.successions().next().is_some_and(|(epoch, _)| contents.plan(epoch).is_some())
+}
+
+/// Records in the archives that a plan's cluster has replaced the earlier ones.
+pub(super) fn record(context: &Context, id: &str, plan: &PlanRecord) {
+    let PlanRecord { point: LedgerPoint { place, timeline, revision, .. }, succession, .. } = plan;
+    let decision = Decision {
+        replaced: succession.replaces.iter().map(|it| MemberEvidence::of_status(*it, 0)).collect(),
+        ..Decision::new(HistoryEvent::Restore, id, Some(ClusterId(succession.cluster)))
+    };
+    let source = Some(format!("{place}@{timeline}:{revision}").into());
+    history_records::record(context, &decision, &RestoreOptions { source, ..Default::default() });
 }
 
 /// Saves this host's fenced data to the archive as a base backup, and returns its restore point.

@@ -228,7 +228,8 @@ impl Participant<'_> {
             }
             Step::Start => {
                 let epoch = self.durable.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
-                let cluster = require_plan(contents, epoch)?.initial_cluster.clone();
+                let planned = require_plan(contents, epoch)?;
+                let cluster = planned.initial_cluster.clone();
                 let id = self.fence_id(epoch);
                 // Clear this first, so that the restored data never counts as emptied after a crash.
                 self.durable.emptied = None;
@@ -236,6 +237,7 @@ impl Participant<'_> {
                     |host| steps::activate(&host.local, &id, &cluster, START_TIMEOUT),
                     id.clone(),
                 )?;
+                restore_point::record(self.context, &id, planned);
                 "started etcd in the restored cluster".to_owned()
             }
         };

@@ -105,7 +105,8 @@ impl Recovery<'_> {
                       needs their peer URLs or IDs",
             );
         }
-        failure.remedy(self.absent_hosts_remedy("add the hosts of these members", &names))
+        let remedy = self.absent_hosts_remedy("add the hosts of these members", &names);
+        failure.remedy(if running.len() == voters { self.or_as_copy(remedy) } else { remedy })
     }
 }
 

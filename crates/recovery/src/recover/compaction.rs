@@ -11,6 +11,7 @@ use rekindle_os::command::quote_for_display;
 /// The options for restoring `backup` with the compaction and quota that the user asked for.
 pub(super) fn restore_options(options: &RecoverOptions, backup: &RecoveryBackup) -> RestoreOptions {
     let mut restore = backup.restore.clone();
+    restore.copy = options.copy;
     restore.revisions.compact = options.compact;
     restore.revisions.bump_revision = options.bump_revision;
     restore.revisions.mark_compacted = options.mark_compacted;
@@ -28,6 +29,7 @@ pub(super) fn host_restore_options(
     let recorded = backup.compact_revision.filter(|_| hosts.iter().all(|host| host.compacts));
     let mut restore = restore_options(options, backup);
     restore.revisions.compact_revision = recorded;
+    restore.copy &= hosts.iter().all(|host| host.copies);
     restore
 }
 

@@ -1,6 +1,7 @@
 //! The end of a recovery: waits for the members, verifies them, and checks that they accept writes.
 
 use super::hosts::UnsurveyedHost;
+use super::source::RecoveryBackup;
 use super::{POLL_INTERVAL, Recovery, host_facts, report};
 use crate::acceptance::Acceptance;
 use crate::health::{ObservedCluster, ObservedMember, evaluate};
@@ -53,19 +54,22 @@ impl Recovery<'_> {
         let mut observed =
             self.wait_until_serving(reports, if all_members { &[] } else { &expected })?;
         // On the other hosts etcd was not started, so its clients stay stopped.
-        self.start_clients(&started)?;
+        self.start_clients(reports, &started)?;
+        let lost: Vec<_> = (0..reports.len()).filter(|at| !started.contains(at)).collect();
         if all_members {
-            let lost = (0..reports.len()).filter(|at| !started.contains(at)).collect();
-            observed = self.complete_membership(reports, &expected, lost)?;
+            observed = self.complete_membership(reports, &expected, lost.clone())?;
         }
+        let took = began.elapsed();
+        self.record_start(reports, &lost);
         self.remove_record();
-        self.accept(&observed, began.elapsed())
+        self.accept(&observed, took)
     }
 
     /// Ends a recovery that restored all members.
     pub(super) fn finish_restore(
         &self,
         reports: &[HostReport],
+        source: Option<&RecoveryBackup>,
         staged: &StagedSummary,
         began: Instant,
     ) -> Result<(), Failure> {
@@ -76,7 +80,9 @@ impl Recovery<'_> {
         let accepted = self.accept(&observed, took);
         self.context.print(&report::format_restored(staged, &verification))?;
         self.context.print(&format!("The old data was moved to *.fenced-{}\n", self.id))?;
-        self.start_clients(&all)?;
+        let started = self.start_clients(reports, &all);
+        self.record_restore(observed.cluster, reports, source);
+        started?;
         if staged.kinds.keys().any(|kind| !kind.is_empty()) {
             self.context.print(&format!("Next, {RESTART_ADVICE}.\n"))?;
         }
@@ -84,10 +90,16 @@ impl Recovery<'_> {
     }
 
     /// Restarts the components that were stopped with etcd. Nothing is left to resume afterwards.
-    fn start_clients(&self, hosts: &[usize]) -> Result<(), Failure> {
+    fn start_clients(&self, reports: &[HostReport], hosts: &[usize]) -> Result<(), Failure> {
         let step = HostStep::Finish { id: self.id.clone() };
         self.run_on_all(|at, host| hosts.contains(&at).then(|| host.run(&step, None)).transpose())?;
-        participant::adopt_or_warn(self.context, &self.options.connect);
+        // The agents of a copy's original would stop that cluster if the copy were registered.
+        let is_on_hosts = |it: &Voter| reports.iter().any(|host| it.has_any_url(&host.peer_urls));
+        if !self.options.copy
+            || participant::configured_members(self.context).iter().any(is_on_hosts)
+        {
+            participant::adopt_or_warn(self.context, &self.options.connect);
+        }
         self.has_begun.store(false, Ordering::Relaxed);
         Ok(())
     }

@@ -149,6 +149,7 @@ impl Recovery<'_> {
         let options = &self.options;
         let is_restored = reports.iter().any(|report| report.opened);
         if !options.hosts.targets.is_empty()
+            || options.copy
             || !options.lost.excluded.is_empty()
             || options.data.from.as_deref() == Some("start")
             || (options.interrupted.id.is_some() && !options.interrupted.rollback && is_restored)

@@ -8,6 +8,7 @@ mod addresses;
 mod compaction;
 mod endpoints;
 mod finish;
+mod history;
 mod hosts;
 mod identities;
 mod membership;
@@ -197,6 +198,9 @@ impl<'a> Recovery<'a> {
     ) -> Result<Self, Failure> {
         let mut options = given.clone();
         options.data.from.take_if(|from| from == "backup" && given.data.unless_newer);
+        if given.copy && options.data.from.get_or_insert_with(|| "backup".to_owned()) != "backup" {
+            return Err(Failure::usage("a copy is restored from a backup").remedy("remove --from"));
+        }
         let local = local_member(context, given)?;
         if let Some(local) = &local {
             options.connect = local.connect_options(context, &given.connect);
@@ -365,21 +369,20 @@ impl<'a> Recovery<'a> {
         );
         let unapplied = self.unapplied_wal(from, reports, backup);
         let began = Instant::now();
-        let staged = match from {
+        let (source, unapplied) = match from {
             RecoverySource::Restart => {
                 self.start_members(reports)?;
                 return self.finish_start(reports, began);
             }
             RecoverySource::Host(at) => {
-                let data = self.fetch_host_database(reports, at, unapplied.as_ref())?;
-                self.restore(reports, &data, None)?
+                (&self.fetch_host_database(reports, at, unapplied.as_ref())?, None)
             }
             RecoverySource::BackupFacts => {
-                let backup = backup.ok_or_else(|| self.no_backup_failure())?;
-                self.restore(reports, backup, unapplied.as_ref())?
+                (backup.ok_or_else(|| self.no_backup_failure())?, unapplied.as_ref())
             }
         };
-        self.finish_restore(reports, &staged, began)
+        let staged = self.restore(reports, source, unapplied)?;
+        self.finish_restore(reports, Some(source), &staged, began)
     }
 
     /// Finishes a resumed recovery whose restored data is in place on every host. Returns false if
@@ -409,7 +412,7 @@ impl<'a> Recovery<'a> {
         let from = reports.iter().find_map(|it| it.restored_from.clone()).unwrap_or_default();
         let ended = self
             .stage_and_activate(reports, &from, RestoreOptions::default())
-            .and_then(|staged| self.finish_restore(reports, &staged, began));
+            .and_then(|staged| self.finish_restore(reports, None, &staged, began));
         ended.map_err(|failure| self.with_resume_advice(failure))?;
         Ok(true)
     }

@@ -39,6 +39,10 @@ pub struct RecoverOptions {
     /// Continue even if the cluster is serving requests. Its current data is moved aside
     #[arg(long, alias = "although-it-serves")]
     pub allow_healthy_cluster: bool,
+    /// Restore a copy that will run beside the original cluster, for example in staging. Only the
+    /// hosts that you name are changed, and none of them may belong to the original
+    #[arg(long, conflicts_with_all = ["all_members", "unless_newer", "declare_dead"])]
+    pub copy: bool,
     /// Restore only the current version of each key, and mark all history as compacted. Kubernetes data is always
     /// restored this way. Use it if the database would exceed the quota (NOSPACE).
     #[arg(long)]
@@ -285,6 +289,7 @@ impl RecoverOptions {
             .switch("--accept-loss", *accept_loss)
             .switch("--skip-hash-check", *skip_hash_check)
             .switch("--allow-healthy-cluster", self.allow_healthy_cluster)
+            .switch("--copy", self.copy)
             .switch("--compact", self.compact)
             .switch("--mark-compacted", self.mark_compacted)
             .switch("--dry-run", self.dry_run);

@@ -42,6 +42,7 @@ impl Recovery<'_> {
             id: &self.id,
             omitted_voters: &omitted,
             has_bump: self.options.bump_revision.is_some(),
+            is_copy: self.options.copy,
             replaces: self.options.hosts.all_members,
             warnings,
             reports,

@@ -22,7 +22,8 @@ struct Proposal<'a> {
 
 type Precondition = fn(&Proposal<'_>) -> Result<(), Failure>;
 
-const PRECONDITIONS: [Precondition; 10] = [
+const PRECONDITIONS: [Precondition; 11] = [
+    copy_is_apart_from_original,
     no_other_operation_is_unfinished,
     settings_match_etcd,
     etcd_can_be_restarted,
@@ -54,6 +55,11 @@ impl Proposal<'_> {
             None => self.recovery.is_backup_chosen(self.survey.backup()),
         }
     }
+}
+
+fn copy_is_apart_from_original(it: &Proposal<'_>) -> Result<(), Failure> {
+    let original = it.survey.backup().and_then(|backup| backup.original.as_ref());
+    original.map_or(Ok(()), |original| it.recovery.ensure_apart_from(original, &it.survey.reports))
 }
 
 /// The data that another operation has moved aside would count as lost.

@@ -30,6 +30,18 @@ pub(super) enum Choice<'a> {
     Backup(&'a RecoveryBackup),
 }
 
+/// `ARCHIVE@POINT` or the snapshot for the recommended one among the restore points that `failure` lists.
+pub(super) fn recommended_source(failure: &Failure) -> Option<String> {
+    let point = failure.candidates.iter().find(|candidate| candidate.recommended)?;
+    if point.snapshot_name().is_some() {
+        return Some(point.point.clone());
+    }
+    let given = failure.path.as_deref()?;
+    let text = given.to_str()?;
+    let archive = text.rsplit_once('@').filter(|_| !given.exists()).map_or(text, |it| it.0);
+    Some(format!("{archive}@{}", point.point))
+}
+
 /// Completes a remedy with the connection flags of a recovery.
 pub(super) fn advise(context: &Context, options: &RecoverOptions, remedy: &Remedy) -> Advice {
     advise_unobserved(
@@ -269,6 +281,16 @@ impl Recovery<'_> {
             .describing([without.purpose("recover without these members")])
     }
 
+    /// Adds the advice for hosts of which none belongs to the backup's cluster.
+    pub(super) fn or_as_copy(&self, remedy: Advice) -> Advice {
+        let RecoverOptions { copy, hosts, data, source, .. } = &self.options;
+        if *copy || hosts.all_members || data.unless_newer || source.is_none() {
+            return remedy;
+        }
+        let copy = self.same_command().arg("--copy").purpose("restore a copy of the cluster");
+        remedy.then(". To restore a copy that runs beside them, add --copy").describing([copy])
+    }
+
     /// The current command, for hosts that the user names.
     pub(super) fn with_named_hosts(&self) -> Suggestion {
         let command = self.same_command().optional_flag("--from", self.options.data.from.as_ref());
@@ -290,20 +312,27 @@ impl Recovery<'_> {
         targets.map(str::to_owned).collect()
     }
 
-    /// Adds the command for the recommended one among the restore points that `failure` lists.
+    /// Advises the command for the recommended one among the restore points that `failure` lists.
     /// Unless the user has chosen a point, that command still prefers newer data on a host.
     pub(super) fn with_recommended_point(&self, failure: Failure, is_chosen: bool) -> Failure {
-        let point = failure.candidates.iter().find(|candidate| candidate.recommended);
-        let Some((point, archive)) = point.zip(self.context.only_archive()) else { return failure };
-        let command = self.same_hosts().location(format!("{archive}@{}", point.point));
-        let mut options = self.options.clone();
-        options.data.unless_newer |= !is_chosen;
-        let command = command.args(options.policy_flags());
-        let suggestion = command.purpose("recover the cluster from the recommended restore point");
-        Failure {
-            remedy: Some(failure.remedy.unwrap_or_default().describing([suggestion])),
-            ..failure
+        if failure.candidates.is_empty() {
+            return failure;
         }
+        let mut options = self.options.clone();
+        options.data.unless_newer |= !is_chosen && !self.is_backup_chosen(None);
+        let command = match recommended_source(&failure) {
+            Some(source) => self.same_hosts().location(source),
+            None => self.same_hosts().input(input::ARCHIVE_AT_POINT),
+        };
+        let command = command.optional_flag("--from", options.data.from.as_ref());
+        let command = command.args(options.policy_flags());
+        let listed = failure.remedy.clone().filter(|_| recommended_source(&failure).is_none());
+        let check = "check the times and the numbers of keys".into();
+        failure.remedy(advice!(
+            listed.unwrap_or(check),
+            ". Then run ",
+            command.purpose("recover the cluster from the recommended restore point")
+        ))
     }
 
     /// The refusal to keep a cluster at `revision`, because `source` has the higher one `newer`.

@@ -111,8 +111,10 @@ impl Recovery<'_> {
         }
         self.confirm("The members will be recovered as shown above.")?;
         let began = Instant::now();
-        let observed = self.complete_membership(reports, &kept, lost)?;
-        self.accept(&observed, began.elapsed())
+        let observed = self.complete_membership(reports, &kept, lost.clone())?;
+        let accepted = self.accept(&observed, began.elapsed());
+        self.record_start(reports, &lost);
+        accepted
     }
 
     /// A replacement continues its own fence, but no other operation may be unfinished.

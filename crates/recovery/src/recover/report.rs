@@ -62,6 +62,8 @@ pub(super) struct RecoveryPlanText<'a> {
     pub omitted_voters: &'a [String],
     /// Whether the user chose a revision bump, which may be 0.
     pub has_bump: bool,
+    /// Whether the restored cluster is a copy, beside its original.
+    pub is_copy: bool,
     /// Whether members that cannot be started will be replaced.
     pub replaces: bool,
     /// What the survey could not find out.
@@ -200,6 +202,10 @@ impl RecoveryPlanText<'_> {
         }
         let mut text = "All members will be restored from the backup.\n".to_owned();
         text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
+        if self.is_copy {
+            return text
+                + "  the restored cluster is a copy. The original cluster will not be changed\n";
+        }
         if self.is_older_than_backup {
             text += "  the hosts' data is older than the backup, so they were started empty or \
                  restored from older data. Their data will be moved aside\n";

@@ -76,9 +76,9 @@ impl Recovery<'_> {
         let mut restore = compaction::host_restore_options(&self.options, reports, backup);
         if exported.is_some() {
             // The hosts get nothing that names the archive or its keys.
-            let RestoreOptions { mut revisions, checks, .. } = restore;
+            let RestoreOptions { mut revisions, checks, copy, .. } = restore;
             revisions.compact_revision = None;
-            restore = RestoreOptions { revisions, checks, ..RestoreOptions::default() };
+            restore = RestoreOptions { revisions, checks, copy, ..RestoreOptions::default() };
         }
         drop(exported);
         restore.revisions.highest_revision = Some(highest_known_revision(reports, backup));

@@ -11,7 +11,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::PointOptions;
 use rekindle_ops::restore::later_changes;
-use rekindle_ops::restore::{KeepHistory, RestoreOptions};
+use rekindle_ops::restore::{KeepHistory, Original, RestoreOptions};
 use rekindle_ops::source::point::{parse_source, selector_from_options};
 use rekindle_ops::source::{
     ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, WalFault, find_database,
@@ -47,6 +47,8 @@ pub(super) struct RecoveryBackup {
     pub restore: RestoreOptions,
     /// The voters at the restore point, and at the archive's newest base backup.
     pub voters: Vec<VotersAt>,
+    /// The original, if a copy is restored. Its members are then not among `voters`.
+    pub original: Option<Original>,
     /// A local file that must be sent to the other hosts.
     pub file: Option<PathBuf>,
     /// The data directory that contains `file`, if the source is a data directory.
@@ -156,7 +158,8 @@ impl RecoveryBackup {
             source.require_hash()?;
         }
         let facts = source.backend()?.facts().map_err(Failure::from)?;
-        let voters = VotersAt::from_source(&source)?;
+        let original = options.copy.then(|| Original::of(&source)).transpose()?;
+        let voters = if options.copy { Vec::new() } else { VotersAt::from_source(&source)? };
         if let Some(warning) = rekindle_ops::at_rest::restore_warning(context, &source) {
             context.warn(warning);
         }
@@ -177,6 +180,7 @@ impl RecoveryBackup {
                     .map(Revision::get),
                 restore: archive_restore_options(options, location, base),
                 voters,
+                original,
                 file: None,
                 directory: None,
                 _file_guard: None,
@@ -198,6 +202,7 @@ impl RecoveryBackup {
                 is_explicit,
                 restore,
                 voters,
+                original,
                 file,
                 _file_guard,
                 ..Self::new(name, revision)
@@ -223,6 +228,7 @@ impl RecoveryBackup {
             is_explicit: true,
             restore,
             voters,
+            original,
             file,
             directory,
             ..Self::new(name, revision)
@@ -276,6 +282,7 @@ impl RecoveryBackup {
             compact_revision: None,
             restore: RestoreOptions::default(),
             voters: Vec::new(),
+            original: None,
             file: None,
             directory: None,
             _file_guard: None,

@@ -2,9 +2,11 @@
 //! the cluster is serving requests.
 
 use super::finish::member_at;
+use super::remedies::recommended_source;
 use super::source::{RecoveryBackup, names_point, selects_point};
-use super::{Recovery, report};
-use crate::member::{HostReport, HostStep};
+use super::{RecoverOptions, Recovery, report};
+use crate::member::{HostReport, HostStep, evidence};
+use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
 use std::sync::atomic::Ordering;
@@ -62,13 +64,16 @@ impl Recovery<'_> {
         report::ensure_distinct(&reports)?;
         let has_nothing = reports.iter().all(|report| !report.runs && report.data.is_none());
         let mut unread = Vec::new();
-        let mut backup = self.find_backup(has_nothing, &mut unread)?;
-        if !self.options.hosts.all_members && self.implies_all_members(&reports, opened(&backup))? {
+        let mut backup = self.find_backup(&reports, has_nothing, &mut unread)?;
+        let mut likely = self.likely_backup(&backup);
+        if !self.options.hosts.all_members && self.implies_all_members(&reports, likely.as_ref())? {
             self.options.hosts.all_members = true;
             if matches!(backup, Ok(None)) {
-                backup = self.find_backup(has_nothing, &mut unread)?;
+                backup = self.find_backup(&reports, has_nothing, &mut unread)?;
+                likely = self.likely_backup(&backup);
             }
         }
+        let known_hosts = reports.len();
         // Once data is restored, the hosts in the record are final.
         let is_final = self.is_recalled && reports.iter().any(|it| it.restored_from.is_some());
         if self.options.hosts.all_members && !is_final {
@@ -76,16 +81,20 @@ impl Recovery<'_> {
             if reports.len() > 1 && reports.iter().any(|it| it.runs && !self.is_listed(it)) {
                 reports = self.inspect_hosts(None, true)?;
             }
-            self.connect_to_other_members(&mut reports, opened(&backup))
+            self.connect_to_other_members(&mut reports, likely.as_ref())
                 .map_err(|failure| backup.as_ref().err().cloned().unwrap_or(failure))?;
             report::ensure_distinct(&reports)?;
         }
         self.add_advertised_endpoints(&reports);
         self.is_activated.fetch_or(reports.iter().any(|report| report.opened), Ordering::Relaxed);
-        if self.archive_may_advance(&reports, opened(&backup)) {
+        if self.archive_may_advance(&reports, likely.as_ref(), reports.len() > known_hosts) {
             let delivery = self.deliver_journals(&reports);
-            backup = self.find_backup(has_nothing, &mut unread)?;
+            backup = self.find_backup(&reports, has_nothing, &mut unread)?;
             unread.extend(delivery.err().map(|it| with_subject("a journal was not uploaded", it)));
+        }
+        // An ambiguous archive can mean that the members were started empty.
+        if let Err(failure @ Failure { kind: FailureKind::Ambiguous, .. }) = backup {
+            return Err(failure);
         }
         let is_newer = |backup: &&RecoveryBackup| {
             let mut data = reports.iter().filter_map(|report| report.data.as_ref());
@@ -107,37 +116,55 @@ impl Recovery<'_> {
         self.first_observation().is_ok_and(|it| member_at(it, &report.peer_urls).is_some())
     }
 
-    /// Opens the backup. The inner failure is kept in the survey, because members can be started,
-    /// replaced and salvaged without a backup. `unread` is set to the archives that were not opened.
+    /// The backup whose members are searched for. Until their disks tell which history is meant,
+    /// that is the recommended one.
+    fn likely_backup(
+        &self,
+        backup: &Result<Option<RecoveryBackup>, Failure>,
+    ) -> Option<RecoveryBackup> {
+        backup.clone().unwrap_or_else(|failure| {
+            let options = RecoverOptions { point: Default::default(), ..self.options.clone() };
+            RecoveryBackup::open(self.context, &options, recommended_source(&failure)?.into()).ok()
+        })
+    }
+
+    /// Opens the backup of the history that the members continue. The inner failure is kept in the
+    /// survey, because members can be started, replaced and salvaged without a backup. `unread` is
+    /// set to the archives that were not opened.
     fn find_backup(
         &self,
+        reports: &[HostReport],
         has_nothing: bool,
         unread: &mut Vec<Failure>,
     ) -> Result<Result<Option<RecoveryBackup>, Failure>, Failure> {
         let options = &self.options;
+        let disks = reports.iter().filter_map(HostReport::evidence);
+        let members = evidence::with_running(disks, self.first_observation()?);
+        // A copy does not continue the data that it replaces.
+        let context = &self.context.with_evidence(members.into_iter().filter(|_| !options.copy));
         let mut failures = Vec::new();
         let is_named = options.source.is_some() || options.store.storage_provider.is_some();
-        let found = if is_named {
+        let mut found = if is_named {
             let path = options.store.source_path(options.source.as_deref())?;
-            RecoveryBackup::open(self.context, options, path).map(Some)
+            RecoveryBackup::open(context, options, path).map(Some)
         } else if options.data.from.is_none() && (has_nothing || options.hosts.all_members) {
-            self.open_configured_archives(&mut failures)
+            self.open_configured_archives(context, &mut failures)
         } else {
             Ok(None)
         };
         failures.extend(found.as_ref().err().filter(|_| is_named).cloned());
         unread.clear();
         for failure in failures {
-            // An ambiguous archive can mean that the members were started empty.
+            if failure.kind == FailureKind::Ambiguous {
+                found = Err(self.with_recommended_point(failure, names_point(context, options)?));
+                continue;
+            }
             let is_fatal = failure.code == Code::Interrupted
-                || failure.kind == FailureKind::Ambiguous
                 || (is_named && !options.hosts.all_members)
                 || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
                 || selects_point(self.context, options)?;
             if is_fatal {
-                return Err(
-                    self.with_recommended_point(failure, names_point(self.context, options)?)
-                );
+                return Err(failure);
             }
             if !is_empty_archive(&failure) {
                 unread.push(with_subject("a backup cannot be opened", failure));
@@ -149,6 +176,7 @@ impl Recovery<'_> {
     /// The newest restore point in the configuration's archives. Adds each error to `failures`.
     fn open_configured_archives(
         &self,
+        context: &Context,
         failures: &mut Vec<Failure>,
     ) -> Result<Option<RecoveryBackup>, Failure> {
         let archives = self.context.cluster().map_or(&[][..], |cluster| &cluster.archives);
@@ -157,7 +185,7 @@ impl Recovery<'_> {
         }
         let mut newest = None::<RecoveryBackup>;
         for archive in archives {
-            match RecoveryBackup::open(self.context, &self.options, archive.place.clone().into()) {
+            match RecoveryBackup::open(context, &self.options, archive.place.clone().into()) {
                 Ok(backup) if newest.as_ref().is_none_or(|it| it.revision < backup.revision) => {
                     newest = Some(backup);
                 }
@@ -172,12 +200,19 @@ impl Recovery<'_> {
     }
 
     /// Whether the restore point must be chosen again. A host's journal may have later writes, and an
-    /// agent may have uploaded some between the listing of the archive and its host's report.
-    fn archive_may_advance(&self, reports: &[HostReport], backup: Option<&RecoveryBackup>) -> bool {
+    /// agent may have uploaded some between the listing of the archive and its host's report. The disks
+    /// of new hosts may continue another history.
+    fn archive_may_advance(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+        has_new_hosts: bool,
+    ) -> bool {
         backup.is_some_and(RecoveryBackup::is_archive)
             && self.options.interrupted.source_label.is_none()
             && reports.iter().all(|report| report.restored_from.is_none())
-            && (reports.iter().any(|report| report.has_journal)
+            && (has_new_hosts
+                || reports.iter().any(|report| report.has_journal)
                 || backup.is_some_and(|backup| !backup.is_explicit))
     }
 

@@ -55,6 +55,7 @@ impl Recovery<'_> {
         }
         self.confirm("The recovery will be rolled back as shown above.")?;
         self.roll_back()?;
+        self.record_rollback(reports);
         let state = self.wait_for_previous_cluster()?;
         match unreachable {
             Some(failure) => Err(failure.with_progress(&format!(
@@ -161,7 +162,11 @@ impl Recovery<'_> {
         }
         self.context.info(&failure.message);
         self.context.info("rolling back all hosts");
-        let outcome = match self.roll_back().map(|()| self.wait_for_previous_cluster()) {
+        let rolled_back = self.roll_back();
+        if rolled_back.is_ok() && self.is_activated.load(Ordering::Relaxed) {
+            self.record_rollback(&[]);
+        }
+        let outcome = match rolled_back.map(|()| self.wait_for_previous_cluster()) {
             Ok(Ok(_)) => "all hosts were rolled back".to_owned(),
             Ok(Err(down)) => format!("all hosts were rolled back: {}", down.message),
             Err(undo) => format!("the rollback also failed: {}", undo.message),

@@ -4,6 +4,7 @@
 //! it was killed at any point.
 
 mod advice;
+mod history;
 mod member_id;
 mod plan;
 mod verify;
@@ -26,8 +27,8 @@ use volume::Volume;
 const USER_REMEDY: &str = "create a new EtcdRestore with spec.etcd.userSecretRef set to a user that \
                            has the root role in the backup";
 
-/// Runs the task of `request`. Only the tasks that read the backup or query the members load the
-/// configuration.
+/// Runs the task of `request`. Only the tasks that read the backup or query the members need the
+/// configuration. The others use it for the history record, if it is there.
 ///
 /// # Errors
 /// The request is invalid, or the task failed.
@@ -41,12 +42,26 @@ fn run_task(context: &Context, request: &Request) -> Result<Outcome, Failure> {
     match request.task {
         Task::Plan => return plan::plan(&configured()?, request),
         Task::Stage(index) => return volume(index)?.stage(&configured()?).map(Outcome::Staged),
-        Task::Activate(index) => volume(index)?.activate(context)?,
+        Task::Activate(index) => {
+            let volume = volume(index)?;
+            volume.activate(context)?;
+            // A restore activates every member, so one record is enough.
+            if let (0, Ok(data), Ok(context)) = (index, volume.evidence(), configured()) {
+                history::record_restore(&context, request, data);
+            }
+        }
         Task::Verify { expected, timeout_s } => {
             verify::verify(&configured()?, request, expected, Duration::from_secs(timeout_s))?;
         }
         Task::Deactivate(index) => volume(index)?.deactivate(context)?,
-        Task::Reinstate(index) => volume(index)?.reinstate(context)?,
+        Task::Reinstate(index) => {
+            let volume = volume(index)?;
+            let data = volume.evidence();
+            volume.reinstate(context)?;
+            if let (Ok(data), Ok(context)) = (data, configured()) {
+                history::record_rollback(&context, request, data);
+            }
+        }
     }
     Ok(Outcome::Done)
 }

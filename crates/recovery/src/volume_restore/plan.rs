@@ -5,6 +5,7 @@ use super::{USER_REMEDY, client_at, restore_options};
 use crate::acceptance::is_denied;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use rekindle_archive::points::MemberEvidence;
 use rekindle_client::Member;
 use rekindle_etcd::{Boots, Revision, Version};
 use rekindle_ops::context::Context;
@@ -26,6 +27,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 struct Answer {
     /// The index of the member in the request.
     index: usize,
+    cluster: u64,
     revision: Option<i64>,
     /// Whether it served a linearizable read.
     is_serving: bool,
@@ -38,6 +40,9 @@ struct Answer {
 pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Failure> {
     let answers = ask_members(context, request)?;
     let live_revision = answers.iter().filter_map(|answer| answer.revision).max();
+    let evidence =
+        |answer: &Answer| Some(MemberEvidence::of_status(answer.cluster, answer.revision?));
+    let context = &context.with_evidence(answers.iter().filter_map(evidence));
     let (found, source_warnings) = context.collect_warnings(|context| {
         let (source, bump) = match (&request.backup, &*request.point) {
             (Some(backup), _) => (backup.source.clone(), Some(backup.bump_revision)),
@@ -133,13 +138,16 @@ async fn ask((index, member): (usize, Member)) -> Answer {
         timeout(QUERY_TIMEOUT, member.hash_kv(i64::MAX))
     );
     let status = status.ok();
-    let revision = status.iter().flatten().next().map(|status| status.header.revision);
+    let header = status.iter().flatten().next().map(|status| &status.header);
+    let cluster = header.map_or(0, |header| header.cluster_id);
+    let revision = header.map(|header| header.revision);
     let errors = [status.and_then(Result::err), hash.ok().and_then(Result::err)];
     let denial = errors.into_iter().flatten().find(is_denied);
     let is_serving = matches!(read, Ok(Ok(())));
     let rejection = read.ok().and_then(Result::err).filter(|error| !error.is_transient());
     Answer {
         index,
+        cluster,
         revision,
         is_serving,
         rejection: rejection.map(|error| error.to_string()),

@@ -1,8 +1,10 @@
 //! The tasks that change one member's volume.
 
+use super::history::VolumeData;
 use super::member_id::MemberIdFile;
 use super::plan::changed_backup_error;
 use super::restore_options;
+use crate::member::evidence::of_data_dir;
 use rekindle_datadir::{Error, Fence, Fenced, Place, RealDisk};
 use rekindle_etcd::{HashRequest, MemberId, Revision, TombstonesAtCompaction, Version};
 use rekindle_ops::context::Context;
@@ -123,6 +125,19 @@ impl<'a> Volume<'a> {
         }
         context.info(format!("{}: the volume is as it was before the restore", self.name));
         Ok(())
+    }
+
+    /// The old data and the restored data, wherever the fence has them.
+    pub(super) fn evidence(&self) -> Result<VolumeData, Failure> {
+        let fence = self.fence()?;
+        let wal = self.place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
+        let restored = match fence.state(&RealDisk)? {
+            Fenced::No => None,
+            Fenced::Yes => of_data_dir(&fence.staged_data_dir(), fence.staged_wal_dir().as_deref()),
+            Fenced::Opened => of_data_dir(&self.place.data_dir, wal),
+        };
+        let old = of_data_dir(&fence.set_aside(), fence.set_aside_wal().as_deref());
+        Ok(VolumeData { old, restored })
     }
 
     fn with_member_id<'s>(

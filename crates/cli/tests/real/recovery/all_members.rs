@@ -15,7 +15,7 @@ pub(super) fn recover(scene: &Scene, more: &[&str]) -> Command {
 }
 
 /// The command in the advice of a failure that contains this text.
-fn advised(text: &str, containing: &str) -> String {
+pub(super) fn advised(text: &str, containing: &str) -> String {
     let advice = &text[text.rfind("what to do").unwrap_or_else(|| panic!("{text}"))..];
     let command = advice.split('`').skip(1).step_by(2).find(|it| it.contains(containing));
     command.unwrap_or_else(|| panic!("{text}")).to_owned()

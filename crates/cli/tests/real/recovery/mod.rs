@@ -7,6 +7,7 @@ mod deployments;
 mod doctor;
 mod emptied;
 mod harness;
+mod histories;
 mod journal;
 mod learners;
 mod lies;

@@ -160,3 +160,37 @@ fn the_plan_starts_with_a_warning_if_etcd_rejects_the_credentials() {
     assert_eq!(cluster.has_quorum, Some(true));
     assert!(warnings[0].starts_with("etcd rejects the credentials"), "{warnings:?}");
 }
+
+/// The restored cluster and the old one were backed up in turn, so only the records tell them apart.
+#[test]
+fn the_old_cluster_is_the_latest_after_a_rollback() {
+    let mut jobs = Jobs::new();
+    let plan = |jobs: &Jobs| match jobs.run(Task::Plan, 0) {
+        Outcome::Planned { backup, .. } => backup,
+        failed => panic!("{failed:?}"),
+    };
+    let write_and_save = |jobs: &Jobs, writes: usize| {
+        jobs.cluster.members().iter().for_each(etcd::Member::start_unready);
+        jobs.cluster.wait_until_they_serve();
+        (0..writes).for_each(|_| _ = jobs.cluster.etcdctl(["put", "key", "later"]));
+        done(rekindle(["save", &jobs.request.location, "--config", &jobs.request.config]));
+        jobs.kill();
+    };
+    jobs.request.backup = Some(plan(&jobs));
+    jobs.kill();
+    let staged = jobs.run(Task::Stage(0), 0);
+    jobs.on_all(Task::Stage, &staged);
+    jobs.on_all(Task::Activate, &Outcome::Done);
+    let listed = done(rekindle(["archive", "list", &jobs.request.location]));
+    assert!(listed.contains("was restored by a recovery"), "{listed}");
+    write_and_save(&jobs, 5);
+    jobs.on_all(Task::Deactivate, &Outcome::Done);
+    jobs.on_all(Task::Reinstate, &Outcome::Done);
+    write_and_save(&jobs, 1);
+
+    jobs.request.backup = None;
+    for point in ["latest".to_owned(), rekindle_ops::time::format_time(rekindle_ops::time::now())] {
+        jobs.request.point = point;
+        assert_eq!(plan(&jobs).revision, 4);
+    }
+}

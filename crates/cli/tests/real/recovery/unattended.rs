@@ -159,6 +159,8 @@ fn recovers_automatically_after_losing_all_disks() {
     let after = scene.hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].clone();
     assert_ne!(before, after, "a new history is a new cluster");
     guards.ready();
+    let listed = done(rekindle(["archive", "list", &scene.path("archive")]));
+    assert!(listed.contains(&format!("{:x} was restored", after.as_u64().unwrap())), "{listed}");
     // A second loss restores the same point, because nothing was saved since.
     scene.hosts.iter().for_each(Host::lose);
     guards.have(10);

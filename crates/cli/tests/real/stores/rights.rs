@@ -286,3 +286,30 @@ fn an_unreadable_snapshot_is_not_overwritten() {
         assert_eq!(listing(), before);
     }
 }
+
+#[test]
+fn a_host_that_saves_writes_and_reads_signed_history_records() {
+    let scene = Scene::start();
+    let (identity, signing_key) = (scene.path("identity"), scene.path("signing-key"));
+    let init = ["archive", "init", ARCHIVE, "--generate-keys", &identity];
+    done(scene.command(&scene.owner, &init).args(["--generate-signing-key", &signing_key]));
+    let host = scene.host(&saving_policy());
+    let save = || done(scene.save(&host, ARCHIVE).args(["--signing-key", &signing_key]));
+    scene.put();
+    save();
+
+    let member = scene.cluster.member(0);
+    member.kill();
+    let initial = format!("{}={}", member.name(), member.peer_url());
+    let mut restore = scene.with_key(&scene.owner, &["restore", ARCHIVE, "--yes"]);
+    restore.args(["--name", member.name(), "--initial-cluster", &initial]);
+    done(restore.args(["--spool", &scene.path("spool"), "--data-dir"]).arg(member.data_dir()));
+    member.start();
+    save();
+    save();
+    for reader in [&host, &scene.owner] {
+        let listed = done(scene.command(reader, &["archive", "list", ARCHIVE]));
+        assert_eq!(listed.matches("was restored").count(), 1, "{listed}");
+    }
+    done(scene.with_key(&scene.owner, &["archive", "verify", ARCHIVE]));
+}

@@ -1,0 +1,193 @@
+//! Turns the decision of a recovery into a history record.
+
+use super::candidates::{Candidate, Candidates};
+use super::catalog::Catalog;
+use super::evidence::MemberEvidence;
+use super::resolve::RETIRED_AFTER_MS;
+use super::standing::Standing;
+use crate::catalog::history_record::{GivenUp, HistoryEvent, HistoryPoint, HistoryRecord};
+use crate::error::Error;
+use crate::format::header::Moment;
+use rekindle_etcd::{ClusterId, Revision};
+use std::collections::BTreeMap;
+
+/// What a recovery has done.
+#[derive(Clone, Debug)]
+pub struct Decision {
+    /// What happened.
+    pub event: HistoryEvent,
+    /// The ID of the recovery.
+    pub operation: String,
+    /// The cluster that was created, kept or rolled back. For a rollback, `None` means the one
+    /// that the operation's earlier record names.
+    pub cluster: Option<ClusterId>,
+    /// The data from which the real history continues, unless that is a plain snapshot.
+    pub source: Option<DecisionSource>,
+    /// The data that the members had, and that was moved aside.
+    pub replaced: Vec<MemberEvidence>,
+}
+
+impl Decision {
+    /// A decision without a source and without replaced data.
+    #[must_use]
+    pub fn new(event: HistoryEvent, operation: &str, cluster: Option<ClusterId>) -> Self {
+        Self { event, operation: operation.to_owned(), cluster, source: None, replaced: Vec::new() }
+    }
+}
+
+/// The data from which a history continues.
+#[derive(Clone, Debug)]
+pub enum DecisionSource {
+    /// A restore point.
+    Point(HistoryPoint),
+    /// The data of a member.
+    Member(MemberEvidence),
+}
+
+/// Stores the record of a decision, unless the archive has it already or it concerns no backup.
+///
+/// # Errors
+/// The archive cannot be read or written, or requires a signing key.
+pub fn record_decision(
+    catalog: &Catalog<'_>,
+    decision: &Decision,
+    now: Moment,
+) -> Result<(), Error> {
+    let earlier = &catalog.records()?.valid;
+    let last = earlier.iter().rfind(|record| record.operation == decision.operation);
+    let Some(cluster) = decision.cluster.or(last.map(|record| record.cluster)) else {
+        return Ok(());
+    };
+    let is_repeated =
+        last.is_some_and(|last| (last.event, last.cluster) == (decision.event, cluster));
+    if is_repeated || catalog.bases().is_empty() {
+        return Ok(());
+    }
+    let candidates = Candidates::of_histories(catalog, now)?;
+    let standing = Standing::of_records(&candidates, earlier, now);
+    let source = decision.source.as_ref().and_then(|source| match source {
+        DecisionSource::Point(point) => Some((standing.history_with(point.timeline)?, *point)),
+        DecisionSource::Member(member) => {
+            let history = candidates.history_of(member)?;
+            let revision = Revision::new(member.revision)?;
+            Some((history, HistoryPoint { timeline: history.id, revision }))
+        }
+    });
+    let history = source.map(|(history, _)| history);
+    let plan = RecordPlan { candidates: &candidates, standing: &standing, decision, history, now };
+    let event = if plan.recovers_copy() { HistoryEvent::Copy } else { decision.event };
+    let given_up = match event {
+        HistoryEvent::Restore => plan.replaced_by(cluster),
+        HistoryEvent::Start => plan.empty_starts(),
+        HistoryEvent::Rollback => plan.rolled_back(cluster),
+        HistoryEvent::Origin | HistoryEvent::Copy => Vec::new(),
+    };
+    let is_relevant = match event {
+        HistoryEvent::Start => !given_up.is_empty(),
+        // In the copy's own archive, it is the real cluster.
+        HistoryEvent::Copy => history.is_some(),
+        HistoryEvent::Restore | HistoryEvent::Rollback | HistoryEvent::Origin => true,
+    };
+    if !is_relevant {
+        return Ok(());
+    }
+    catalog.archive().add_history_record(&HistoryRecord {
+        event,
+        cluster,
+        // A rollback must follow its restore, whatever the clocks of the two hosts show.
+        time: last.map_or(now, |last| now.max(Moment(last.time.0.saturating_add(1)))),
+        operation: decision.operation.clone(),
+        continues_from: source.map(|(_, point)| point),
+        first_timeline: None,
+        given_up,
+    })
+}
+
+/// The facts from which the histories to give up follow.
+struct RecordPlan<'a> {
+    candidates: &'a Candidates<'a>,
+    standing: &'a Standing,
+    decision: &'a Decision,
+    /// The history of the decision's source.
+    history: Option<&'a Candidate>,
+    now: Moment,
+}
+
+impl RecordPlan<'_> {
+    fn was_on_hosts(&self, history: &Candidate) -> bool {
+        self.decision.replaced.iter().any(|member| member.cluster() == history.span.cluster)
+    }
+
+    /// Whether a copy was restored from its own data. It then remains a copy.
+    fn recovers_copy(&self) -> bool {
+        let mut on_hosts = self.candidates.all.iter().filter(|history| self.was_on_hosts(history));
+        self.decision.event == HistoryEvent::Restore
+            && self.history.is_some_and(|history| self.standing.is_copy(history))
+            && on_hosts.all(|history| self.standing.is_copy(history))
+    }
+
+    /// Everything that a restored cluster takes the place of: all histories, except copies and the
+    /// clusters that run beside it.
+    fn replaced_by(&self, cluster: ClusterId) -> Vec<GivenUp> {
+        let Self { candidates, standing, .. } = self;
+        let real = || candidates.all.iter().filter(|history| !standing.is_aside(history));
+        let is_other_cluster = |history: &Candidate| {
+            self.history.is_none_or(|source| source.span.cluster != history.span.cluster)
+                && !self.was_on_hosts(history)
+                && candidates.of_cluster(history.span.cluster).next() == Some(history)
+                && !standing.is_given_up(history)
+                && !history.span.is_silent(self.now, RETIRED_AFTER_MS)
+                && real().any(|other| other.span.runs_beside(&history.span))
+        };
+        let replaced = real().filter(|it| it.span.cluster != cluster && !is_other_cluster(it));
+        let mut terms = BTreeMap::new();
+        for member in self.decision.replaced.iter().filter(|member| member.cluster() != cluster) {
+            let term = terms.entry(member.cluster()).or_default();
+            *term = member.term.max(*term);
+        }
+        let on_disks = terms.into_iter().map(|(cluster, term)| self.on_disk(cluster, term, false));
+        replaced.map(|it| entry(it, self.is_empty_start(it))).chain(on_disks).collect()
+    }
+
+    /// The histories that the replaced members began on an empty data directory.
+    fn empty_starts(&self) -> Vec<GivenUp> {
+        let on_hosts = self.candidates.all.iter().filter(|history| self.was_on_hosts(history));
+        let new = on_hosts.filter(|history| !self.standing.is_given_up(history));
+        new.filter(|history| self.is_empty_start(history)).map(|it| entry(it, true)).collect()
+    }
+
+    fn rolled_back(&self, cluster: ClusterId) -> Vec<GivenUp> {
+        let histories = self.candidates.of_cluster(cluster).map(|history| entry(history, true));
+        histories.chain([self.on_disk(cluster, 0, true)]).collect()
+    }
+
+    /// Whether a history began on an empty data directory, and ran after the real one had begun.
+    fn is_empty_start(&self, history: &Candidate) -> bool {
+        let is_real = |other: &Candidate| !self.standing.is_aside(other);
+        let recommended = || {
+            let real: Vec<_> = self.candidates.all.iter().filter(|it| is_real(it)).collect();
+            self.candidates.recommend(&real)
+        };
+        !history.is_restored
+            && self.history.or_else(recommended).is_some_and(|real| {
+                real != history
+                    && real.span.first_seen < history.span.last_seen
+                    && self.candidates.lacks_data_of(history, real)
+            })
+    }
+
+    /// An entry for data whose last backups may still be on their way to the archive.
+    fn on_disk(&self, cluster: ClusterId, term: u64, is_discarded: bool) -> GivenUp {
+        GivenUp { cluster, timeline: None, term, last_seen: self.now, is_discarded }
+    }
+}
+
+fn entry(history: &Candidate, is_discarded: bool) -> GivenUp {
+    GivenUp {
+        cluster: history.span.cluster,
+        timeline: Some(history.id),
+        term: history.term,
+        last_seen: history.last_active(),
+        is_discarded,
+    }
+}
