@@ -30,7 +30,8 @@ pub fn record(context: &Context, decision: &Decision, backup: &RestoreOptions) {
 }
 
 /// Like [`record`], for a restore to `peer_urls` that may have created a copy. Unless the restore
-/// point has a member at one of these URLs, the record gives nothing up.
+/// point has a member at one of these URLs, or the hosts had its cluster's data, the record gives
+/// nothing up.
 pub fn record_at(
     context: &Context,
     decision: &Decision,
@@ -107,7 +108,8 @@ impl Recorder {
         let archive = unlock(&context, archive.clone(), &backup.keys).unwrap_or(archive);
         let catalog = Catalog::read(&archive)?;
         let point = exact_point(&catalog, &selector)?;
-        if !peer_urls.is_empty() {
+        let cluster = point.as_ref().map(|point| point.entry.cluster().0);
+        if !peer_urls.is_empty() && decision.replaced.iter().all(|it| Some(it.cluster) != cluster) {
             let roster = point.as_ref().and_then(|point| base_roster(&archive, &point.entry));
             let mut known =
                 roster.into_iter().flat_map(|it| it.members).flat_map(|it| it.peer_urls);

@@ -1,6 +1,7 @@
 //! Derives the status of restore points from the observed state of the objects that they need.
 
 use super::entry::BaseEntry;
+use crate::names;
 use rekindle_etcd::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -64,6 +65,14 @@ pub struct Finding {
     /// Whether the object is an intact base backup whose required log range, `revisions`, is
     /// missing.
     pub is_gap: bool,
+}
+
+impl Finding {
+    /// Whether the object is the name of a restore point or a history record. Neither has etcd data.
+    #[must_use]
+    pub fn is_name_or_record(&self) -> bool {
+        names::is_history_record(&self.object) || names::parse_point_name(&self.object).is_some()
+    }
 }
 
 /// A restore point and its verification result.

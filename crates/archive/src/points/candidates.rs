@@ -4,7 +4,7 @@ use super::catalog::{Catalog, ClusterSpan};
 use super::resolution::Choice;
 use super::selector::{Position, Selector};
 use crate::ancestry::RecordSample;
-use crate::catalog::history_record::HistoryRecord;
+use crate::catalog::history_record::{HistoryEvent, HistoryRecord};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
@@ -59,17 +59,20 @@ impl<'a> Candidates<'a> {
     /// One candidate for each history.
     pub(super) fn of_histories(catalog: &'a Catalog<'a>, now: Moment) -> Result<Self, Error> {
         let histories = catalog.histories()?;
-        Self::read(catalog, now, |base| histories.newest_of(base.timeline()))
+        let records = &catalog.records()?.valid;
+        Self::read(catalog, records, now, |base| histories.newest_of(base.timeline()))
     }
 
     /// One candidate for each cluster, which saves comparing timelines.
     pub(super) fn of_clusters(catalog: &'a Catalog<'a>, now: Moment) -> Result<Self, Error> {
         let newest = |base: &'a BaseEntry| catalog.bases_of_cluster(base.cluster()).next_back();
-        Self::read(catalog, now, |base| newest(base).unwrap_or(base).timeline())
+        Self::read(catalog, &[], now, |base| newest(base).unwrap_or(base).timeline())
     }
 
+    /// `records` tell which candidates began again after they were discarded.
     fn read(
         catalog: &'a Catalog<'a>,
+        records: &[HistoryRecord],
         now: Moment,
         id_of: impl Fn(&'a BaseEntry) -> TimelineId,
     ) -> Result<Self, Error> {
@@ -79,7 +82,9 @@ impl<'a> Candidates<'a> {
         }
         let mut all = Vec::new();
         for (id, bases) in &bases {
-            all.extend(read_candidate(catalog, *id, bases, now)?);
+            let Some(mut candidate) = read_candidate(catalog, *id, bases, now)? else { continue };
+            skip_discarded_start(&mut candidate, bases, records);
+            all.push(candidate);
         }
         all.sort_by_key(|candidate| (candidate.span.first_seen, candidate.span.cluster));
         let restores = catalog.records()?.valid.iter().filter(|it| it.is_restore()).collect();
@@ -339,6 +344,22 @@ fn read_candidate(
     span.last_seen = span.last_seen.max(last_written).min(now);
     let is_restored = bases.first().is_some_and(|first| catalog.shows_restore(first));
     Ok(Some(Candidate { span, id, timelines, term: term.0, is_restored, last_written }))
+}
+
+/// Two empty starts have the same IDs and the same first revision, so the second may continue the
+/// timeline of the first. If a recovery has discarded the first, the history begins with the second.
+fn skip_discarded_start(history: &mut Candidate, bases: &[&BaseEntry], records: &[HistoryRecord]) {
+    let is_own = |timeline| bases.iter().any(|base| base.timeline() == timeline);
+    let recoveries = records.iter().filter(|record| record.event != HistoryEvent::Rollback);
+    let ends = recoveries.flat_map(|record| {
+        let discarded = record.given_up.iter().filter(|entry| entry.is_discarded);
+        let own = discarded.filter(|entry| entry.timeline.is_some_and(is_own));
+        own.map(|entry| entry.last_seen.max(record.time))
+    });
+    if let Some(end) = ends.filter(|end| *end < history.span.last_seen).max() {
+        let later = bases.iter().map(|base| base.time()).filter(|time| *time > end);
+        history.span.first_seen = later.fold(history.span.last_seen, Moment::min);
+    }
 }
 
 /// The last candidate that does not appear to have lost data. Of clusters that still run side by

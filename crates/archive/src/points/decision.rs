@@ -85,7 +85,7 @@ pub fn record_decision(
     let is_relevant = match event {
         HistoryEvent::Start => !given_up.is_empty(),
         // In the copy's own archive, it is the real cluster.
-        HistoryEvent::Copy => history.is_some(),
+        HistoryEvent::Copy => history.is_some() || decision.event != HistoryEvent::Copy,
         HistoryEvent::Restore | HistoryEvent::Rollback | HistoryEvent::Origin => true,
     };
     if !is_relevant {
@@ -118,12 +118,18 @@ impl RecordPlan<'_> {
         self.decision.replaced.iter().any(|member| member.cluster() == history.span.cluster)
     }
 
-    /// Whether a copy was restored from its own data. It then remains a copy.
+    /// Whether the hosts ran a copy, or got the data of one, and the result is a copy again. Only a
+    /// recovery that takes the place of the original's members makes it the real cluster.
     fn recovers_copy(&self) -> bool {
+        let Self { decision, standing, history, .. } = self;
+        let was_copy = decision.replaced.iter().any(|it| standing.is_copied_cluster(it.cluster()));
         let mut on_hosts = self.candidates.all.iter().filter(|history| self.was_on_hosts(history));
-        self.decision.event == HistoryEvent::Restore
-            && self.history.is_some_and(|history| self.standing.is_copy(history))
-            && on_hosts.all(|history| self.standing.is_copy(history))
+        let is_source_copy = history.map_or(was_copy, |history| standing.is_copy(history));
+        match decision.event {
+            HistoryEvent::Restore => is_source_copy && on_hosts.all(|it| standing.is_copy(it)),
+            HistoryEvent::Origin => was_copy || is_source_copy,
+            HistoryEvent::Start | HistoryEvent::Rollback | HistoryEvent::Copy => false,
+        }
     }
 
     /// Everything that a restored cluster takes the place of: all histories, except copies and the

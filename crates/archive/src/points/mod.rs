@@ -24,6 +24,7 @@ mod selector;
 mod standing;
 #[cfg(test)]
 mod tests;
+mod view;
 
 pub use catalog::{Catalog, ClusterSpan};
 pub use decision::{Decision, DecisionSource, record_decision};

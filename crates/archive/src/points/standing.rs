@@ -6,48 +6,28 @@
 use super::candidates::{Candidate, Candidates};
 use super::catalog::{Catalog, ClusterSpan};
 use super::evidence::MemberEvidence;
-use super::selector::Position;
-use crate::catalog::history_record::{GivenUp, HistoryEvent, HistoryPoint, HistoryRecord};
+use super::view::END_OF_TIME;
+use crate::catalog::history_record::{GivenUp, HistoryEvent, HistoryRecord};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
 use rekindle_etcd::ClusterId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time that `latest` stands for.
-const END_OF_TIME: Moment = Moment(i64::MAX);
-
-fn time_of(at: Position) -> Moment {
-    match at {
-        Position::Latest | Position::Base => END_OF_TIME,
-        Position::Time(time) => time,
-        Position::Revision(_) => Moment(i64::MIN),
-    }
-}
-
 /// What is known about each history of an archive.
 #[derive(Debug)]
 pub(super) struct Standing {
     /// The histories in the order in which they started.
-    histories: Vec<Candidate>,
+    pub histories: Vec<Candidate>,
     /// The records that were neither rolled back nor contradicted, oldest first.
     pub records: Vec<HistoryRecord>,
     /// The cluster that the surveyed members continue, and its history if it has backups.
-    continued: Option<(ClusterId, Option<TimelineId>)>,
+    pub continued: Option<(ClusterId, Option<TimelineId>)>,
     /// The histories that began on an empty or reverted disk, and that no recovery has chosen.
-    started_over: BTreeSet<TimelineId>,
+    pub started_over: BTreeSet<TimelineId>,
     /// The histories that seem to have run beside a restored cluster, because an empty start has
     /// continued their timeline.
-    spliced: BTreeSet<TimelineId>,
-}
-
-/// The histories that a position may mean.
-#[derive(Debug)]
-pub(super) struct View {
-    pub timelines: BTreeSet<TimelineId>,
-    /// A restored cluster that had no backup yet, and the point that it was restored from. That
-    /// point is its last known state.
-    pub restored: Option<(ClusterId, HistoryPoint)>,
+    pub spliced: BTreeSet<TimelineId>,
 }
 
 impl GivenUp {
@@ -65,7 +45,7 @@ impl HistoryRecord {
         self.given_up.iter().filter(|entry| entry.concerns(self, history))
     }
 
-    fn gives_up(&self, history: &Candidate) -> bool {
+    pub(super) fn gives_up(&self, history: &Candidate) -> bool {
         self.entries_for(history).next().is_some()
     }
 
@@ -83,7 +63,7 @@ impl HistoryRecord {
     }
 
     /// The time of the last backup that this record gave up.
-    fn end_of_given_up(&self) -> Moment {
+    pub(super) fn end_of_given_up(&self) -> Moment {
         let archived = self.given_up.iter().filter(|entry| entry.timeline.is_some());
         archived.map(|entry| entry.last_seen).max().unwrap_or_default()
     }
@@ -207,9 +187,12 @@ impl Standing {
         self.history_with(self.continued?.1?)
     }
 
+    pub(super) fn is_copied_cluster(&self, cluster: ClusterId) -> bool {
+        self.records.iter().any(|it| it.event == HistoryEvent::Copy && it.cluster == cluster)
+    }
+
     pub(super) fn is_copy(&self, history: &Candidate) -> bool {
-        let is_copy = |record: &&HistoryRecord| record.event == HistoryEvent::Copy;
-        self.records.iter().filter(is_copy).any(|record| record.cluster == history.span.cluster)
+        self.is_copied_cluster(history.span.cluster)
     }
 
     /// The newest history of a cluster, if that cluster is a copy.
@@ -268,99 +251,5 @@ impl Standing {
     pub(super) fn discarded_at(&self, time: Moment) -> Option<&Candidate> {
         let ran = |it: &&Candidate| (it.span.first_seen..=it.span.last_seen).contains(&time);
         self.histories.iter().filter(ran).find(|history| self.is_discarded(history))
-    }
-
-    /// When the cluster that a record has created was first backed up.
-    fn first_backup(&self, record: &HistoryRecord) -> Option<Moment> {
-        let own = self.histories.iter().filter(|it| it.span.cluster == record.cluster);
-        own.map(|history| history.span.first_seen).min()
-    }
-
-    /// Whether a record's decision had taken effect at a time.
-    fn is_in_effect(&self, record: &HistoryRecord, time: Moment) -> bool {
-        let first_backup = self.first_backup(record).filter(|_| record.is_restore());
-        // A time before the end of what the record gave up is from a wrong clock.
-        let end = record.end_of_given_up();
-        let mut dates = first_backup.into_iter().chain([record.time, END_OF_TIME]);
-        dates.any(|date| (end..=time).contains(&date))
-    }
-
-    /// The cluster that the last recovery before `time` created, and the point that it was restored
-    /// from, if it had no backup by then.
-    fn origin_at(&self, time: Moment) -> Option<(ClusterId, HistoryPoint)> {
-        let is_successor =
-            |it: &&HistoryRecord| matches!(it.event, HistoryEvent::Restore | HistoryEvent::Origin);
-        let last = self.records.iter().filter(is_successor).rfind(|it| self.is_in_effect(it, time));
-        let last = last.filter(|record| record.event == HistoryEvent::Restore)?;
-        let point = last.continues_from.filter(|it| self.history_with(it.timeline).is_some())?;
-        self.first_backup(last).is_none_or(|first| first > time).then_some((last.cluster, point))
-    }
-
-    /// Whether a history had been replaced at a time by one that the archive can restore.
-    fn is_replaced(&self, history: &Candidate, time: Moment) -> bool {
-        let replaces = |record: &HistoryRecord| {
-            let is_restorable = self.first_backup(record).is_some_and(|first| first <= time)
-                || self.origin_at(time).is_some_and(|(cluster, _)| cluster == record.cluster);
-            record.gives_up(history) && self.is_in_effect(record, time) && is_restorable
-        };
-        history.span.last_seen < time && self.records.iter().any(replaces)
-    }
-
-    /// Whether a history started over, and a position is before that or after the next restore.
-    fn is_start_of_other_time(&self, history: &Candidate, at: Position) -> bool {
-        let ClusterSpan { first_seen, last_seen, .. } = history.span;
-        let period = match at {
-            Position::Time(time) => first_seen..=time,
-            Position::Latest | Position::Base => last_seen..=END_OF_TIME,
-            Position::Revision(_) => return false,
-        };
-        let has_followed = |other: &Candidate| {
-            other.is_restored && period.contains(&other.span.first_seen) && !self.is_aside(other)
-        };
-        [&self.started_over, &self.spliced].iter().any(|ids| ids.contains(&history.id))
-            && (period.is_empty() || self.histories.iter().any(has_followed))
-    }
-
-    /// Whether a restored cluster is dated before the end of its predecessor, and may still have
-    /// been the real one at a position. For `latest`, the record of a recovery needs no dates.
-    pub(super) fn has_wrong_dates(&self, at: Position) -> bool {
-        let time = time_of(at);
-        let is_misdated = |record: &&HistoryRecord| {
-            let Some(first) = self.first_backup(record) else { return false };
-            let source = record.continues_from.and_then(|it| self.history_with(it.timeline));
-            match record.event {
-                HistoryEvent::Restore => {
-                    time < END_OF_TIME && first.min(record.time) < record.end_of_given_up()
-                }
-                HistoryEvent::Origin => source.is_some_and(|it| first < it.span.last_seen),
-                _ => false,
-            }
-        };
-        self.records.iter().filter(is_misdated).any(|record| {
-            let mut own = self.histories.iter().filter(|it| it.span.cluster == record.cluster);
-            !own.all(|history| self.is_replaced(history, time))
-        })
-    }
-
-    /// The histories that a position may mean. A revision may mean any that was once the real one.
-    pub(super) fn view(&self, at: Position) -> View {
-        let time = time_of(at);
-        let continued = self.continued_history();
-        let restored = self.origin_at(time);
-        let restored = restored.filter(|_| continued.is_none_or(|it| time < it.span.first_seen));
-        let source = restored.and_then(|(_, point)| self.history_with(point.timeline));
-        let current = continued.or(source.filter(|_| self.continued.is_some()));
-        let is_meant = |history: &&Candidate| {
-            let is_rival = current.is_some_and(|current| {
-                current.span.first_seen <= time || current.span.first_seen <= history.span.last_seen
-            });
-            [current, source].contains(&Some(history))
-                || !(is_rival
-                    || self.is_start_of_other_time(history, at)
-                    || self.is_aside(history)
-                    || self.is_replaced(history, time))
-        };
-        let meant = self.histories.iter().filter(is_meant);
-        View { timelines: meant.flat_map(|it| it.timelines.iter().copied()).collect(), restored }
     }
 }

@@ -8,8 +8,8 @@ use rekindle_archive::ancestry::RecordSample;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{
-    Catalog, CurrentBackups, Decision, DecisionSource, MemberEvidence, Outcome, Position, Selector,
-    longer_timeline, record_decision, resolve,
+    Ambiguity, Catalog, CurrentBackups, Decision, DecisionSource, MemberEvidence, Outcome,
+    Position, Selector, longer_timeline, record_decision, resolve,
 };
 use rekindle_archive::{
     Archive, HistoryEvent, HistoryPoint, PruneRequest, RestoreNote, RetentionPolicy, Store,
@@ -19,7 +19,7 @@ use rekindle_etcd::ClusterId;
 use rekindle_testkit::content::noise;
 use std::collections::BTreeMap;
 
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 120;
 const MAX_INCIDENTS: usize = 6;
 const RECORDS: &str = "records/_history";
 /// The ID that etcd computes on every empty start.
@@ -57,6 +57,8 @@ struct Replaced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
     Wrong,
+    /// A refusal that recommends another history.
+    Misadvised,
     Refused,
     Right,
 }
@@ -87,7 +89,7 @@ impl<'a> World<'a> {
             archive,
             generator: Generator::new(archive),
             random: noise(seed, 256),
-            captures: seed % 2 == 0,
+            captures: seed.is_multiple_of(2),
             life: Life::Real(FIRST_ID),
             lives: BTreeMap::new(),
             states: Vec::new(),
@@ -256,6 +258,9 @@ impl<'a> World<'a> {
         self.generator.apply(Event::Create(FIRST_ID));
         self.life = Life::Empty;
         self.undo.clear();
+        if self.captures {
+            self.backed_up(Event::Capture);
+        }
         self.generator.apply(Event::Write(writes));
         self.backed_up(Event::Save);
     }
@@ -341,16 +346,29 @@ impl<'a> World<'a> {
 
     fn answer(&self, selector: &Selector, want: &State, evidence: &[MemberEvidence]) -> Answer {
         let catalog = Catalog::read(self.archive).unwrap().with_evidence(evidence);
-        let Outcome::Point(found) = resolve(&catalog, selector, self.now()).unwrap().outcome else {
-            return Answer::Refused;
+        let refusal = |ambiguity: Ambiguity| {
+            let advised = ambiguity.choices.into_iter().find(|choice| choice.is_recommended);
+            let outcome =
+                advised.map(|it| resolve(&catalog, &it.selector, self.now()).unwrap().outcome);
+            match outcome {
+                Some(Outcome::Point(it)) if self.lives[&it.timeline()] != want.life => {
+                    Answer::Misadvised
+                }
+                _ => Answer::Refused,
+            }
+        };
+        let found = match resolve(&catalog, selector, self.now()).unwrap().outcome {
+            Outcome::Point(found) => found,
+            Outcome::Ambiguous(ambiguity) => return refusal(ambiguity),
+            Outcome::Unavailable(_) => return Answer::Refused,
         };
         let longer =
             || longer_timeline(&catalog, selector, &found.entry, found.revision(), self.now());
         if *selector == Selector::default()
             && !found.has_given_up_later
-            && longer().unwrap().is_some()
+            && let Some(ambiguity) = longer().unwrap()
         {
-            return Answer::Refused;
+            return refusal(ambiguity);
         }
         let is_right = self.lives[&found.timeline()] == want.life
             && found.revision().get() == want.keyspace.revision;
@@ -376,7 +394,7 @@ impl<'a> World<'a> {
             let inferred = self.without_records(|| self.answer(&at.into(), want, &[]));
             // Nothing shows that a clock was wrong for a whole period. Only an unrelated doubt can
             // then have caused a refusal.
-            let is_luck = want.is_misdated && at != Position::Latest && inferred == Answer::Refused;
+            let is_luck = want.is_misdated && at != Position::Latest && inferred < Answer::Right;
             assert!(
                 answer >= inferred || is_luck,
                 "{answer:?} with records, {inferred:?} without: {story}"

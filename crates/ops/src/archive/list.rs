@@ -88,7 +88,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
     }));
     match catalog.records() {
         Ok(records) => {
-            log.rows.extend(records.valid.iter().map(|it| ("record", describe_record(it))))
+            log.rows.extend(records.valid.iter().map(|it| ("record", describe_record(it))));
         }
         Err(error) => context.warn(format!("cannot show the history records: {error}")),
     }

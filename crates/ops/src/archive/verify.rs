@@ -378,15 +378,20 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
                 "{} objects in the archive are missing or corrupt",
                 group_digits(count(FindingKind::Lost))
             );
-            Err(Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(
-                advice!(
-                    "repair the archive from a copy with ",
-                    suggest::repair_archive(),
+            let repair = advice!("repair the archive from a copy with ", suggest::repair_archive());
+            let mut lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
+            let remedy = match lost.all(Finding::is_name_or_record) {
+                true => repair.then(". Without a copy, do what each finding says"),
+                false => advice!(
+                    repair,
                     ", or run ",
                     suggest::save_base_backup(),
                     " to create a new restore point that does not depend on these objects"
                 ),
-            ))
+            };
+            Err(Failure::new(Code::BadData, message)
+                .of_kind(FailureKind::CorruptArchive)
+                .remedy(remedy))
         }
         Some(FindingKind::HashMismatch) => {
             let message = "HashKV mismatch: the hash that a member reported differs from the hash of the \

@@ -34,9 +34,11 @@ pub(super) fn of(
 /// Leaves a note about a restore where this host's next backup finds it. `spool` is the command's
 /// own.
 pub(super) fn leave(context: &Context, spool: Option<&Path>, note: &RestoreNote) {
-    let mut spools = host_spools(context, spool).into_iter();
+    // The restore of a snapshot may have nothing to do with an archive, and then needs no spool.
+    let needs_spool = note.source.is_some() || note.copy_of.is_some();
+    let mut spools = host_spools(context, spool.filter(|_| needs_spool)).into_iter();
     // Only the command's own spool is created. The others belong to agents that may not exist.
-    let own = spools.next();
+    let own = needs_spool.then(|| spools.next()).flatten();
     let mut results: Vec<_> =
         own.into_iter().chain(spools.filter(|it| it.is_dir())).map(|it| note.write(&it)).collect();
     results.sort_by_key(Result::is_err);

@@ -133,15 +133,15 @@ impl MemberData {
         is_new || (self.first_index > 1 && other.first_index > 1)
     }
 
-    /// Whether this member has started empty, as a cluster of its own. The log of a restored cluster
-    /// does not begin at index 1.
-    fn is_lone_founder(&self) -> bool {
-        self.voters.len() == 1 && self.first_index == 1
+    /// Whether this member's cluster began without data. The log of a restored cluster does not begin
+    /// at index 1.
+    fn has_started_empty(&self) -> bool {
+        self.first_index == 1
     }
 
-    /// Whether `original` may be the cluster that this lone founder belonged to.
+    /// Whether this member is alone, and `original` may be the cluster that it belonged to.
     fn has_left(&self, original: &Self) -> bool {
-        original.voters.len() > 1 && self.revision < original.revision
+        self.voters.len() == 1 && original.voters.len() > 1 && self.revision < original.revision
     }
 
     /// Whether `member` may be a voter according to this data.
@@ -236,7 +236,8 @@ pub(crate) fn choose_source(
     // may be a successor.
     let is_stray = |data: &MemberData| {
         let is_outdated = backup.is_some_and(|backup| data.revision_max() < backup.revision);
-        data.is_lone_founder() && (is_outdated || best.is_some_and(|(_, best)| data.has_left(best)))
+        data.has_started_empty()
+            && (is_outdated || best.is_some_and(|(_, best)| data.has_left(best)))
     };
     let rivals = hosts.iter().filter_map(intact_data).filter(|data| !is_stray(data));
     let clusters: BTreeSet<_> = rivals.map(|data| data.cluster).collect();
@@ -409,6 +410,15 @@ mod tests {
         let choose = |other| choose_source(&hosts([Some(other), Some(data()), None]), None);
         assert_eq!(choose(alone), Ok(RecoverySource::Host(1)));
         assert_eq!(choose(restored), Err(NoSource::SeveralClusters));
+    }
+
+    #[test]
+    fn members_that_restarted_empty_behind_the_backup_are_no_rivals() {
+        let empty = || Some(MemberData { revision: 2, last_entry: (2, 60), ..data() });
+        let restored = Some(MemberData { cluster: 2, first_index: 2, ..data() });
+        let hosts = hosts([empty(), empty(), restored]);
+        assert_eq!(choose_source(&hosts, backup(40)), Ok(RecoverySource::Host(2)));
+        assert_eq!(choose_source(&hosts, None), Err(NoSource::SeveralClusters));
     }
 
     #[test]

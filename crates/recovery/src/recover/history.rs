@@ -32,10 +32,14 @@ impl Recovery<'_> {
             replaced: reports.iter().filter_map(HostReport::evidence).collect(),
             ..self.decision(event, cluster)
         };
-        match backup.filter(|backup| backup.is_archive()) {
-            Some(backup) => history_records::record(self.context, &decision, &backup.restore),
-            None => self.record(&decision),
-        }
+        let Some(backup) = backup.filter(|backup| backup.is_archive()) else {
+            return self.record(&decision);
+        };
+        // Other hosts succeed the backup's members only if the user has declared those stopped.
+        let may_be_copy = !self.options.copy && self.options.lost.excluded.is_empty();
+        let hosts = reports.iter().filter(|_| may_be_copy && decision.source.is_none());
+        let urls: Vec<_> = hosts.flat_map(|report| report.peer_urls.clone()).collect();
+        history_records::record_at(self.context, &decision, &backup.restore, &urls);
     }
 
     /// Records that the cluster was kept, if one of the hosts at the indexes `lost` had other data.

@@ -100,7 +100,8 @@ fn cluster_is_not_serving(it: &Proposal<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let Some(revision) = it.survey.serving.clone()? else { return Ok(()) };
-    if let Some(backup) = it.survey.backup().filter(|backup| backup.revision > revision) {
+    let own_backup = it.survey.backup().filter(|_| !it.recovery.options.copy);
+    if let Some(backup) = own_backup.filter(|backup| backup.revision > revision) {
         return Err(it.recovery.outdated_cluster_failure(revision, "the backup", backup.revision));
     }
     let failure =

@@ -203,6 +203,9 @@ impl RecoveryPlanText<'_> {
         let mut text = "All members will be restored from the backup.\n".to_owned();
         text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
         if self.is_copy {
+            if self.reports.iter().any(|it| it.runs || it.data.is_some()) {
+                text += "  none of the hosts' own data is kept in the cluster. It will be moved aside\n";
+            }
             return text
                 + "  the restored cluster is a copy. The original cluster will not be changed\n";
         }

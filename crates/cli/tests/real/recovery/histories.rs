@@ -78,6 +78,39 @@ fn the_choice_after_an_empty_start_is_made_once() {
     scene.has(9);
 }
 
+/// The second empty start continues the timeline of the first.
+#[test]
+fn a_second_empty_start_is_reported_and_recovered() {
+    let scene = Scene::new(1);
+    scene.fill(0, 8);
+    scene.save();
+    for keys in [8, 9] {
+        start_empty(&scene);
+        scene.save();
+        let report = exits(10, rekindle(["doctor", "--config", &scene.path("m0.yaml")])).all();
+        let command = advised(&report, "rekindle recover");
+        done(pasted(&format!("{command} --yes"), scene.path("").as_ref()));
+        scene.has(keys);
+        scene.fill(keys, keys + 1);
+        scene.save();
+    }
+    assert_eq!(keys_at(&scene.path("archive"), "latest"), 10);
+}
+
+#[test]
+fn members_that_started_empty_are_no_rivals_of_a_surviving_disk() {
+    let (scene, _) = recovered_after_empty_start(3);
+    scene.fill(9, 10);
+    scene.hosts.wait_until_they_serve();
+    scene.hosts.host(2).end();
+    scene.hosts.iter().take(2).for_each(Host::lose);
+    let initial: Vec<_> = scene.hosts.iter().map(Host::initial).collect();
+    scene.hosts.iter().take(2).for_each(|host| host.begin_as(&initial.join(","), "new"));
+    scene.hosts.wait_until_serving(&["m0", "m1"]);
+    done(recover(&scene, &["--all-members", ANYWAY]));
+    scene.has(10);
+}
+
 #[test]
 fn the_disks_tell_the_history_without_a_record() {
     let (scene, _) = recovered_after_empty_start(3);
@@ -161,7 +194,7 @@ fn a_recovery_succeeds_without_its_record() {
     scene.fill(0, 4);
     scene.save();
     let (archive, blocker) = (scene.path("archive"), scene.path("archive/records"));
-    std::os::unix::fs::symlink("/nonexistent", &blocker).unwrap();
+    std::os::unix::fs::symlink(scene.path("unmounted/records"), &blocker).unwrap();
     let printed = exits(0, recover(&scene, &[&scene.path("archive@3"), ANYWAY])).all();
     assert!(printed.contains("cannot write a history record"), "{printed}");
     scene.has(2);
@@ -224,6 +257,28 @@ fn a_copy_is_no_successor() {
     done(recover(&production, &[]));
     production.has(5);
     staging.has(15);
+}
+
+#[test]
+fn other_hosts_give_nothing_up_if_the_flag_is_forgotten() {
+    let (production, staging) = (Scene::new(1), Scene::new(1));
+    production.fill(0, 5);
+    production.save();
+    let archive = production.path("archive");
+    let older = format!("{archive}@4");
+    for was_copy in [false, true] {
+        if was_copy {
+            done(copy_to(&staging, &older));
+        }
+        // The host's own data is ahead of the backup, so its member list counts.
+        staging.fill(100, 120);
+        staging.hosts.host(0).end();
+        done(staging.recover(&[&older]));
+        if was_copy {
+            save_on_host(&staging, &archive);
+        }
+        assert_eq!(keys_at(&archive, "latest"), 5);
+    }
 }
 
 #[test]
@@ -292,13 +347,14 @@ fn verify_copy_and_repair_cover_records_and_names() {
         save.args(scene.reaching());
         save
     };
+    scene.fill(9, 10);
     let saved = done(save().args(["--name", "before", "-w=json"]));
     let named: Value = serde_json::from_str(&saved).unwrap();
     let named = format!("{archive}/{}", named["object"].as_str().unwrap());
-    scene.fill(9, 10);
+    scene.fill(10, 11);
     done(save());
     done(rekindle(["archive", "copy", &archive, &copy]));
-    assert_eq!(keys_at(&copy, "latest"), 10);
+    assert_eq!(keys_at(&copy, "latest"), 11);
 
     let name = scene.path("archive/names/before.json");
     let records = fs::read_dir(scene.path("archive/records/_history")).unwrap();
@@ -315,14 +371,15 @@ fn verify_copy_and_repair_cover_records_and_names() {
     let prune = || rekindle(["archive", "prune", &archive, "--keep-last=1", "--dry-run"]);
     for (damage, stops_prune) in damages {
         damage();
-        failed(3, rekindle(["archive", "verify", &archive, "--level=listed"]));
+        let refusal = failed(3, rekindle(["archive", "verify", &archive, "--level=listed"]));
+        assert_eq!(refusal.contains("--full"), !fs::exists(&named).unwrap(), "{refusal}");
         let pruned = exits(if stops_prune { 3 } else { 0 }, prune()).all();
         assert_eq!(pruned.contains("remove-name"), stops_prune, "{pruned}");
         done(rekindle(["archive", "repair", &archive, "--from", &copy, "--yes"]));
         done(rekindle(["archive", "verify", &archive]));
-        assert_eq!((keys_at(&archive, "before"), keys_at(&archive, "latest")), (9, 10));
+        assert_eq!((keys_at(&archive, "before"), keys_at(&archive, "latest")), (10, 11));
     }
     lose_records(&scene);
     done(rekindle(["archive", "repair", &archive, "--from", &copy]));
-    assert_eq!(keys_at(&archive, "latest"), 10);
+    assert_eq!(keys_at(&archive, "latest"), 11);
 }

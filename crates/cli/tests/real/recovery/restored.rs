@@ -34,7 +34,7 @@ fn follows_two_recoveries_and_recommends_the_last_after_etcd_is_emptied() {
     scene.fill(0, 20);
     scene.save();
     recover(13);
-    assert_eq!(status(&archive), (21, 20));
+    assert_eq!(status(&archive), (13, 12));
     assert_eq!(findings(&scene), ["NewCluster"]);
     // Unlike the original cluster at these revisions, this one creates no keys.
     scene.fill(0, 3);
@@ -56,8 +56,8 @@ fn follows_two_recoveries_and_recommends_the_last_after_etcd_is_emptied() {
     let refusal = told(&output);
     assert_eq!(output.status.code(), Some(4), "{refusal}");
     let listed: Vec<_> = refusal.lines().filter(|line| line.contains(", last revision ")).collect();
-    assert_eq!(listed.len(), 4, "{refusal}");
-    for (line, (revision, keys)) in listed.iter().zip([(21, 20), (16, 12), (15, 12), (1, 0)]) {
+    assert_eq!(listed.len(), 2, "the recoveries gave up the others: {refusal}");
+    for (line, (revision, keys)) in listed.iter().zip([(15, 12), (1, 0)]) {
         // Like etcdutl, `status` reports revision 0 for a database without records.
         let (selected, counted) = status(line.split_whitespace().next().unwrap());
         assert_eq!((selected.max(1), counted), (revision, keys));
