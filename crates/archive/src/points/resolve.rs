@@ -109,7 +109,7 @@ fn resolve_narrowed(
     Ok(Resolution { outcome: Outcome::Point(point), notes })
 }
 
-/// The restore point that the backups of the catalogue `whole` suggest, if it lies in its `part`.
+/// The restore point that the backups of the catalogue `whole` suggest, if its `part` has it.
 fn infer_within(
     whole: &Catalog<'_>,
     part: &Catalog<'_>,

@@ -162,6 +162,8 @@ impl MemberData {
 pub(crate) struct BackupFacts {
     /// Revision of the restore point.
     pub revision: i64,
+    /// The ID of its cluster, if the backup has one.
+    pub cluster: Option<u64>,
     /// Whether the user selected this exact point.
     pub is_explicit: bool,
 }
@@ -235,9 +237,12 @@ pub(crate) fn choose_source(
     // Without a quorum, the correct cluster is unknown. The other one may have restarted empty, or
     // may be a successor.
     let is_stray = |data: &MemberData| {
-        let is_outdated = backup.is_some_and(|backup| data.revision_max() < backup.revision);
+        let is_outdated = |backup: BackupFacts| {
+            let is_other = backup.cluster.is_some_and(|cluster| cluster != data.cluster);
+            (is_other || data.voters.len() == 1) && data.revision_max() < backup.revision
+        };
         data.has_started_empty()
-            && (is_outdated || best.is_some_and(|(_, best)| data.has_left(best)))
+            && (backup.is_some_and(is_outdated) || best.is_some_and(|(_, it)| data.has_left(it)))
     };
     let rivals = hosts.iter().filter_map(intact_data).filter(|data| !is_stray(data));
     let clusters: BTreeSet<_> = rivals.map(|data| data.cluster).collect();
@@ -343,7 +348,7 @@ mod tests {
     }
 
     fn backup(revision: i64) -> Option<BackupFacts> {
-        Some(BackupFacts { revision, is_explicit: false })
+        Some(BackupFacts { revision, cluster: None, is_explicit: false })
     }
 
     fn hosts(data: [Option<MemberData>; 3]) -> Vec<HostFacts> {
@@ -417,8 +422,10 @@ mod tests {
         let empty = || Some(MemberData { revision: 2, last_entry: (2, 60), ..data() });
         let restored = Some(MemberData { cluster: 2, first_index: 2, ..data() });
         let hosts = hosts([empty(), empty(), restored]);
-        assert_eq!(choose_source(&hosts, backup(40)), Ok(RecoverySource::Host(2)));
-        assert_eq!(choose_source(&hosts, None), Err(NoSource::SeveralClusters));
+        let of = |id| backup(40).map(|backup| BackupFacts { cluster: Some(id), ..backup });
+        assert_eq!(choose_source(&hosts, of(2)), Ok(RecoverySource::Host(2)));
+        // The restore may have been rolled back.
+        assert_eq!(choose_source(&hosts, of(1)), Err(NoSource::SeveralClusters));
     }
 
     #[test]
@@ -573,7 +580,7 @@ mod tests {
 
     #[test]
     fn explicit_restore_point_takes_precedence() {
-        let named = Some(BackupFacts { revision: 3, is_explicit: true });
+        let named = Some(BackupFacts { revision: 3, cluster: None, is_explicit: true });
         let all = hosts([Some(data()), Some(data()), Some(data())]);
         assert_eq!(choose_source(&all, named), Ok(RecoverySource::BackupFacts));
     }

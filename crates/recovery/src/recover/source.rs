@@ -28,6 +28,8 @@ use tempfile::TempPath;
 pub(super) struct RecoveryBackup {
     pub name: String,
     pub revision: i64,
+    /// The cluster ID. Only an archive has one.
+    cluster: Option<u64>,
     /// The highest revision known to the source's archive, or the source's own revision.
     pub highest_revision: i64,
     /// Whether the user selected this exact source, so that it takes precedence over the hosts'
@@ -170,6 +172,7 @@ impl RecoveryBackup {
             return Ok(Self {
                 name: format!("{location}@{revision} of {}", format_time(time)),
                 revision,
+                cluster: Some(base.entry.cluster().0),
                 highest_revision: base.archive.highest_revision()?.get(),
                 is_explicit: names_point(context, options)?,
                 is_salvaged: false,
@@ -274,6 +277,7 @@ impl RecoveryBackup {
         Self {
             name,
             revision,
+            cluster: None,
             highest_revision: revision,
             is_explicit: false,
             is_salvaged: false,
@@ -290,6 +294,7 @@ impl RecoveryBackup {
     }
 
     pub(super) fn facts(&self) -> recover::BackupFacts {
-        recover::BackupFacts { revision: self.revision, is_explicit: self.is_explicit }
+        let Self { revision, cluster, is_explicit, .. } = *self;
+        recover::BackupFacts { revision, cluster, is_explicit }
     }
 }
