@@ -160,7 +160,8 @@ pub(crate) fn distribution_remedy(finding: &Finding) -> Option<Remedy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::{Corruption, DataDirFacts, check_data_dir};
+    use crate::doctor::checks::{DataDirFacts, check_data_dir};
+    use crate::member::Corruption;
 
     #[test]
     fn a_local_etcd_belongs_only_to_its_own_cluster() {

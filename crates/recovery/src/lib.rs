@@ -1,12 +1,12 @@
 //! Diagnoses an etcd cluster and recovers it.
 //!
-//! - [`health`] queries and evaluates the members, [`doctor`] finds problems on a host, and
+//! - [`health`] queries and evaluates the members, and
 //!   [`plan`] decides what to do. [`host`] stops and starts this host's etcd.
 //! - [`member`] has the steps that run on one host.
-//! - [`recover`], [`replace`] and [`reconfigure`] execute the plans. [`participant`] does so
+//! - [`recover`], [`replace`] and [`reconfigure`] execute the plans. [`auto_recovery`] does so
 //!   automatically, together with the other hosts.
 //! - [`volume_restore`] has the tasks of the operator's restore Jobs.
-//! - [`check`], [`diagnose`] and [`runbook`] report and change nothing.
+//! - [`check`], [`doctor`] and [`runbook`] report and change nothing.
 
 // The other modules use its macro, so it comes first.
 #[macro_use]
@@ -14,16 +14,14 @@ mod remedy;
 
 pub(crate) mod acceptance;
 pub(crate) mod advice;
+pub mod auto_recovery;
 pub mod check;
 pub(crate) mod deployment;
-pub mod diagnose;
 pub mod doctor;
 pub mod health;
 pub(crate) mod health_report;
 pub mod host;
 pub mod member;
-pub(crate) mod next_action;
-pub mod participant;
 pub mod plan;
 pub mod reconfigure;
 pub mod recover;

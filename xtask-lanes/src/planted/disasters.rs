@@ -51,7 +51,7 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "doctor names no recovery command for an outage",
-        file: "crates/recovery/src/doctor/verdict.rs",
+        file: "crates/recovery/src/doctor/checks/verdict.rs",
         right: "remedy![doubt, recover_cluster()]",
         wrong: "remedy![doubt, finding.remedy.clone(), recover_cluster()]",
         tests: &["--with=voters=3", "--with=Crashed", "--with=Intact", "--without=Restarts"],
@@ -59,8 +59,8 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "automatic recovery does not follow a manual recovery",
         file: FINISH,
-        right: "        participant::adopt_or_warn(self.context, &self.options.connect);\n",
-        wrong: "        if hosts.is_empty() {\n            participant::adopt_or_warn(self.context, &self.options.connect);\n        }\n",
+        right: "        auto_recovery::adopt_or_warn(self.context, &self.options.connect);\n",
+        wrong: "        if hosts.is_empty() {\n            auto_recovery::adopt_or_warn(self.context, &self.options.connect);\n        }\n",
         tests: &["--with=Automatic", "--with=GoesBack"],
     },
     Bug {

@@ -9,7 +9,7 @@ use rekindle_archive::Store;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_protocol::jobs::JobOutput;
-use rekindle_recovery::diagnose::{DoctorOptions, diagnose};
+use rekindle_recovery::doctor::{DoctorOptions, diagnose};
 
 /// Diagnose problems with the cluster, this host's member, certificates and backups
 ///

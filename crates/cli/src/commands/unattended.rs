@@ -5,7 +5,7 @@ use rekindle_ops::access::key_files::create_signing_key;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
-use rekindle_recovery::participant::{adopt, participate};
+use rekindle_recovery::auto_recovery::{adopt, participate};
 use std::path::PathBuf;
 
 /// Run this host's part of automatic recovery (started by the agent)

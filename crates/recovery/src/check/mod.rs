@@ -1,5 +1,6 @@
 //! Checks a cluster's health, once or repeatedly.
 
+mod next_step;
 mod recorded_hashes;
 
 use crate::advice::{Advisor, UnknownIdentity, finding_failure};
@@ -10,7 +11,7 @@ use crate::health::{
 use crate::health_report::{health_highlights, health_json, health_text, member_prefix};
 use crate::member::MemberOptions;
 use crate::remedy::{Action, Host};
-use crate::{deployment, next_action, participant};
+use crate::{auto_recovery, deployment};
 use clap::Args;
 use rekindle_client::Client;
 use rekindle_config::parse_duration;
@@ -170,7 +171,7 @@ fn build_report(
     let mut text = health_text(observed, health, &findings, history);
     let mut json = health_json(observed, health, findings, history);
     if let Some(history) = history {
-        let next = next_action::recommend(
+        let next = next_step::recommend(
             context,
             &options.connect,
             observed,
@@ -180,10 +181,10 @@ fn build_report(
         );
         let next = if is_owned { next.left_to_distribution() } else { next };
         let next = next.report(&advisor, health);
-        text += &next_action::text(&next);
+        text += &next_step::text(&next);
         json.next = Some(next);
     }
-    if let Some(standing) = participant::read_status(context) {
+    if let Some(standing) = auto_recovery::read_status(context) {
         text += &format_recovery_status(&standing);
         json.unattended = Some(standing);
     }

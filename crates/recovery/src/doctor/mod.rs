@@ -1,17 +1,397 @@
-//! Diagnoses problems on a member's host that etcd itself does not report. Each finding has its
-//! evidence and a remedy. Pure.
+//! Diagnoses the cluster, this host's member and the backups.
 
 mod backups;
-mod certificates;
-mod corruption;
-mod host;
-mod verdict;
+pub(crate) mod checks;
+mod local_member;
+mod other_hosts;
+mod report;
+mod stopped_member;
 
-pub(crate) use backups::{ArchiveFacts, check_archive, check_snapshot, check_without_snapshot};
-pub(crate) use certificates::{KeyPair, check_key_pair};
-pub(crate) use corruption::Corruption;
-pub(crate) use host::{
-    DataDirFacts, FlagSource, MUST_MATCH_FLAGS, REPLACE_FENCE_PREFIX, check_data_dir,
-    check_disk_latency, check_flag_sources, check_fragmentation, check_stray_manifests,
+use crate::advice::{Advisor, Topic, UnknownIdentity};
+use crate::deployment::{distribution_remedy, named_endpoints, owner, related_etcd};
+use crate::health::{
+    Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe,
+    observe_with,
 };
-pub(crate) use verdict::{Verdict, conclude};
+use crate::member::{LocalMember, MemberOptions, data_dir, evidence, recorded_peers};
+use crate::remedy::Action;
+use crate::replace::peers::with_other_members;
+use crate::runbook::default_procedure_values;
+use checks::{Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude};
+use clap::Args;
+use jiff::Timestamp;
+use rekindle_archive::Store;
+use rekindle_client::Client;
+use rekindle_config::parse_duration;
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::access::discovery::cached_members;
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::manifest::stray_manifests;
+use rekindle_ops::local_etcd::procedure::Procedure;
+use rekindle_ops::local_etcd::{LocalEtcd, Selector, Supervisor, moved_manifest};
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
+use rekindle_ops::preflight::{UnusableFiles, find_unusable_files};
+use rekindle_os::advice::Advice;
+use rekindle_os::text::escape_controls;
+pub use report::Diagnosis;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Findings after which one member or the whole cluster may have to be recovered.
+const RECOVERY_FINDINGS: [FindingKind; 10] = [
+    FindingKind::Connection,
+    FindingKind::Corrupt,
+    FindingKind::Damaged,
+    FindingKind::FilesGone,
+    FindingKind::KnowsMore,
+    FindingKind::NoData,
+    FindingKind::NoQuorum,
+    FindingKind::OtherCluster,
+    FindingKind::Removed,
+    FindingKind::Unreached,
+];
+
+/// The options of [`diagnose`].
+#[derive(Clone, Debug, Args)]
+pub struct DoctorOptions {
+    /// Timeout for the responses of all members
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
+    pub timeout: Duration,
+    /// This host's member.
+    #[command(flatten)]
+    pub member: MemberOptions,
+    /// Keys for an encrypted backup.
+    #[command(flatten)]
+    pub keys: ReadKeyOptions,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connect: ConnectOptions,
+    /// File and revision of the agent's last snapshot. It reveals lost data if there is no archive.
+    #[arg(skip)]
+    pub last_snapshot: Option<(String, i64)>,
+}
+
+/// Returns when the archive in a store was last verified for the named cluster. The caller supplies
+/// it, because the job records belong to the agent.
+pub type LastVerified<'a> = &'a dyn Fn(&Store, &str) -> Option<Timestamp>;
+
+/// What the checks have found, before the remedies are completed.
+#[derive(Debug, Default)]
+struct Examination {
+    findings: Vec<Finding>,
+    /// This host's etcd, if it belongs to the cluster.
+    etcd: Option<LocalEtcd>,
+    /// This host's member, if its settings were found.
+    local: Option<LocalMember>,
+    /// The flags that describe this host's member, completed from its data if necessary.
+    member: MemberOptions,
+    /// The values of `local` and `member` that could not be found.
+    unknown: UnknownIdentity,
+    /// Where an administrator has moved etcd's manifest to stop it.
+    moved_manifest: Option<PathBuf>,
+    /// What was not checked, and why.
+    notes: Vec<String>,
+}
+
+/// Looks for problems with the cluster, this host's member, its certificates and the backups.
+///
+/// # Errors
+/// The etcd that a flag selects cannot be read, or the user interrupts.
+pub fn diagnose(
+    context: &Context,
+    options: &DoctorOptions,
+    last_verified: LastVerified<'_>,
+) -> Result<Diagnosis, Failure> {
+    let calls = context.calls()?;
+    let now = Timestamp::now();
+    let moved = find_moved_manifest(context, options);
+    let mut examined = options.clone();
+    examined.connect.from_manifest = moved.clone().or(examined.connect.from_manifest);
+    let examine = |client: Result<&Client, &Failure>| {
+        examine(context, &calls, &examined, moved.as_deref(), client, now)
+    };
+    let mut client = connect(context, &examined.connect).map(|connection| connection.client);
+    let (mut examination, mut observed) = examine(client.as_ref())?;
+    // The advice for a stopped member depends on the others, but the only known endpoint may be
+    // its own.
+    if let (Ok(given), Some(local)) = (&client, &examination.local)
+        && observed.is_unreachable()
+        && !data_dir::is_running(&local.paths).unwrap_or(false)
+    {
+        let search = with_other_members(context, local, given.disconnected());
+        if let Ok(found) = calls.wait(async { Ok::<_, Failure>(search.await) })? {
+            (examination, observed) = examine(Ok(&found))?;
+            client = Ok(found);
+        }
+    }
+    let present_revision = || {
+        let observed = observe(client.as_ref().ok()?, options.timeout);
+        calls.wait(async { Ok::<_, Failure>(observed.await) }).ok()?.revision()
+    };
+    let findings = &mut examination.findings;
+    let disk = examination.local.as_ref().and_then(|LocalMember { paths, .. }| {
+        evidence::of_data_dir(&paths.data_dir, Some(&data_dir::wal_directory(paths)))
+    });
+    findings.extend(backups::check_backups(
+        &context.with_evidence(evidence::with_running(disk, &observed)),
+        &observed,
+        now,
+        &options.keys,
+        last_verified,
+        &present_revision,
+    ));
+    if let Some(((file, saved), revision)) = options.last_snapshot.as_ref().zip(observed.revision())
+    {
+        findings.extend(checks::check_snapshot(file, *saved, revision));
+    }
+    if options.last_snapshot.is_none() {
+        findings.extend(checks::check_without_snapshot(context.cluster()));
+    }
+    let procedure = owner(context, &options.connect, examination.etcd.as_ref());
+    if procedure.is_none() {
+        findings.extend(other_hosts::check_other_hosts(context, options, &observed));
+    }
+    // Corrupt data is the cause of the other findings.
+    findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
+    examination.check_agent_files(context);
+    Ok(examination.advise(context, options, &observed, procedure))
+}
+
+/// The manifest that an administrator has moved aside to stop etcd, if it describes the cluster.
+fn find_moved_manifest(context: &Context, options: &DoctorOptions) -> Option<PathBuf> {
+    let DoctorOptions { connect, member, .. } = options;
+    let names_manifest = connect.from_manifest.is_some()
+        || context.cluster().is_some_and(|cluster| cluster.manifest.is_some());
+    // Endpoints may belong to another cluster.
+    if named_endpoints(context, connect).is_some() && !names_manifest {
+        return None;
+    }
+    moved_manifest(context, Selector { unit: member.unit.as_deref(), ..connect.selector() })
+}
+
+/// Checks the cluster and this host.
+fn examine(
+    context: &Context,
+    calls: &CallRunner,
+    options: &DoctorOptions,
+    moved_manifest: Option<&Path>,
+    client: Result<&Client, &Failure>,
+    now: Timestamp,
+) -> Result<(Examination, ObservedCluster), Failure> {
+    let (observed, mut findings) = match client {
+        Ok(client) => {
+            let cached = cached_members(context);
+            let observation = observe_with(client, &cached, options.timeout, None);
+            let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
+            observed.add_local_quota(context, &options.connect);
+            let findings = evaluate(&observed).findings;
+            (observed, findings)
+        }
+        Err(failure) => {
+            (ObservedCluster::default(), vec![connection_finding(failure.message.clone())])
+        }
+    };
+    for member in &observed.members {
+        findings.extend(
+            member.status().and_then(|status| check_fragmentation(&member.label(), status)),
+        );
+    }
+    let mut examination = Examination {
+        findings,
+        member: options.member.clone(),
+        moved_manifest: moved_manifest.map(Path::to_owned),
+        ..Examination::default()
+    };
+    examination.check_this_host(context, options, &observed, now)?;
+    Ok((examination, observed))
+}
+
+fn connection_finding(what: String) -> Finding {
+    let remedy = "check --endpoints, --cacert, --cert and --key";
+    Finding::new(FindingKind::Connection, what, remedy)
+}
+
+fn not_checked_note(failure: &Failure) -> String {
+    failure_note("this host's member was not checked", failure)
+}
+
+fn failure_note(consequence: &str, failure: &Failure) -> String {
+    let remedy = failure.remedy.as_ref().map(|remedy| format!("\n   what to do: {remedy}"));
+    let (why, remedy) = (escape_controls(&failure.message), remedy.unwrap_or_default());
+    format!("{consequence}: {why}{remedy}")
+}
+
+impl Examination {
+    /// Finds this host's etcd, and checks its manifest, data, flags, disk and certificates.
+    fn check_this_host(
+        &mut self,
+        context: &Context,
+        options: &DoctorOptions,
+        observed: &ObservedCluster,
+        now: Timestamp,
+    ) -> Result<(), Failure> {
+        let DoctorOptions { member, connect, .. } = options;
+        let is_described = member.data_dir.is_some()
+            || context.cluster().is_some_and(|cluster| cluster.member.is_some());
+        let peer_urls = observed.members.iter().flat_map(|member| &member.peer_urls);
+        match related_etcd(context, connect, member.unit.as_deref(), peer_urls) {
+            Ok(etcd) => self.etcd = etcd,
+            Err(failure) if connect.from_manifest.is_some() || connect.local_etcd.is_some() => {
+                return Err(failure);
+            }
+            Err(_) if is_described => {}
+            Err(failure) => {
+                self.notes.push(not_checked_note(&failure));
+                return Ok(());
+            }
+        }
+        let etcd =
+            self.etcd.as_ref().filter(|etcd| !matches!(etcd.supervisor, Supervisor::External));
+        if etcd.is_none() && !is_described {
+            let why = match (&self.etcd, named_endpoints(context, connect)) {
+                (Some(_), _) => "etcd runs on other hosts",
+                (None, Some(_)) => "no member of this cluster was found on this host",
+                (None, None) => "no etcd member was found on this host",
+            };
+            self.notes.push(format!(
+                "{why}, so no member's data, flags and disk were checked. To check them, run \
+                 `rekindle doctor` on a member's host, with --local-etcd if necessary."
+            ));
+            return Ok(());
+        }
+        if let Some(Supervisor::StaticPod { manifest }) = etcd.map(|etcd| &etcd.supervisor)
+            && self.moved_manifest.is_none()
+        {
+            self.findings.extend(check_stray_manifests(&stray_manifests(manifest)));
+        }
+        let mut local = member.resolve_paths(context, connect);
+        if local.is_err()
+            && let Some((identified, unknown)) = stopped_member::identify(member, observed)
+        {
+            local = identified.resolve_paths(context, connect);
+            self.member = identified;
+            self.unknown = unknown;
+        }
+        // Flags may describe another member on this host than the one that the search found.
+        let etcd = match &local {
+            Ok(local) => {
+                local.etcd.as_ref().or(etcd.filter(|etcd| etcd.flag("name") == Some(&local.name)))
+            }
+            Err(_) => etcd,
+        };
+        for pair in local_member::key_pairs(etcd, local.as_ref().ok()) {
+            self.findings.extend(check_key_pair(&pair, now));
+        }
+        let checked = local.as_ref().map_err(Failure::clone);
+        match checked.and_then(|local| local_member::check_host(local, observed, etcd)) {
+            Ok(findings) => self.findings.extend(findings),
+            Err(failure) => self.notes.push(not_checked_note(&failure)),
+        }
+        self.local = local.ok();
+        Ok(())
+    }
+
+    /// Whether the member's data proves that its cluster has no other member.
+    fn is_only_member(&self) -> bool {
+        self.local.as_ref().is_some_and(|LocalMember { paths, peer_urls, .. }| {
+            let recorded = recorded_peers::read(&paths.data_dir, &data_dir::wal_directory(paths));
+            !recorded.is_empty() && recorded.iter().all(|url| peer_urls.contains(url))
+        })
+    }
+
+    /// Reaches the verdict and completes the remedies. If a distribution owns etcd, puts its
+    /// procedure in place of Rekindle's recovery commands.
+    fn advise(
+        mut self,
+        context: &Context,
+        options: &DoctorOptions,
+        observed: &ObservedCluster,
+        procedure: Option<&Procedure>,
+    ) -> Diagnosis {
+        let is_only_member = observed.is_unreachable() && self.is_only_member();
+        let Verdict { summary, cause } = conclude(&mut self.findings, observed, is_only_member);
+        let snapshot = options.last_snapshot.as_ref().map(|(file, _)| &**file);
+        let advisor = Advisor {
+            context,
+            connect: &options.connect,
+            observed,
+            etcd: self.etcd.as_ref(),
+            local: self.local.as_ref(),
+            member: &self.member,
+            unknown: self.unknown,
+            keys: &options.keys,
+            snapshot: snapshot.filter(|file| file.contains("://") || Path::new(file).exists()),
+            moved_manifest: self.moved_manifest.as_deref(),
+        };
+        let is_owned = procedure.is_some();
+        let repairs =
+            cause.iter().flat_map(|cause| cause.remedy.actions()).any(Action::starts_member);
+        if repairs
+            && !is_owned
+            && self.local.is_some()
+            && self.moved_manifest.is_none()
+            && let Err(failure) = self.member.resolve(context, &options.connect, "recover")
+        {
+            self.notes.push(failure_note("the suggested command is incomplete", &failure));
+        }
+        Diagnosis {
+            verdict: summary,
+            next_step: cause.map(|cause| self.next_step(&advisor, &cause, is_owned)),
+            findings: advisor.report(&self.findings, is_owned),
+            procedure: procedure.map(|procedure| self.procedure_text(&advisor, procedure)),
+            etcd: self.etcd,
+            notes: self.notes,
+        }
+    }
+
+    /// The remedy for `cause`, cut after its first command.
+    fn next_step(&self, advisor: &Advisor<'_>, cause: &Finding, is_owned: bool) -> Advice {
+        let replacement = distribution_remedy(cause).filter(|_| is_owned);
+        let remedy = replacement.as_ref().unwrap_or(&cause.remedy);
+        let topic = advisor.topic(cause, &self.findings);
+        match remedy.first_step() {
+            Some(first) => {
+                advisor.advise(&first, topic).then(format!(" (details under {})", cause.kind))
+            }
+            None => advisor.advise(remedy, topic),
+        }
+    }
+
+    /// Adds a finding if the agent's user cannot use its files.
+    fn check_agent_files(&mut self, context: &Context) {
+        let Some((config, path)) = context.config() else { return };
+        match find_unusable_files(config, path) {
+            Ok(None) => {}
+            Ok(Some(UnusableFiles { message, remedy })) => {
+                let finding = Finding::new(FindingKind::AgentFiles, message, remedy);
+                let at = self.findings.partition_point(|other| other.severity == Severity::Urgent);
+                self.findings.insert(at, finding);
+            }
+            Err(failure) => self.notes.push(failure.message),
+        }
+    }
+
+    fn procedure_text(&self, advisor: &Advisor<'_>, procedure: &Procedure) -> String {
+        let Advisor { context, observed, etcd, snapshot, .. } = *advisor;
+        let name = procedure.name;
+        let runbook = advisor.command(Action::Runbook, Topic::default());
+        let mut text =
+            format!("{name} manages this etcd. `{runbook}` prints its recovery procedure.\n");
+        if self.findings.iter().any(|finding| RECOVERY_FINDINGS.contains(&finding.kind)) {
+            let status = observed.members.iter().find_map(|member| member.status());
+            let version = status.map(|status| &*status.version);
+            let values = default_procedure_values(context, snapshot, etcd, version);
+            text += "\nIf one member is lost, and the others have a quorum:\n\n";
+            text += &procedure.replace_steps(&values);
+            if !observed.members.iter().any(ObservedMember::is_serving) {
+                text += "If the quorum cannot be regained, restore a backup. The export \
+                     accepts ARCHIVE@POINT, where POINT is `latest`, a revision or a time, and any \
+                     snapshot or stopped member's data directory:\n\n";
+                text += &procedure.restore_steps(&values);
+            }
+        }
+        text
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::raft_log::RaftLog;
 use super::voters::VoterSets;
-use crate::doctor::Corruption;
+use crate::member::Corruption;
 use crate::plan::recover::{MemberData, Voter};
 use crate::plan::replace::DataDirState;
 use rekindle_datadir::{Disk, Place, RealDisk, fence_at};

@@ -297,7 +297,8 @@ pub fn run_step(
             let (since, allow_running) = (since.and_then(Revision::new), *allow_running);
             let mut report = inspect_host(&local, InspectOptions { id, since, allow_running })?;
             let connect = &local.connect_options(context, connect);
-            report.asked = report.runs.then(|| query_availability(context, connect)).transpose()?;
+            report.availability =
+                report.is_running.then(|| query_availability(context, connect)).transpose()?;
             report.has_journal = Journals::find(context).has_undelivered();
             print_reply(context, &report)
         }

@@ -1,8 +1,10 @@
 //! This host's etcd member: its data directory, and how to start and stop it.
 
 pub(crate) mod addresses;
+mod corruption;
 pub mod data_dir;
 pub(crate) mod evidence;
+mod flag_sources;
 pub mod framing;
 mod host_step;
 mod obstacles;
@@ -18,7 +20,9 @@ pub mod steps;
 mod voters;
 pub mod wal_replay;
 
+pub(crate) use corruption::Corruption;
 pub use data_dir::{MemberDataReport, NewerKeyCounts, ReplayReport};
+pub(crate) use flag_sources::{FlagSource, MUST_MATCH_FLAGS, check_flag_sources};
 pub use host_step::{HostStep, StepRestore, run_step};
 pub use obstacles::Obstacle;
 pub use report::{Availability, HostReport};
@@ -27,7 +31,6 @@ pub use steps::{StagedSummary, StateAfterUndo};
 pub(crate) use voters::{VoterSets, VotersAt};
 pub use wal_replay::ReplayedDatabase;
 
-use crate::doctor::{FlagSource, check_flag_sources};
 use crate::host::{Flags, HostError, ServiceManager};
 use clap::Args;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
@@ -44,6 +47,8 @@ use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+/// Prefix of the fence IDs that `rekindle replace` creates.
+pub(crate) const REPLACE_FENCE_PREFIX: &str = "replace-";
 /// Timeout for etcd to exit after a stop request.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the peer URLs to stop accepting connections after a stop request.

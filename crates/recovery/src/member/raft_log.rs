@@ -1,6 +1,6 @@
 //! Checks whether a stopped member's WAL and raft snapshots continue its database.
 
-use crate::doctor::Corruption;
+use crate::member::Corruption;
 use rekindle_etcd::RaftIndex;
 use rekindle_ops::error::Failure;
 use rekindle_ops::source::{WalSummary, newest_valid_snapshot, read_wal};

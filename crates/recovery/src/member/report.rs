@@ -51,16 +51,20 @@ pub struct HostReport {
     /// Description of how etcd is started on the host.
     pub starts: String,
     /// Whether etcd is running.
-    pub runs: bool,
+    #[serde(rename = "runs")]
+    pub is_running: bool,
     /// Whether etcd was running when this recovery stopped it. `None` if this recovery has not
     /// changed the host.
-    pub ran: Option<bool>,
+    #[serde(rename = "ran")]
+    pub was_running: Option<bool>,
     /// The cluster's availability from this host. `None` if etcd is not running.
-    pub asked: Option<Availability>,
+    #[serde(rename = "asked")]
+    pub availability: Option<Availability>,
     /// Label of the source that this recovery has already restored on the host.
     pub restored_from: Option<String>,
     /// Whether the restored data has been moved into place.
-    pub opened: bool,
+    #[serde(rename = "opened")]
+    pub is_activated: bool,
     /// ID of another operation's fence on this host.
     pub fenced_by: Option<String>,
     /// The member's data. `None` if it is missing, unreadable or was not inspected.
@@ -77,7 +81,8 @@ pub struct HostReport {
     pub corrupt_wal_index: Option<u64>,
     /// Why the host cannot be recovered as configured: etcd's own settings name another member or
     /// data directory.
-    pub unfit: Option<String>,
+    #[serde(rename = "unfit")]
+    pub settings_mismatch: Option<String>,
     /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. The first release does not.
     #[serde(default)]
     pub compacts: bool,
@@ -215,15 +220,17 @@ pub(super) fn inspect_host(
         data_dir: local.paths.data_dir.clone(),
         stops,
         starts,
-        runs,
-        ran: std::fs::read_to_string(was_running_path(&fence)).ok().map(|text| text == WAS_RUNNING),
-        asked: None,
+        is_running: runs,
+        was_running: std::fs::read_to_string(was_running_path(&fence))
+            .ok()
+            .map(|text| text == WAS_RUNNING),
+        availability: None,
         restored_from,
-        opened,
+        is_activated: opened,
         fenced_by: fenced_by.filter(|other| other != id),
         data,
         corrupt_wal_index,
-        unfit: local.ensure_settings_match().err().map(|failure| failure.message),
+        settings_mismatch: local.ensure_settings_match().err().map(|failure| failure.message),
         flags: local.cluster_wide_flags(),
         etcd: find_in_path(Path::new("etcd")),
         fault_kind: fault.as_ref().map(|fault| fault.kind),

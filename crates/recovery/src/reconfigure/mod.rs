@@ -5,12 +5,12 @@ mod rendezvous;
 mod tests;
 
 use crate::advice::{Topic, advise_unobserved};
+use crate::auto_recovery;
 use crate::health::{ObservedCluster, ObservedMember, observe};
 use crate::host::env_var_name;
 use crate::member::restore_source::{exact_point, storage_for_restore};
 use crate::member::steps::create_missing_dir;
 use crate::member::{LocalMember, MemberOptions, data_dir};
-use crate::participant;
 use crate::plan::reconfigure::{
     ArchiveState, ClusterAnswer, LocalData, NoteState, StartDecision, decide_start,
     describe_if_ahead,
@@ -119,7 +119,7 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
     )?;
     let connect = local.connect_options(context, &options.connect);
     let options = &ReconfigureOptions { connect, ..options.clone() };
-    participant::ensure_may_start(context, &local)?;
+    auto_recovery::ensure_may_start(context, &local)?;
     let invalid = |error| Failure::usage(format!("invalid --initial-cluster: {error}"));
     let cluster = InitialCluster::parse(&options.initial_cluster).map_err(invalid)?;
     if cluster.peer_urls(&local.name).is_none() {
@@ -164,7 +164,7 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
     };
     let (outcome, settings) = match start {
         StartDecision::Bootstrap => {
-            participant::ensure_no_prior_cluster(context, &local)?;
+            auto_recovery::ensure_no_prior_cluster(context, &local)?;
             ("fresh", options.bootstrap_settings("new"))
         }
         StartDecision::Restart => {
@@ -177,11 +177,11 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
             if let ClusterAnswer::Serving { cluster, .. } = answer {
                 archives.report_join(&local.name, cluster);
             }
-            participant::record_join(context, &local)?;
+            auto_recovery::record_join(context, &local)?;
             ("join", join_settings(&local, &own_urls, &answer))
         }
         StartDecision::Restore => {
-            participant::ensure_no_auto_recovery(context, &local)?;
+            auto_recovery::ensure_no_auto_recovery(context, &local)?;
             restore_member(context, options, &local, &archives.rendezvous, point.as_ref())?;
             ("restore", restored_settings(options, &local))
         }

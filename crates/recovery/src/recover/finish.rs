@@ -4,11 +4,11 @@ use super::hosts::UnsurveyedHost;
 use super::source::RecoveryBackup;
 use super::{POLL_INTERVAL, Recovery, host_facts, report};
 use crate::acceptance::Acceptance;
+use crate::auto_recovery;
 use crate::health::{ObservedCluster, ObservedMember, evaluate};
 use crate::health_report::health_text;
 use crate::host::log_advice;
 use crate::member::{HostReport, HostStep, StagedSummary};
-use crate::participant;
 use crate::plan::recover::{Voter, startable_hosts};
 use crate::remedy::Action;
 use rekindle_ops::error::Failure;
@@ -96,9 +96,9 @@ impl Recovery<'_> {
         // The agents of a copy's original would stop that cluster if the copy were registered.
         let is_on_hosts = |it: &Voter| reports.iter().any(|host| it.has_any_url(&host.peer_urls));
         if !self.options.copy
-            || participant::configured_members(self.context).iter().any(is_on_hosts)
+            || auto_recovery::configured_members(self.context).iter().any(is_on_hosts)
         {
-            participant::adopt_or_warn(self.context, &self.options.connect);
+            auto_recovery::adopt_or_warn(self.context, &self.options.connect);
         }
         self.has_begun.store(false, Ordering::Relaxed);
         Ok(())

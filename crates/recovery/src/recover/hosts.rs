@@ -8,9 +8,9 @@ use super::source::RecoveryBackup;
 use super::transport::Transport;
 use super::{Recovery, host_facts, in_parallel};
 use crate::advice::flags::PeerList;
+use crate::auto_recovery;
 use crate::health::ObservedMember;
 use crate::member::{HostReport, HostStep, LocalMember, MemberOptions, data_dir, recorded_peers};
-use crate::participant;
 use crate::plan::recover::{Voter, can_form_quorum, omitted_voters};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
@@ -147,7 +147,7 @@ impl Recovery<'_> {
         backup: Option<&RecoveryBackup>,
     ) -> Result<bool, Failure> {
         let options = &self.options;
-        let is_restored = reports.iter().any(|report| report.opened);
+        let is_restored = reports.iter().any(|report| report.is_activated);
         if !options.hosts.targets.is_empty()
             || options.copy
             || !options.lost.excluded.is_empty()
@@ -178,7 +178,7 @@ impl Recovery<'_> {
             voters.extend(learners);
             if is_from_backup {
                 // A member may have joined since the last base backup.
-                let mut configured = participant::configured_members(self.context);
+                let mut configured = auto_recovery::configured_members(self.context);
                 configured.retain(|it| {
                     !voters
                         .iter()

@@ -300,7 +300,7 @@ impl Recovery<'_> {
             });
             for at in waiting.clone() {
                 let host = &self.hosts[at];
-                if host.look(&look)?.runs {
+                if host.look(&look)?.is_running {
                     continue;
                 }
                 if started.contains(&at) {

@@ -33,11 +33,11 @@ mod undo;
 mod verify;
 mod wal_only;
 
+use crate::auto_recovery;
 use crate::health::{Health, ObservedCluster, evaluate, observe};
 use crate::member::{
     HostReport, HostStep, LocalMember, MemberDataReport, MemberIdentity, StateAfterUndo,
 };
-use crate::participant;
 use crate::plan::recover::{HostFacts, RecoverySource, Voter, startable_hosts};
 use crate::remedy::do_not_intervene;
 pub(crate) use hosts::probe_hosts;
@@ -89,14 +89,19 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
     }
     if !options.lost.declare_dead.is_empty() {
         let reason = options.lost.reason.as_deref().unwrap_or_default();
-        return participant::declare_dead(context, &options.lost.declare_dead, reason, options.yes);
+        return auto_recovery::declare_dead(
+            context,
+            &options.lost.declare_dead,
+            reason,
+            options.yes,
+        );
     }
     let id = options
         .interrupted
         .id
         .clone()
         .unwrap_or_else(|| format!("recover-{}", time::filename_timestamp()));
-    if id.starts_with(participant::FENCE_PREFIX) {
+    if id.starts_with(auto_recovery::FENCE_PREFIX) {
         let message = format!(
             "{id} is an automatic recovery that the agents coordinate, so it cannot be resumed or \
              rolled back manually"
@@ -247,7 +252,7 @@ impl<'a> Recovery<'a> {
     fn run(mut self) -> Result<(), Failure> {
         let mut reports = self.connect_to_named_hosts()?;
         self.find_running_members()?;
-        let has_begun = |reports: &[HostReport]| reports.iter().any(|it| it.ran.is_some());
+        let has_begun = |reports: &[HostReport]| reports.iter().any(|it| it.was_running.is_some());
         if has_begun(&reports) || self.options.interrupted.rollback {
             self.complete_hosts_of_earlier_run(&mut reports)?;
         }
@@ -318,7 +323,8 @@ impl<'a> Recovery<'a> {
     /// Stops running members if the choice of source depends on their data, which is final only
     /// after etcd has exited. Updates the survey.
     fn stop_and_reinspect(&self, survey: &mut Survey) -> Result<(), Failure> {
-        let running = survey.reports.iter().filter(|report| report.runs && !report.opened);
+        let running =
+            survey.reports.iter().filter(|report| report.is_running && !report.is_activated);
         let names: Vec<_> = running.map(|report| &*report.name).collect();
         if names.is_empty() {
             return Ok(());
@@ -391,7 +397,7 @@ impl<'a> Recovery<'a> {
     /// The source is not opened, because it may be gone, or may already hold backups of the
     /// recovered cluster.
     fn finish_if_activated(&self, reports: &[HostReport]) -> Result<bool, Failure> {
-        if reports.is_empty() || !reports.iter().all(|report| report.opened) {
+        if reports.is_empty() || !reports.iter().all(|report| report.is_activated) {
             return Ok(false);
         }
         // An explicit restore point may differ from the one that is in place.
@@ -450,7 +456,7 @@ fn host_facts(reports: &[HostReport]) -> Vec<HostFacts> {
     let facts = |it: &HostReport| HostFacts {
         name: it.name.clone(),
         data: it.data.as_ref().map(MemberDataReport::to_facts),
-        is_running: it.runs,
+        is_running: it.is_running,
         peer_urls: it.peer_urls.clone(),
         has_moved: it.has_moved,
     };

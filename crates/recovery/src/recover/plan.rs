@@ -102,7 +102,7 @@ impl Recovery<'_> {
                     Err(self.no_source_failure(several, reports))
                 }
                 // The data of running members is known only after they are stopped.
-                _ if reports.iter().any(|it| it.runs) => Ok(RecoverySource::Restart),
+                _ if reports.iter().any(|it| it.is_running) => Ok(RecoverySource::Restart),
                 _ => Err(Failure::refused(
                     "cannot use --from start: the members with intact and current data do not \
                      form a quorum",
@@ -120,7 +120,7 @@ impl Recovery<'_> {
                 })?;
                 match (&reports[at].data, &reports[at].fault) {
                     (Some(_), None) => Ok(RecoverySource::Host(at)),
-                    _ if reports[at].runs => Ok(RecoverySource::Host(at)),
+                    _ if reports[at].is_running => Ok(RecoverySource::Host(at)),
                     (_, fault) => {
                         let why = fault.as_deref().unwrap_or("the member has no data");
                         Err(Failure::refused(format!(

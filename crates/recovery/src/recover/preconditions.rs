@@ -68,7 +68,8 @@ fn no_other_operation_is_unfinished(it: &Proposal<'_>) -> Result<(), Failure> {
 }
 
 fn settings_match_etcd(it: &Proposal<'_>) -> Result<(), Failure> {
-    let unfit: Vec<_> = it.survey.reports.iter().filter_map(|host| host.unfit.as_deref()).collect();
+    let unfit: Vec<_> =
+        it.survey.reports.iter().filter_map(|host| host.settings_mismatch.as_deref()).collect();
     if unfit.is_empty() {
         return Ok(());
     }
@@ -79,7 +80,7 @@ fn settings_match_etcd(it: &Proposal<'_>) -> Result<(), Failure> {
 fn etcd_can_be_restarted(it: &Proposal<'_>) -> Result<(), Failure> {
     let reports = &it.survey.reports;
     // Running members are fenced to inspect their data.
-    let moves_data = it.restores() || reports.iter().any(|host| host.runs);
+    let moves_data = it.restores() || reports.iter().any(|host| host.is_running);
     Obstacle::ensure_none_blocks(reports.iter().flat_map(|host| host.obstacles_if(moves_data)))
 }
 
@@ -139,7 +140,7 @@ fn every_host_was_asked(it: &Proposal<'_>) -> Result<(), Failure> {
 
 fn no_other_quorum_remains(it: &Proposal<'_>) -> Result<(), Failure> {
     let Survey { reports, .. } = it.survey;
-    let is_running = reports.iter().any(|host| host.runs && !host.opened);
+    let is_running = reports.iter().any(|host| host.is_running && !host.is_activated);
     match it.source {
         None if is_running || it.recovery.options.allow_healthy_cluster => {
             it.recovery.check_listed_voters(reports)

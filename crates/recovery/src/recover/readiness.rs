@@ -15,7 +15,7 @@ impl Recovery<'_> {
     /// does not serve.
     pub(super) fn serving_revision(&self, reports: &[HostReport]) -> Result<Option<i64>, Failure> {
         let (observed, _) = self.observe()?;
-        let from_hosts = reports.iter().filter_map(|report| match report.asked {
+        let from_hosts = reports.iter().filter_map(|report| match report.availability {
             Some(Availability::Serves(revision)) => Some(revision),
             _ => None,
         });
@@ -45,8 +45,8 @@ impl Recovery<'_> {
             })
         };
         for (host, report) in self.hosts.iter().zip(reports) {
-            if let Some(Availability::Barred(why)) = &report.asked
-                && report.runs
+            if let Some(Availability::Barred(why)) = &report.availability
+                && report.is_running
                 && !has_answered(report)
             {
                 return Err(Failure::refused(format!(

@@ -5,10 +5,10 @@ use super::source::RecoveryBackup;
 use super::{RecoverOptions, Recovery};
 use crate::advice::flags::flag;
 use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
-use crate::doctor::REPLACE_FENCE_PREFIX;
+use crate::auto_recovery;
 use crate::health::{Health, ObservedCluster};
 use crate::member::HostReport;
-use crate::participant;
+use crate::member::REPLACE_FENCE_PREFIX;
 use crate::plan::recover::{NoSource, Voter};
 use crate::remedy::{Action, Remedy, do_not_intervene, input};
 use rekindle_ops::arguments::ToArgs;
@@ -119,7 +119,7 @@ impl Recovery<'_> {
             let remedy = if id.starts_with(REPLACE_FENCE_PREFIX) {
                 let replace = host.suggest("replace", Action::Replace.purpose());
                 advice!("finish the replacement first: run ", replace, " on that member's host")
-            } else if id.starts_with(participant::FENCE_PREFIX) {
+            } else if id.starts_with(auto_recovery::FENCE_PREFIX) {
                 self.advise(&do_not_intervene())
             } else {
                 let text = format!(

@@ -55,7 +55,7 @@ impl Recovery<'_> {
         let listed: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
         let choose = |it: &HostReport| {
             let data = facts(it).filter(|_| !is_named_corrupt(&observed, it));
-            choose_repair(data.as_ref(), it.runs, &listed, &healthy)
+            choose_repair(data.as_ref(), it.is_running, &listed, &healthy)
         };
         let repairs = reports.iter().enumerate().filter(|(_, it)| needs_repair(&observed, it));
         let repairs: Vec<_> = repairs.map(|(at, it)| (at, choose(it))).collect();

@@ -126,7 +126,8 @@ impl RecoveryPlanText<'_> {
 
     /// In a dry run, notes that running members will be stopped and inspected again.
     fn running_note(&self) -> String {
-        let running = self.reports.iter().filter(|it| self.is_dry_run && it.runs && !it.opened);
+        let running =
+            self.reports.iter().filter(|it| self.is_dry_run && it.is_running && !it.is_activated);
         let names: Vec<_> = running.map(|it| &*it.name).collect();
         match names.is_empty() {
             true => String::new(),
@@ -203,7 +204,7 @@ impl RecoveryPlanText<'_> {
         let mut text = "All members will be restored from the backup.\n".to_owned();
         text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
         if self.is_copy {
-            if self.reports.iter().any(|it| it.runs || it.data.is_some()) {
+            if self.reports.iter().any(|it| it.is_running || it.data.is_some()) {
                 text += "  none of the hosts' own data is kept in the cluster. It will be moved aside\n";
             }
             return text
@@ -217,7 +218,7 @@ impl RecoveryPlanText<'_> {
             let revision =
                 |it: &&HostReport| it.data.as_ref().map_or(0, |data| data.to_facts().revision);
             match newest.max_by_key(revision) {
-                None if self.reports.iter().any(|it| it.runs) => {
+                None if self.reports.iter().any(|it| it.is_running) => {
                     text += "  any writes after this backup will be lost. etcd is running, and its \
                          data will be moved aside without inspection\n";
                 }
@@ -313,7 +314,7 @@ fn differing_flags(reports: &[HostReport]) -> Vec<(&str, String)> {
 
 fn format_host_state(report: &HostReport) -> String {
     let fault = report.fault.clone().unwrap_or_default();
-    match (report.opened, &report.data) {
+    match (report.is_activated, &report.data) {
         (true, _) => "already restored and in place".to_owned(),
         (false, Some(data)) if report.fault.is_none() => {
             let facts = data.to_facts();

@@ -84,7 +84,7 @@ impl Recovery<'_> {
         restore.revisions.highest_revision = Some(highest_known_revision(reports, backup));
         // A member that answers at a peer URL now was started by this recovery before it was
         // interrupted.
-        restore.checks.allow_live_peers = reports.iter().any(|host| host.opened);
+        restore.checks.allow_live_peers = reports.iter().any(|host| host.is_activated);
         self.stage_and_activate(reports, &backup.name, restore)
     }
 
@@ -162,7 +162,7 @@ impl Recovery<'_> {
 /// they bump the revision by the same amount.
 fn highest_known_revision(reports: &[HostReport], backup: &RecoveryBackup) -> i64 {
     let last = |opened: bool| {
-        let hosts = reports.iter().filter(|it| it.opened == opened);
+        let hosts = reports.iter().filter(|it| it.is_activated == opened);
         hosts.filter_map(|it| it.data.as_ref().map(|data| data.revision)).max()
     };
     let before = last(false).unwrap_or_default().max(backup.highest_revision);

@@ -31,7 +31,7 @@ impl Recovery<'_> {
             let report = &reports[*at];
             let kind = report.fault_kind();
             report.frames
-                && !report.runs
+                && !report.is_running
                 && matches!(kind, Some(FailureKind::CorruptDatabase | FailureKind::CorruptWal))
         };
         let revision = |at: &usize| reports[*at].data.as_ref().map(|data| data.revision);

@@ -62,7 +62,7 @@ impl Recovery<'_> {
     /// Completes the `reports` of the hosts that are known so far.
     pub(super) fn survey(&mut self, mut reports: Vec<HostReport>) -> Result<Survey, Failure> {
         report::ensure_distinct(&reports)?;
-        let has_nothing = reports.iter().all(|report| !report.runs && report.data.is_none());
+        let has_nothing = reports.iter().all(|report| !report.is_running && report.data.is_none());
         let mut unread = Vec::new();
         let mut backup = self.find_backup(&reports, has_nothing, &mut unread)?;
         let mut likely = self.likely_backup(&backup);
@@ -78,7 +78,7 @@ impl Recovery<'_> {
         let is_final = self.is_recalled && reports.iter().any(|it| it.restored_from.is_some());
         if self.options.hosts.all_members && !is_final {
             // A host at a new address is recognised only by its data.
-            if reports.len() > 1 && reports.iter().any(|it| it.runs && !self.is_listed(it)) {
+            if reports.len() > 1 && reports.iter().any(|it| it.is_running && !self.is_listed(it)) {
                 reports = self.inspect_hosts(None, true)?;
             }
             self.connect_to_other_members(&mut reports, likely.as_ref())
@@ -86,7 +86,8 @@ impl Recovery<'_> {
             report::ensure_distinct(&reports)?;
         }
         self.add_advertised_endpoints(&reports);
-        self.is_activated.fetch_or(reports.iter().any(|report| report.opened), Ordering::Relaxed);
+        self.is_activated
+            .fetch_or(reports.iter().any(|report| report.is_activated), Ordering::Relaxed);
         if self.archive_may_advance(&reports, likely.as_ref(), reports.len() > known_hosts) {
             let delivery = self.deliver_journals(&reports);
             backup = self.find_backup(&reports, has_nothing, &mut unread)?;

@@ -1,8 +1,8 @@
 //! Rolls back a recovery after a failure, a declined plan or `--rollback`.
 
 use super::{POLL_INTERVAL, Recovery};
+use crate::auto_recovery;
 use crate::member::{Availability, HostReport, HostStep, StateAfterUndo};
-use crate::participant;
 use crate::plan::recover::can_form_quorum;
 use crate::remedy::Action;
 use rekindle_ops::error::Failure;
@@ -24,7 +24,7 @@ impl Recovery<'_> {
         {
             return Err(failure.clone());
         }
-        if reports.iter().all(|report| report.ran.is_none()) {
+        if reports.iter().all(|report| report.was_running.is_none()) {
             let message = format!("recovery {id} was not found on these hosts");
             return Err(Failure::new(Code::NotFound, message).remedy(
                 "check the ID. It is in the output of the recovery, and in the names of the old \
@@ -32,9 +32,9 @@ impl Recovery<'_> {
             ));
         }
         let mut old_data = reports.iter().filter_map(|report| report.data.as_ref());
-        if reports.iter().any(|report| report.opened)
+        if reports.iter().any(|report| report.is_activated)
             && old_data
-                .any(|data| participant::is_superseded(self.context, data.to_facts().cluster))
+                .any(|data| auto_recovery::is_superseded(self.context, data.to_facts().cluster))
         {
             return Err(self.superseded_failure());
         }
@@ -69,7 +69,7 @@ impl Recovery<'_> {
     fn rollback_plan_text(&self, reports: &[HostReport]) -> String {
         let mut text = format!("Rollback plan ({}):\n", self.id);
         for report in reports {
-            let then = match report.ran {
+            let then = match report.was_running {
                 None => "nothing to roll back on this host",
                 Some(true) => {
                     "will move the old data back and start etcd with its earlier settings"
@@ -79,7 +79,7 @@ impl Recovery<'_> {
                      stopped"
                 }
             };
-            let first = if report.opened {
+            let first = if report.is_activated {
                 "will stop etcd and move the restored data aside, then "
             } else {
                 ""
@@ -130,7 +130,9 @@ impl Recovery<'_> {
             return Ok(true);
         }
         let reports = self.inspect_hosts(None, false)?;
-        Ok(reports.iter().any(|report| matches!(report.asked, Some(Availability::Serves(_)))))
+        Ok(reports
+            .iter()
+            .any(|report| matches!(report.availability, Some(Availability::Serves(_)))))
     }
 
     /// Rolls back if `done` is a failure. Once restored data is in place, it does so only if the

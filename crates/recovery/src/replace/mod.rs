@@ -8,12 +8,12 @@ mod tests;
 use crate::acceptance::Acceptance;
 use crate::advice::flags::{etcdctl, flag, local_access};
 use crate::advice::{Topic, advise_unobserved};
+use crate::auto_recovery;
 use crate::health::{ObservedCluster, ObservedMember, observe};
 use crate::host::{ServiceManager, StartSettings, is_plain_value};
 use crate::member::addresses::accepts_connections;
 use crate::member::steps::{clear_excluded_marker, create_missing_dir};
 use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_dir};
-use crate::participant;
 use crate::plan::replace::{
     DataDirState, ListedMember, Refusal, ReplaceInputs, ReplaceStep, needs_all_voters,
 };
@@ -88,7 +88,7 @@ pub struct ReplaceOptions {
 pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failure> {
     let local = options.member.resolve(context, &options.connect, "replace")?;
     local.print_source(context);
-    let _suspension = participant::suspend_auto_recovery(context)?;
+    let _suspension = auto_recovery::suspend_auto_recovery(context)?;
     let calls = context.calls()?;
     let given = connect(context, &local.connect_options(context, &options.connect))?.client;
     let mut client = calls.wait(single_cluster_client(context, given))?;
@@ -146,7 +146,7 @@ pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failur
 /// Whether a replacement may continue behind the fence with this ID. Automatic recovery fences a
 /// member that missed the recovery, and a replacement adds it again.
 pub(crate) fn can_take_over(fence: &str) -> bool {
-    fence.starts_with(FENCE_PREFIX) || fence.starts_with(participant::FENCE_PREFIX)
+    fence.starts_with(FENCE_PREFIX) || fence.starts_with(auto_recovery::FENCE_PREFIX)
 }
 
 /// Retries a membership change until `is_done` holds. etcd rejects changes until its members have
@@ -341,7 +341,7 @@ impl Replacement<'_> {
             ReplaceStep::Start(id) => {
                 // This may fail, so it runs before the fence is lifted. Without the fence, etcd
                 // could start on an empty directory.
-                participant::record_join(self.context, local)?;
+                auto_recovery::record_join(self.context, local)?;
                 Fence::locate(&RealDisk, &local.paths, &self.fence_id()?)?.open_empty(&RealDisk)?;
                 if let ServiceManager::Systemd { .. } = local.host {
                     let wal = local.paths.wal.as_ref().map(|wal| &wal.wal_dir);
@@ -352,7 +352,7 @@ impl Replacement<'_> {
                 self.start(id, inputs, &self.settings(inputs))
             }
             ReplaceStep::Restart(id) => {
-                participant::record_join(self.context, local)?;
+                auto_recovery::record_join(self.context, local)?;
                 self.start(id, inputs, &local.settings_with_data(self.settings(inputs)))
             }
             ReplaceStep::Promote(id) => {

@@ -1,6 +1,7 @@
 //! Tests of health checks, diagnosis and recovery against real clusters.
 
 mod all_members;
+mod auto_recovery;
 mod check;
 mod compaction;
 mod deployments;
@@ -26,6 +27,5 @@ mod scene;
 mod selection;
 mod starts;
 mod topology;
-mod unattended;
 mod wal;
 mod wal_corruption;

@@ -1,7 +1,7 @@
 //! Checks from this host whether the cluster has a leader.
 
 use super::Participant;
-use crate::plan::unattended::{Epoch, LeaderCheck};
+use crate::plan::auto_recovery::{Epoch, LeaderCheck};
 use rekindle_client::{Client, Error, Member, Role, Status};
 use rekindle_ops::error::Failure;
 use std::collections::BTreeSet;

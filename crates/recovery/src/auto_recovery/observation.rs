@@ -1,7 +1,7 @@
 //! This host's observations of the cluster since the process started. They are not saved.
 
 use super::leader_probe::LeaderTracker;
-use crate::plan::unattended::{Epoch, LeaderCheck, LeaderlessTimer};
+use crate::plan::auto_recovery::{Epoch, LeaderCheck, LeaderlessTimer};
 use std::time::{Duration, Instant, SystemTime};
 
 /// This host's progress in the current recovery attempt. Any change restarts the timeout for

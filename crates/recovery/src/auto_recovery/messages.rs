@@ -14,7 +14,7 @@
 //! ```
 
 use crate::member::StagedSummary;
-use crate::plan::unattended::{
+use crate::plan::auto_recovery::{
     Decision, Epoch, LedgerView, Plan, PlanSource, RestoreMark, Round, VoteData,
 };
 use rekindle_config::UnattendedHost;

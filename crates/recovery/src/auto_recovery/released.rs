@@ -9,7 +9,7 @@ use super::messages::{
     Registration, Suspicion, Vote,
 };
 use crate::member::framing::copy_frames;
-use crate::plan::unattended::{Decision, PlanSource};
+use crate::plan::auto_recovery::{Decision, PlanSource};
 use rekindle_archive::{Store, verify_statement};
 use rekindle_config::Config;
 use rekindle_datadir::SnapshotDigest;

@@ -1,7 +1,7 @@
 //! Finds the newest restore point for automatic recovery, and saves a member's data to an archive.
 
+use super::advice::advise;
 use super::messages::{DiskSummary, LedgerContents, LedgerPoint, PlanRecord};
-use super::remedies::advise;
 use crate::member::{LocalMember, steps, wal_replay};
 use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;

@@ -109,7 +109,7 @@ impl Corruption {
     }
 
     /// The finding for the data directory at `path`. `repair` is the remedy for lost data.
-    pub(super) fn finding(&self, path: &str, repair: Remedy) -> Finding {
+    pub(crate) fn finding(&self, path: &str, repair: Remedy) -> Finding {
         let (state, messages) = self.describe();
         if *self == (Self::RaftSnapshot { can_start: true }) {
             let remedy = remedy![

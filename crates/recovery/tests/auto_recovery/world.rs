@@ -5,7 +5,7 @@
 //! quorum can acknowledge a write, so partitions need no state. An agent reads the storage, and may
 //! act on what it read at any later time.
 
-use rekindle_recovery::plan::unattended::{
+use rekindle_recovery::plan::auto_recovery::{
     Decision, Epoch, LedgerView, OwnState, PlanSource, RestoreMark, Round, Step, VoteData,
     may_start, next_step,
 };
@@ -229,7 +229,7 @@ impl World {
         }
     }
 
-    fn planned(&self, epoch: Epoch) -> &rekindle_recovery::plan::unattended::Plan<u8> {
+    fn planned(&self, epoch: Epoch) -> &rekindle_recovery::plan::auto_recovery::Plan<u8> {
         let rounds = self.stores.iter().filter_map(|rounds| rounds.get(usize::from(epoch.0)));
         let plan = |round: &'_ Round<u8>| matches!(round.decision, Some(Decision::Plan(_)));
         match rounds.filter(|round| plan(round)).find_map(|round| round.decision.as_ref()) {

@@ -1,10 +1,11 @@
 //! This host's part of automatic recovery.
 //!
-//! `plan::unattended` chooses each step from freshly read state, and this module
+//! `plan::auto_recovery` chooses each step from freshly read state, and this module
 //! executes it. It runs as a separate process that the agent restarts whenever it exits. A crash or
 //! memory exhaustion therefore does not affect the agent, and every start exercises the code that
 //! resumes from any step. `docs/internals/recovery-protocol.md` explains why the protocol is safe.
 
+mod advice;
 mod empty_start;
 mod leader_probe;
 mod ledger;
@@ -14,7 +15,6 @@ mod observation;
 mod overrides;
 #[cfg(test)]
 mod released;
-mod remedies;
 mod restore_point;
 mod start_gate;
 mod status;
@@ -32,8 +32,8 @@ pub(crate) use status::read_status;
 use steps::START_TIMEOUT;
 
 use crate::member::{LocalMember, MemberOptions, data_dir, steps as member_steps};
-pub(crate) use crate::plan::unattended::FENCE_PREFIX;
-use crate::plan::unattended::{
+pub(crate) use crate::plan::auto_recovery::FENCE_PREFIX;
+use crate::plan::auto_recovery::{
     Decision, Epoch, LedgerView, OwnState, Step, VoteOutcome, next_step, tally_votes,
 };
 use ledger::Ledger;

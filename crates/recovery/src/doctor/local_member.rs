@@ -1,13 +1,10 @@
 //! Collects and checks the facts about this host's member: its data, flags, disk and certificates.
 
+use super::checks::{DataDirFacts, KeyPair, check_data_dir, check_disk_latency};
 use super::stopped_member::find_corruption;
-use crate::doctor::{
-    DataDirFacts, FlagSource, KeyPair, MUST_MATCH_FLAGS, check_data_dir, check_disk_latency,
-    check_flag_sources,
-};
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
 use crate::host::{ServiceManager, held_manifests};
-use crate::member::{LocalMember, data_dir};
+use crate::member::{FlagSource, LocalMember, MUST_MATCH_FLAGS, check_flag_sources, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::{Boots, Version};
 use rekindle_ops::error::Failure;

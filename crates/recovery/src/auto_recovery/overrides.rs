@@ -1,15 +1,15 @@
 //! Manual overrides for automatic recovery.
 
+use super::advice::advise;
 use super::ledger::Ledger;
 use super::local_state::{self, DurableState, auto_recovery, not_configured};
 use super::messages::{
     Adoption, ClusterOrigin, DeadDeclaration, DecisionRecord, LedgerContents, LivenessCall,
     Succession,
 };
-use super::remedies::advise;
 use super::{empty_start, local_member};
+use crate::plan::auto_recovery::Epoch;
 use crate::plan::recover::Voter;
-use crate::plan::unattended::Epoch;
 use crate::remedy::{Action, Host, do_not_intervene};
 use rekindle_config::{Unattended, UnattendedHost};
 use rekindle_ops::access::cluster::connect;

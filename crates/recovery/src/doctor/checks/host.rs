@@ -1,73 +1,14 @@
 //! Checks the flags, data directory and disk of a member.
 
-use super::Corruption;
 use crate::health::{Finding, FindingKind};
+use crate::member::{Corruption, REPLACE_FENCE_PREFIX};
+use crate::plan::auto_recovery;
 use crate::plan::reconfigure::{describe_if_ahead, keep_data_remedy};
-use crate::plan::unattended;
 use crate::remedy::{Action, Host, Remedy, do_not_intervene, recover_cluster};
 use rekindle_client::Status;
 use rekindle_os::text::format_bytes;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
-
-/// etcd's flags according to one source.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FlagSource {
-    /// Description of the source, such as a manifest, a process or the member list.
-    pub description: String,
-    /// Flag values by name, without leading dashes.
-    pub flags: BTreeMap<String, String>,
-}
-
-/// Prefix of the fence IDs that `rekindle replace` creates.
-pub(crate) const REPLACE_FENCE_PREFIX: &str = "replace-";
-
-/// Flags that must have the same value in every source.
-pub(crate) const MUST_MATCH_FLAGS: [&str; 6] = [
-    "name",
-    "data-dir",
-    "wal-dir",
-    "initial-advertise-peer-urls",
-    "advertise-client-urls",
-    "quota-backend-bytes",
-];
-
-/// Reports the flags whose values differ between the sources.
-#[must_use]
-pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for flag in MUST_MATCH_FLAGS {
-        let said: Vec<_> = claims
-            .iter()
-            .filter_map(|it| Some((&it.description, normalize(flag, it.flags.get(flag)?))))
-            .collect();
-        let Some((first, value)) = said.first() else { continue };
-        if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
-            let message =
-                format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
-            let remedy = remedy![
-                "use the same value in both places. Restart etcd to apply changed flags. Use ",
-                Action::MemberUpdate,
-                " to change the listed peer URLs"
-            ];
-            found.push(Finding::new(FindingKind::Flags, message, remedy));
-        }
-    }
-    found
-}
-
-/// Gives equal paths and equal lists of URLs the same spelling.
-fn normalize(flag: &str, value: &str) -> String {
-    if flag.ends_with("-dir") {
-        return Path::new(value).components().collect::<PathBuf>().display().to_string();
-    }
-    if !flag.ends_with("-urls") {
-        return value.to_owned();
-    }
-    let urls = value.split(',').map(|url| url.trim().trim_end_matches('/').to_ascii_lowercase());
-    Vec::from_iter(urls.collect::<BTreeSet<_>>()).join(",")
-}
 
 /// Reports files that the kubelet runs in addition to etcd's manifest.
 #[must_use]
@@ -259,7 +200,7 @@ fn check_membership(
 
 fn fence_finding(path: &str, id: &str) -> Finding {
     let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
-    let remedy = if id.starts_with(unattended::FENCE_PREFIX) {
+    let remedy = if id.starts_with(auto_recovery::FENCE_PREFIX) {
         do_not_intervene()
     } else if id.starts_with(REPLACE_FENCE_PREFIX) {
         remedy![
@@ -400,6 +341,7 @@ pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::{FlagSource, check_flag_sources};
 
     #[test]
     fn compares_paths_and_urls_by_meaning() {

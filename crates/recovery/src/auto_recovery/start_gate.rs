@@ -4,12 +4,12 @@
 //! Invariants: etcd never starts while this host has voted in an undecided epoch. A host that was
 //! declared dead never starts etcd before it has read what happened to the cluster.
 
+use super::advice::{add_commands, advise};
 use super::ledger::Ledger;
 use super::local_state::{self, DurableState, FencePromise, auto_recovery};
 use super::messages::{BeginRecord, ClusterOrigin, origin_only, unknown_cluster};
-use super::remedies::{add_commands, advise};
 use crate::member::{LocalMember, data_dir};
-use crate::plan::unattended::{OwnState, RestoreMark, may_start};
+use crate::plan::auto_recovery::{OwnState, RestoreMark, may_start};
 use crate::remedy::{Action, do_not_intervene};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;

@@ -1,8 +1,8 @@
 //! Inspects a stopped member's files for the states in which etcd cannot start.
 
 use crate::advice::UnknownIdentity;
-use crate::doctor::Corruption;
 use crate::health::ObservedCluster;
+use crate::member::Corruption;
 use crate::member::raft_log::RaftLog;
 use crate::member::{MemberOptions, data_dir};
 use crate::remedy::input;

@@ -2,10 +2,10 @@
 
 use crate::advice::{Advisor, Topic};
 use crate::deployment::runbook_remedy;
-use crate::doctor::REPLACE_FENCE_PREFIX;
 use crate::health::{
     DebouncedState, FindingKind, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
 };
+use crate::member::REPLACE_FENCE_PREFIX;
 use crate::member::steps::excluded_marker_path;
 use crate::member::{LocalMember, MemberOptions, data_dir};
 use crate::plan::decide::{

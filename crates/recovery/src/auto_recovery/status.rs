@@ -1,8 +1,8 @@
 //! Publishes the status of automatic recovery to the agent and to `rekindle check`.
 
+use super::advice::{add_commands, advise, advise_about};
 use super::local_state;
-use super::remedies::{add_commands, advise, advise_about};
-use crate::plan::unattended::{Escalation, LedgerView, OwnState, Step};
+use crate::plan::auto_recovery::{Escalation, LedgerView, OwnState, Step};
 use crate::remedy::{Action, Host, Remedy};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_ops::context::Context;

@@ -5,19 +5,19 @@
 //! A fence is lifted only after the ledger allows it. etcd starts on restored data only after the
 //! ledger records that start.
 
+use super::advice::advise_about;
 use super::local_state::FencePromise;
 use super::messages::{
     BeginRecord, ClusterOrigin, DecisionRecord, DiskSummary, EpochRecords, LedgerContents,
     LedgerPoint, PlanRecord, Succession, Suspicion, Vote, invalid_object, origin_only,
 };
-use super::remedies::advise_about;
 use super::{Participant, empty_start, restore_point};
 use crate::member::steps::{self, StateAfterUndo};
 use crate::member::{StagedSummary, data_dir};
-use crate::plan::recover::Voter;
-use crate::plan::unattended::{
+use crate::plan::auto_recovery::{
     Decision, Epoch, FENCE_PREFIX, Plan, PlanSource, RestoreMark, Step, VoteData,
 };
+use crate::plan::recover::Voter;
 use crate::remedy::Action;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;

@@ -1,0 +1,301 @@
+//! Checks that backups exist, are recent and have been verified.
+
+use crate::health::{Finding, FindingKind};
+use crate::remedy::{Action, Host, Remedy};
+use jiff::{SignedDuration, Timestamp};
+use rekindle_config::Cluster;
+use rekindle_etcd::ClusterId;
+
+/// The facts about one archive.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ArchiveFacts {
+    /// The archive's location.
+    pub location: String,
+    /// Why the archive is inaccessible, if it is.
+    pub access_error: Option<String>,
+    /// Why the archive cannot be decrypted on this host. Only its unencrypted metadata was then
+    /// read.
+    pub decrypt_error: Option<String>,
+    /// Revision and time of the newest restore point.
+    pub newest: Option<(i64, Timestamp)>,
+    /// The revision that the running cluster must have reached according to the archive.
+    pub expected_revision: Option<i64>,
+    /// Why a restore of `latest` would be refused, with the candidates.
+    pub ambiguity: Option<String>,
+    /// The running cluster if it has no backup in the archive, and the cluster that `newest` is of.
+    pub other_cluster: Option<(ClusterId, ClusterId)>,
+    /// Time of the last successful full verification, according to the archive or the job history.
+    pub verified_at: Option<Timestamp>,
+    /// If the archive is inaccessible or empty, advice on the older versions of its objects.
+    pub old_versions: Option<String>,
+    /// Two members that reported different hashes, and the revision concerned.
+    pub hash_mismatch: Option<(String, String, i64)>,
+}
+
+/// Age above which the newest restore point is reported as out of date.
+const STALE_AFTER: SignedDuration = SignedDuration::from_hours(25);
+/// Age above which a verification is overdue: the weekly schedule plus one day of slack.
+const VERIFY_OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(8 * 24);
+
+/// Returns the findings for one archive. `revision` is the cluster's current revision.
+#[must_use]
+pub(crate) fn check_archive(
+    archive: &ArchiveFacts,
+    revision: Option<i64>,
+    now: Timestamp,
+) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let place = &archive.location;
+    let mut add = |kind, message: String, remedy: Remedy| {
+        found.push(Finding::new(kind, message, remedy).about(place));
+    };
+    let versions =
+        archive.old_versions.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
+    if let Some(why) = &archive.access_error {
+        let message = format!("cannot access archive {place}: {why}{versions}");
+        add(
+            FindingKind::ArchiveAway,
+            message,
+            remedy![
+                "run ",
+                Action::ArchiveProbe,
+                " to diagnose the storage. If the archive was never created, run ",
+                Action::ArchiveInit
+            ],
+        );
+        return found;
+    }
+    if let Some(why) = &archive.decrypt_error {
+        let message = format!(
+            "the contents of archive {place} were not checked, because it is encrypted: {why}"
+        );
+        add(
+            FindingKind::Encrypted,
+            message,
+            remedy![
+                "run ",
+                Action::DoctorWithKey,
+                " with a private key of the archive. A host that only saves backups does not need \
+                 the key"
+            ],
+        );
+    }
+    let Some((_, time)) = archive.newest else {
+        let message = format!("archive {place} has no restore point{versions}");
+        add(
+            FindingKind::NoBackup,
+            message,
+            remedy!["run ", Action::Save, " now, and start the agent for continuous backup"],
+        );
+        return found;
+    };
+    let age = now.duration_since(time);
+    if age > STALE_AFTER {
+        let message = format!(
+            "the newest restore point in {place} is from {time} ({} h ago)",
+            age.as_hours()
+        );
+        add(
+            FindingKind::Stale,
+            message,
+            remedy![
+                "run ",
+                Action::Save,
+                " now. Then check that the agent is running (",
+                Action::AgentStatus,
+                "), and check its job history with ",
+                Action::Records
+            ],
+        );
+    }
+    if archive.verified_at.is_none_or(|proven| now.duration_since(proven) > VERIFY_OVERDUE_AFTER) {
+        let message = match archive.verified_at {
+            Some(proven) => format!("archive {place} has not been fully verified since {proven}"),
+            None => format!("archive {place} has never been fully verified"),
+        };
+        add(
+            FindingKind::Unproven,
+            message,
+            remedy![
+                "run ",
+                Action::ArchiveVerify,
+                ". The agent does this weekly if `verify` is configured"
+            ],
+        );
+    }
+    found.extend(revision.and_then(|revision| check_revision(archive, revision)));
+    found.extend(inconsistencies(archive));
+    found
+}
+
+/// Reports a cluster whose `revision` is below the one that it has reached according to the archive.
+fn check_revision(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
+    let place = &archive.location;
+    let farthest = archive.expected_revision.filter(|farthest| revision < *farthest)?;
+    let message = format!(
+        "the cluster's revision went backwards: it is at {revision}, but {place} has revisions up \
+         to {farthest}"
+    );
+    // `latest` may be a backup of the empty cluster. Otherwise the disks may have still newer data.
+    let is_latest =
+        archive.ambiguity.is_none() && archive.newest.is_some_and(|(newest, _)| newest >= farthest);
+    let remedy = remedy![
+        "run ",
+        if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest },
+        ". The cluster was started empty or restored from older data. To keep its current data \
+         instead, back it up to a new archive"
+    ];
+    Some(Finding::new(FindingKind::WentBack, message, remedy).about(&format!("{place}@{farthest}")))
+}
+
+/// Reports a cluster whose `revision` is below that of its last snapshot, `file`.
+pub(crate) fn check_snapshot(file: &str, saved: i64, revision: i64) -> Option<Finding> {
+    (revision < saved).then(|| {
+        let message = format!(
+            "the cluster's revision went backwards: it is at {revision}, but the snapshot {file} \
+             has revision {saved}"
+        );
+        let remedy = remedy![
+            "restore the snapshot with ",
+            Action::RecoverSnapshot,
+            ", unless you restored older data on purpose. The cluster was started empty or from \
+             older data"
+        ];
+        Finding::new(FindingKind::WentBack, message, remedy).about(file)
+    })
+}
+
+/// Reports that no backup is known, for a host whose agent has saved no snapshot. `cluster` is the
+/// configuration. Archives have their own findings.
+pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Finding> {
+    let (message, remedy) = match cluster {
+        Some(cluster) if !cluster.archives.is_empty() => return None,
+        Some(_) => (
+            "no backup is known: no archive is configured, and the agent on this host has not \
+             saved a snapshot",
+            remedy!["start the agent if it is not running, and run ", Action::BackupNow],
+        ),
+        None => (
+            "no backup is known, because no configuration of this cluster's backups was found",
+            remedy![
+                "set up backups with ",
+                Action::Setup,
+                ", where ARCHIVE is a directory or a bucket URL. If they are already set up, add \
+                 --config to check them"
+            ],
+        ),
+    };
+    Some(Finding::new(FindingKind::NoKnownBackup, message, remedy))
+}
+
+fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let place = &archive.location;
+    let mut add = |kind, message: String, remedy: Remedy| {
+        found.push(Finding::new(kind, message, remedy).about(place));
+    };
+    if let Some((one, other, revision)) = &archive.hash_mismatch {
+        let message = format!(
+            "HashKV mismatch: members {one} and {other} reported different hashes for revision \
+             {revision}, as recorded in {place}"
+        );
+        let remedy = remedy![
+            "run ",
+            Action::DeepCheck,
+            " to see whether the members still differ. Find the member that differs from the \
+             archive with ",
+            Action::ArchiveVerify,
+            ", and run ",
+            Action::ReplaceOther.on(Host::OfMember),
+            " on its host. Then run ",
+            Action::Save
+        ];
+        add(FindingKind::WitnessesDiffer, message, remedy);
+    }
+    if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
+        let message = format!(
+            "cluster {live} has no backup in {place} yet. The newest restore point there is \
+             revision {newest} of cluster {archived}"
+        );
+        let remedy = remedy![
+            "if the cluster has the data that you expect, for example after a restore, run ",
+            Action::Save,
+            " or start the agent"
+        ];
+        add(FindingKind::NewCluster, message, remedy);
+    }
+    if let Some(why) = &archive.ambiguity {
+        let message = format!("a restore from {place} requires a choice: {why}");
+        let remedy = remedy![
+            "name one of these restore points when you restore. With `recover`, also add \
+             --unless-newer, so that newer data on a member is kept. ",
+            Action::ArchiveList,
+            " shows them all. Use a separate archive for each cluster that runs at the same time"
+        ];
+        add(FindingKind::AmbiguousLatest, message, remedy);
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_a_revision_below_the_last_snapshot() {
+        assert!(check_snapshot("/a.db", 50, 50).is_none());
+        assert_eq!(check_snapshot("/a.db", 50, 1).unwrap().kind, FindingKind::WentBack);
+    }
+
+    #[test]
+    fn reports_each_backup_problem() {
+        let now: Timestamp = "2026-11-20T10:00:00Z".parse().unwrap();
+        let ago = |hours| now.checked_sub(SignedDuration::from_hours(hours)).unwrap();
+        let good = ArchiveFacts {
+            location: "/a".to_owned(),
+            newest: Some((50, ago(1))),
+            expected_revision: Some(50),
+            verified_at: Some(ago(24)),
+            ..ArchiveFacts::default()
+        };
+        let names = |archive: &ArchiveFacts, revision| {
+            check_archive(archive, revision, now)
+                .iter()
+                .map(|found| found.kind.to_string())
+                .collect::<Vec<_>>()
+        };
+        assert!(names(&good, Some(50)).is_empty() && names(&good, None).is_empty());
+        assert_eq!(names(&good, Some(49)), ["WentBack"]);
+        // The cluster was started empty, and that state was then backed up.
+        assert_eq!(
+            names(&ArchiveFacts { expected_revision: Some(90), ..good.clone() }, Some(60)),
+            ["WentBack"]
+        );
+        let other_cluster = Some((ClusterId(2), ClusterId(1)));
+        let restored = ArchiveFacts { other_cluster, expected_revision: None, ..good.clone() };
+        assert_eq!(names(&restored, Some(20)), ["NewCluster"]);
+        let ambiguous = ArchiveFacts { ambiguity: Some(String::new()), ..good.clone() };
+        assert_eq!(names(&ambiguous, None), ["AmbiguousLatest"]);
+        let differ = Some(("m1".to_owned(), "m2".to_owned(), 40));
+        assert_eq!(
+            names(&ArchiveFacts { hash_mismatch: differ, ..good.clone() }, None),
+            ["WitnessesDiffer"]
+        );
+        assert_eq!(
+            names(&ArchiveFacts { newest: Some((50, ago(26))), ..good.clone() }, None),
+            ["Stale"]
+        );
+        assert_eq!(names(&ArchiveFacts { verified_at: None, ..good.clone() }, None), ["Unproven"]);
+        assert_eq!(
+            names(&ArchiveFacts { verified_at: Some(ago(200)), ..good.clone() }, None),
+            ["Unproven"]
+        );
+        assert_eq!(names(&ArchiveFacts { newest: None, ..good.clone() }, None), ["NoBackup"]);
+        let closed = ArchiveFacts { decrypt_error: Some(String::new()), ..good.clone() };
+        assert_eq!(names(&closed, Some(49)), ["Encrypted", "WentBack"]);
+        assert_eq!(
+            names(&ArchiveFacts { access_error: Some(String::new()), ..good }, None),
+            ["ArchiveAway"]
+        );
+    }
+}

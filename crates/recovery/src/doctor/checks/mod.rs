@@ -1,0 +1,14 @@
+//! Diagnoses problems on a member's host that etcd itself does not report. Each finding has its
+//! evidence and a remedy. Pure.
+
+mod backups;
+mod certificates;
+mod host;
+mod verdict;
+
+pub(crate) use backups::{ArchiveFacts, check_archive, check_snapshot, check_without_snapshot};
+pub(crate) use certificates::{KeyPair, check_key_pair};
+pub(crate) use host::{
+    DataDirFacts, check_data_dir, check_disk_latency, check_fragmentation, check_stray_manifests,
+};
+pub(crate) use verdict::{Verdict, conclude};
