@@ -2,6 +2,7 @@
 
 pub mod auto_recovery;
 pub mod decide;
+pub(crate) mod members;
 pub mod reconfigure;
 pub mod recover;
 pub mod replace;
