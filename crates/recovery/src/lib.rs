@@ -23,6 +23,7 @@ pub(crate) mod health_report;
 pub mod host;
 pub mod member;
 pub mod plan;
+pub(crate) mod prompts;
 pub mod reconfigure;
 pub mod recover;
 pub mod replace;

@@ -1,8 +1,10 @@
 //! Runs external commands with a timeout.
 
-use super::{HostError, StartSettings, env_var_name};
+use super::{Flags, HostError, StartSettings, env_var_name, forces_new_cluster};
+use rekindle_os::exec::is_executable;
 use std::io::Read;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,11 @@ const STDERR_BYTES_MAX: u64 = 4096;
 const STDOUT_BYTES_MAX: u64 = 4 << 20;
 /// Size limit of a file that is read as a script, in bytes.
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
+/// Maximum length of a chain of scripts that is followed.
+const SCRIPT_DEPTH_MAX: usize = 3;
+/// The words after which a file holds commands or settings, even if it is not executable.
+const FILE_READERS: [&str; 7] =
+    [".", "source", "sh", "bash", "dash", "--config-file", "--env-file"];
 
 /// Runs a user's shell command, with `settings` as `ETCD_*` variables.
 pub(super) fn run_shell(
@@ -42,6 +49,49 @@ pub(crate) fn passes_flag(text: &str, flag: &str) -> bool {
         texts.iter().flat_map(|text| text.split(is_separator)).any(|found| found == word)
     };
     has_word(format!("--{flag}")) && !has_word(env_var_name(flag))
+}
+
+/// Where a start command turns on `force-new-cluster`: in its text, in a script or settings file that
+/// it names, or in the environment that it inherits.
+pub(crate) fn source_of_force_new_cluster(start: &str) -> Option<String> {
+    let inherited = std::env::var(env_var_name("force-new-cluster"));
+    find_force_new_cluster(start, "the start command", SCRIPT_DEPTH_MAX).or_else(|| {
+        inherited.is_ok_and(|value| is_on(&value)).then(|| "Rekindle's environment".to_owned())
+    })
+}
+
+fn is_on(value: &str) -> bool {
+    forces_new_cluster(&Flags::from([("force-new-cluster".to_owned(), value.to_owned())]))
+}
+
+fn find_force_new_cluster(text: &str, source: &str, depth: usize) -> Option<String> {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let code = lines.map(|line| line.split(" #").next().unwrap_or(line));
+    let code = code.collect::<Vec<_>>().join("\n").replace(['"', '\'', '\\'], "");
+    let words = code.split(|c: char| c.is_whitespace() || ";&|(),".contains(c));
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    let turns_on = |(at, word): (usize, &&str)| {
+        // The setting may be the value of a variable, as in `FLAGS=--force-new-cluster`.
+        let mut parts = word.split('=');
+        let names = ["--force-new-cluster", "-force-new-cluster", "ETCD_FORCE_NEW_CLUSTER"];
+        match parts.find(|part| names.contains(part)) {
+            Some(name) => parts.next().map_or(name.starts_with('-'), is_on),
+            None => *word == "force-new-cluster:" && words.get(at + 1).is_some_and(|it| is_on(it)),
+        }
+    };
+    if words.iter().enumerate().any(turns_on) {
+        return Some(source.to_owned());
+    }
+    let depth = depth.checked_sub(1)?;
+    let words: Vec<_> = words.iter().flat_map(|word| word.split('=')).collect();
+    // Other files are not read: etcd's log repeats the flags of earlier starts.
+    std::iter::once(&"").chain(&words).zip(&words).find_map(|(before, word)| {
+        let (path, reader) = (Path::new(word), before.rsplit('/').next()?);
+        path.metadata().ok().filter(|file| file.is_file() && file.len() <= SCRIPT_BYTES_MAX)?;
+        let is_read = is_executable(path) || FILE_READERS.contains(&reader);
+        let text = is_read.then(|| std::fs::read_to_string(path).ok())??;
+        find_force_new_cluster(&text, word, depth)
+    })
 }
 
 /// Runs a command and returns its standard output. `text` names the command in errors.
@@ -105,6 +155,32 @@ mod tests {
         let moved = "list=$ETCD_INITIAL_CLUSTER; env -i etcd --initial-cluster $list &";
         assert_eq!(passed(moved), [false, false]);
         assert!(passes_flag("etcd --initial-cluster a=http://a:2380 &", "initial-cluster"));
+    }
+
+    #[test]
+    fn finds_force_new_cluster_in_a_command_and_its_files() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().display().to_string();
+        for (text, is_forced) in [
+            ("etcd --force-new-cluster &", true),
+            ("etcd -force-new-cluster=true\\\n --name a", true),
+            ("FLAGS=\"--force-new-cluster\"; etcd $FLAGS", true),
+            ("export ETCD_FORCE_NEW_CLUSTER='1'", true),
+            ("force-new-cluster: true", true),
+            ("force-new-cluster: false", false),
+            ("etcd --force-new-cluster=false", false),
+            ("ETCD_FORCE_NEW_CLUSTER=\"false\" etcd", false),
+            ("unset ETCD_FORCE_NEW_CLUSTER", false),
+            ("# etcd --force-new-cluster\netcd # --force-new-cluster", false),
+            ("etcd --force-new-cluster-bump-amount=1", false),
+        ] {
+            assert_eq!(source_of_force_new_cluster(text).is_some(), is_forced, "{text}");
+            std::fs::write(&file, text).unwrap();
+            for start in [format!("/bin/sh '{path}'"), format!("etcd --config-file={path}")] {
+                assert_eq!(source_of_force_new_cluster(&start), is_forced.then(|| path.clone()));
+            }
+            assert_eq!(source_of_force_new_cluster(&format!("etcd >> {path}")), None);
+        }
     }
 
     #[test]

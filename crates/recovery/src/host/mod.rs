@@ -8,7 +8,7 @@ mod static_pod;
 mod systemd;
 mod unit;
 
-pub(crate) use command::passes_flag;
+pub(crate) use command::{passes_flag, source_of_force_new_cluster};
 pub(crate) use join::is_plain_value;
 pub use rekindle_config::etcd_flags::{
     Flags, StartSettings, env_var_name, flags_from_args, flags_from_env, forces_new_cluster,

@@ -111,13 +111,16 @@ pub(super) fn start(manifest: &Path, settings: &StartSettings) -> Result<(), Hos
     }
 }
 
-/// Restores the original text of the manifest.
+/// Restores the original text of the manifest, once: the user may edit it before etcd starts.
 pub(super) fn restore_settings(manifest: &Path) -> Result<(), HostError> {
     let before = original_path(manifest);
     match std::fs::read_to_string(&before) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(io_error("reading", &before)(error)),
-        Ok(text) => replace_manifest(&current_manifest_path(manifest), &text),
+        Ok(text) => {
+            replace_manifest(&current_manifest_path(manifest), &text)?;
+            remove_if_exists(&before).map_err(io_error("removing", &before))
+        }
     }
 }
 

@@ -350,6 +350,15 @@ fn corrupt(kind: FailureKind, message: impl Into<String>) -> Failure {
     Failure::new(Code::BadData, message).of_kind(kind)
 }
 
+/// Whether a stopped member's data is readable, and shows that its cluster has no other member.
+pub(crate) fn is_only_member(place: &Place) -> bool {
+    let wal = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
+    facts(&place.data_dir, wal, None).is_ok_and(|(data, _)| {
+        let mut sets = std::iter::once(&data.members).chain(data.alternatives.iter().flatten());
+        data.learners.is_empty() && sets.all(|voters| voters.len() <= 1)
+    })
+}
+
 /// Fails if the member's database or WAL is corrupt.
 pub(crate) fn verify_data(place: &Place) -> Result<(), Failure> {
     let wal = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());

@@ -5,15 +5,18 @@
 //! a cluster even gets the old cluster ID that way, so the member ID and the data directory are checked too.
 
 use super::{LocalMember, data_dir};
-use crate::host::{ServiceManager, StartSettings, forces_new_cluster, passes_flag};
+use crate::host::{
+    ServiceManager, StartSettings, forces_new_cluster, passes_flag, source_of_force_new_cluster,
+};
 use rekindle_client::{AtPeerUrl, Timeouts, TlsFiles, at_peer_url};
 use rekindle_etcd::InitialCluster;
 use rekindle_etcd::raft::Metadata;
 use rekindle_ops::calls::CallRunner;
+use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::manifest::Manifest;
 use rekindle_ops::local_etcd::process::etcd_processes;
+use rekindle_ops::local_etcd::{LocalEtcd, Selector, selected};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -64,6 +67,45 @@ impl LocalMember {
         settings
     }
 
+    /// Where `force-new-cluster` is turned on for this member, such as `the static pod manifest`.
+    pub fn forces_new_cluster(&self) -> Option<String> {
+        let configured = self.configured_flags().filter(|it| forces_new_cluster(&it.flags));
+        configured.map(|it| it.description).or_else(|| match &self.host {
+            ServiceManager::Command { start, .. } => source_of_force_new_cluster(start),
+            ServiceManager::Systemd { .. } | ServiceManager::StaticPod { .. } => None,
+        })
+    }
+
+    fn would_drop_members(&self, source: &str) -> Failure {
+        let message = format!(
+            "{}: etcd has --force-new-cluster in {source}, so it would drop all other members when it starts",
+            self.name
+        );
+        Failure::refused(message).remedy("remove that flag, and run this command again")
+    }
+
+    /// Refuses if a start on the present data would drop other members. The unit or manifest is read
+    /// again, because a rollback or the user may have changed it.
+    pub(crate) fn ensure_start_keeps_members(&self, context: &Context) -> Result<(), Failure> {
+        let reread = |selector| selected(context, selector).ok().flatten();
+        let etcd = match &self.host {
+            ServiceManager::Systemd { unit } => {
+                reread(Selector { unit: Some(unit), ..Selector::default() })
+            }
+            ServiceManager::StaticPod { manifest } => {
+                reread(Selector { from_manifest: Some(manifest), ..Selector::default() })
+            }
+            ServiceManager::Command { .. } => None,
+        };
+        let current = Self { etcd: etcd.or_else(|| self.etcd.clone()), ..self.clone() };
+        match current.forces_new_cluster() {
+            Some(source) if !data_dir::is_only_member(&self.paths) => {
+                Err(self.would_drop_members(&source))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses if etcd could not be started on restored data. Returns the changes to its manifest.
     pub(crate) fn ensure_can_start(
         &self,
@@ -72,17 +114,10 @@ impl LocalMember {
         self.host.ensure_startable(&self.paths.data_dir)?;
         let has_several =
             |members: &String| InitialCluster::parse(members).is_ok_and(|it| it.iter().count() > 1);
-        if let Some(configured) = self.configured_flags()
-            && forces_new_cluster(&configured.flags)
-            && settings.get("initial-cluster").is_some_and(has_several)
+        if settings.get("initial-cluster").is_some_and(has_several)
+            && let Some(source) = self.forces_new_cluster()
         {
-            let message = format!(
-                "{}: etcd has --force-new-cluster in {}, so it would drop all other members when it starts",
-                self.name, configured.description
-            );
-            return Err(
-                Failure::refused(message).remedy("remove that flag, and run this command again")
-            );
+            return Err(self.would_drop_members(&source));
         }
         let difference = self.host.settings_diff(&self.settings_with_data(settings.clone()))?;
         if let Some(manifest) = self.static_pod() {

@@ -7,7 +7,7 @@ use crate::host::StartSettings;
 use crate::plan::replace::DataDirState;
 use crate::remedy::Action;
 use clap::ValueEnum;
-use rekindle_datadir::{Fence, Fenced, Place, RealDisk, SnapshotDigest, fence_at};
+use rekindle_datadir::{Disk, Fence, Fenced, Place, RealDisk, SnapshotDigest, fence_at};
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
 use rekindle_ops::context::Context;
@@ -16,7 +16,8 @@ use rekindle_ops::restore::{RestoreOptions, TargetOptions, restore};
 use rekindle_ops::source::Source;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::fs::remove_if_exists;
+use rekindle_os::directory::Owner;
+use rekindle_os::fs::{Durability, remove_if_exists, write_atomic_as};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -113,8 +114,7 @@ pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
                     Some(runs) => runs,
                     None => data_dir::is_running(&local.paths)?,
                 };
-                std::fs::write(&note, if runs { WAS_RUNNING } else { "" })
-                    .map_err(|error| Failure::io("writing", &note, &error))?;
+                write_marker(&note, if runs { WAS_RUNNING } else { "" })?;
             }
             create_missing_dirs(local, &fence)?;
             local.fence(id, why)
@@ -148,11 +148,21 @@ pub(crate) fn excluded_marker_path(paths: &Place) -> PathBuf {
 }
 
 pub(crate) fn clear_excluded_marker(paths: &Place) -> Result<(), Failure> {
-    remove(&excluded_marker_path(paths))
+    remove_marker(&excluded_marker_path(paths))
 }
 
-fn remove(path: &Path) -> Result<(), Failure> {
-    remove_if_exists(path).map_err(|error| Failure::io("removing", path, &error))
+/// Writes a marker file so that a power loss leaves it complete or absent.
+fn write_marker(path: &Path, text: &str) -> Result<(), Failure> {
+    write_atomic_as(Owner::Creator, path, text.as_bytes(), 0o600, Durability::Synced)
+        .map_err(|error| Failure::io("writing", path, &error))
+}
+
+/// Removes a marker file so that it does not return after a power loss.
+fn remove_marker(path: &Path) -> Result<(), Failure> {
+    let Some(directory) = path.parent().filter(|_| path.exists()) else { return Ok(()) };
+    remove_if_exists(path)
+        .and_then(|()| RealDisk.sync_directory(directory))
+        .map_err(|error| Failure::io("removing", path, &error))
 }
 
 /// Path of the file that records whether etcd was running before the recovery. It contains [`WAS_RUNNING`]
@@ -256,7 +266,7 @@ pub fn stage(
             .map_err(|error| Failure::new(Code::BadData, format!("{}: {error}", path.display())));
     }
     // Remove the source label first, so that partial data never counts as staged.
-    let _ = std::fs::remove_file(source_label_path(&fence));
+    remove_marker(&source_label_path(&fence))?;
     fence.clear_staged(&RealDisk)?;
     let received = received_db_path(&fence);
     let mut options = with_host_defaults(local, options);
@@ -278,9 +288,8 @@ pub fn stage(
     let staged = summarize_staged(&fence)?;
     let text = serde_json::to_string(&staged).unwrap_or_default() + "\n";
     // The source label is written last, because it marks the restore as complete.
-    for (path, text) in [(summary_path(&fence), &*text), (source_label_path(&fence), from)] {
-        std::fs::write(&path, text).map_err(|error| Failure::io("writing", &path, &error))?;
-    }
+    write_marker(&summary_path(&fence), &text)?;
+    write_marker(&source_label_path(&fence), from)?;
     let _ = std::fs::remove_file(received);
     Ok(staged)
 }
@@ -378,6 +387,7 @@ pub fn restart(context: &Context, local: &LocalMember, timeout: Duration) -> Res
     }
     if !data_dir::is_running(&local.paths)? {
         data_dir::verify_data(&local.paths)?;
+        local.ensure_start_keeps_members(context)?;
     }
     start(local, &StartSettings::new(), timeout)
 }
@@ -420,7 +430,7 @@ pub fn undo(
             let why = "Rekindle left this member stopped, because its data has a different history from \
                  the cluster's.\nRun `rekindle replace` on this host to add the member to the \
                  cluster again.\n";
-            std::fs::write(&path, why).map_err(|error| Failure::io("writing", &path, &error))?;
+            write_marker(&path, why)?;
             false
         }
         (StateAfterUndo::AsBefore, Some(false)) => {
@@ -436,6 +446,9 @@ pub fn undo(
         DataDirState::Member(_) | DataDirState::Unreadable
     );
     if runs && has_data {
+        if !data_dir::is_running(&local.paths)? {
+            local.ensure_start_keeps_members(context)?;
+        }
         clear_excluded_marker(&local.paths)?;
         match then {
             StateAfterUndo::Started => {
@@ -458,5 +471,5 @@ pub fn undo(
         ));
     }
     // Removed last, because this file marks that there is something to roll back.
-    remove(&ran_note)
+    remove_marker(&ran_note)
 }

@@ -4,6 +4,7 @@
 use super::addresses;
 use crate::member::framing::{HEARTBEAT, copy_frames, parse_reply};
 use crate::member::{HostReport, HostStep};
+use crate::prompts::{self, PromptWatch, WatchedOutput};
 use rekindle_client::Credentials;
 use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
 use rekindle_ops::arguments::{Audience, ToArgs};
@@ -15,16 +16,16 @@ use rekindle_os::exec::shell_quote;
 use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Suggestion;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long a host that has sent a heartbeat may be silent before it counts as unreachable.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 60 });
@@ -164,7 +165,7 @@ impl Transport {
         &self,
         step: &HostStep,
         stdin: Stdio,
-        read: impl FnOnce(ChildStdout) -> std::io::Result<T> + Send + 'static,
+        read: impl FnOnce(WatchedOutput) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let mut step = step.clone();
         let _keys = self.share_piped_keys(&mut step)?;
@@ -184,16 +185,18 @@ impl Transport {
         &self,
         mut command: Command,
         is_shown: bool,
-        read: impl FnOnce(ChildStdout) -> std::io::Result<T> + Send + 'static,
+        read: impl FnOnce(WatchedOutput) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         // A separate process group lets a running step finish when the user presses Ctrl-C.
         let mut child = command.process_group(0).spawn().map_err(|error| {
             self.failure(format!("cannot run {:?}: {error}", command.get_program()))
         })?;
-        let stdout = child.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe);
+        let watch = PromptWatch::default();
+        let stdout = child.stdout.take().map(|stdout| watch.output(stdout));
+        let stdout = stdout.ok_or(std::io::ErrorKind::BrokenPipe);
         let reader = std::thread::spawn(move || read(stdout?));
-        let ended = self.wait(child, is_shown);
+        let ended = self.wait(child, is_shown, &watch);
         if ended.is_err() && !reader.is_finished() {
             // A process that the step started may keep the pipe open.
             ended.clone()?;
@@ -231,8 +234,8 @@ impl Transport {
         Ok(copies)
     }
 
-    /// Forwards a step's standard error until the step ends or its host falls silent.
-    fn wait(&self, mut child: Child, is_shown: bool) -> Result<(), Failure> {
+    /// Forwards a step's standard error until the step ends, prompts, or its host falls silent.
+    fn wait(&self, mut child: Child, is_shown: bool, watch: &PromptWatch) -> Result<(), Failure> {
         let (sender, lines) = channel();
         let stderr = child.stderr.take().map(BufReader::new);
         std::thread::spawn(move || {
@@ -243,16 +246,26 @@ impl Transport {
         let mut last_line = None;
         // A released binary sends no heartbeats, and a wrapper may hold them back.
         let mut timeout = Duration::MAX;
+        let mut heard_at = Instant::now();
         loop {
-            let line = match lines.recv_timeout(timeout) {
+            let line = match lines.recv_timeout(prompts::POLL_INTERVAL) {
                 Ok(line) => line,
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {
-                    let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
-                    let _ = child.wait();
-                    return Err(self.unreachable(&format!("no reply for {} s", timeout.as_secs())));
+                    let why = if heard_at.elapsed() >= timeout {
+                        format!("no reply for {} s", timeout.as_secs())
+                    } else if !self.is_local() && watch.is_waiting(child.id()) {
+                        "the ssh command asked for a password, a passphrase or a confirmation, \
+                         which Rekindle cannot answer"
+                            .to_owned()
+                    } else {
+                        continue;
+                    };
+                    kill(child);
+                    return Err(self.unreachable(&why));
                 }
             };
+            heard_at = Instant::now();
             let line = line.trim_end_matches('\r');
             if line.ends_with(HEARTBEAT) {
                 timeout = SILENCE_TIMEOUT;
@@ -298,7 +311,9 @@ impl Transport {
         let Route::Ssh { ssh, target, .. } = &self.route else { return self.failure(why) };
         let connect = ShellCommand::new(&ssh[0]).args(&ssh[1..]).arg(target).arg("true");
         let remedy = advice!(
-            format!("check that ssh can connect to {target} without a password: "),
+            format!(
+                "check that ssh can connect to {target} without a password or another prompt: "
+            ),
             connect.purpose("test the connection to the host")
         );
         let failure = Failure::new(Code::Transient, format!("{target}: {why}"));
@@ -330,6 +345,17 @@ impl Transport {
     }
 }
 
+/// Kills a step with its descendants.
+fn kill(mut child: Child) {
+    let tree = prompts::process_tree(child.id());
+    let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+    for pid in tree.into_iter().filter_map(|pid| Pid::from_raw(pid.try_into().ok()?)) {
+        let _ = kill_process(pid, Signal::KILL);
+    }
+    // `sudo` may belong to root, and then outlives the signal.
+    std::thread::spawn(move || child.wait());
+}
+
 /// Whether the remote shell did not find the program. A step's own failures of this kind have the
 /// matching exit code.
 pub(super) fn is_program_missing(failure: &Failure) -> bool {
@@ -345,7 +371,7 @@ fn login_input(login: &Credentials) -> Option<Stdio> {
     writer.write_all(text.as_bytes()).ok().map(|()| reader.into())
 }
 
-fn read_all(mut stdout: ChildStdout) -> std::io::Result<Vec<u8>> {
+fn read_all(mut stdout: WatchedOutput) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     stdout.read_to_end(&mut bytes).map(|_| bytes)
 }
@@ -395,6 +421,14 @@ mod tests {
         let transport = over_ssh(&["/bin/sh", "-c", script, HEARTBEAT], "");
         let failure = transport.run(&HostStep::Fence { id: "r".to_owned() }, None).unwrap_err();
         assert_eq!(failure.kind, FailureKind::HostUnreachable, "{failure:?}");
+    }
+
+    #[test]
+    fn a_prompt_on_a_remote_terminal_ends_the_step() {
+        let script = "printf '[sudo] password for admin: '; exec tail -f /dev/null";
+        let transport = over_ssh(&["/bin/sh", "-c", script], "");
+        let failure = transport.run(&HostStep::Fence { id: "r".to_owned() }, None).unwrap_err();
+        assert!(failure.message.contains("asked for a password"), "{failure:?}");
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod outcomes;
 mod over_ssh;
 mod owners;
 mod preconditions;
+mod prompts;
 mod reconfigure;
 mod recover;
 mod replace;

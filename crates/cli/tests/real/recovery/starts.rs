@@ -103,3 +103,35 @@ fn recover_stops_an_etcd_that_starts_without_the_restored_data() {
     done(scene.recover(&[&archive, "--id=r2"]));
     scene.has(5);
 }
+
+#[test]
+fn no_step_starts_a_member_of_several_with_force_new_cluster() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    let host = scene.hosts.host(0);
+    let start = |value: &str| {
+        scene.script("start", &format!("ETCD_FORCE_NEW_CLUSTER={value} {}", host.start))
+    };
+    let how =
+        [format!("--start-command={}", start("true")), format!("--stop-command={}", host.stop)];
+    let step = |words: &[&str]| {
+        let mut step = command(&scene, host, &["on-host"], &[&how[0], &how[1]]);
+        step.args(words);
+        step
+    };
+    done(step(&["fence", "--id=r1"]));
+    for words in [&["undo", "--id=r1"][..], &["undo", "--id=r1", "--then=started"], &["start"]] {
+        let output = step(words).output().unwrap();
+        let text = told(&output);
+        assert_eq!(output.status.code(), Some(4), "{text}");
+        assert!(
+            text.contains(&format!("--force-new-cluster in {}", scene.path("start"))),
+            "{text}"
+        );
+        assert!(!accepts_clients(host));
+    }
+    start("false");
+    done(step(&["undo", "--id=r1"]));
+    scene.has(5);
+    assert_eq!(scene.hosts.voters().len(), 3);
+}
