@@ -16,6 +16,7 @@ mod client;
 mod config;
 mod connect;
 mod discovery;
+mod divergence;
 mod endpoint;
 mod error;
 mod exclusion;
@@ -42,6 +43,7 @@ pub use auth::{Access, AuthStatus};
 pub use client::Client;
 pub use config::{Config, Credentials, Timeouts};
 pub use discovery::Identity;
+pub use divergence::Divergence;
 pub use endpoint::{Endpoint, EndpointFault};
 pub use error::{
     CertificateSummary, Code, DialFault, Error, EtcdFault, FileFault, FileRole, Retry, TlsFault,

@@ -84,6 +84,8 @@ findings! {
     DataReadable: Warning,
     /// The data directory's file system is almost full.
     DiskFull: Urgent,
+    /// Members have different revisions at the same raft index.
+    Diverged: Urgent,
     /// A member does not respond.
     Down: Urgent,
     /// The leader changes frequently.

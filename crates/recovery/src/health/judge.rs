@@ -450,6 +450,9 @@ impl Evaluator {
                 self.add_finding(FindingKind::Behind, Some(member), message, remedy);
             }
         }
+        if let Some(divergence) = &observed.divergence {
+            self.add_finding(FindingKind::Diverged, None, divergence, inconsistency_remedy());
+        }
         self.compare_hashes(observed);
     }
 
@@ -587,14 +590,7 @@ mod tests {
             ..ObservedMember::default()
         };
         let members = (1..=count).map(member).collect();
-        ObservedCluster {
-            cluster: Some(7),
-            members,
-            list_error: None,
-            at: at(0),
-            hash_source: None,
-            separated_peers: Vec::new(),
-        }
+        ObservedCluster { cluster: Some(7), members, at: at(0), ..ObservedCluster::default() }
     }
 
     fn take_down(member: &mut ObservedMember) {
@@ -668,6 +664,7 @@ mod tests {
 
     #[test]
     fn reports_problems_in_member_status() {
+        check(|it| it.divergence = Some("diverged".to_owned()), Degraded, &["Diverged"]);
         check(status(|it| it.leader = 2), Degraded, &["Leaders"]);
         check(alarm("memberID:3 alarm:NOSPACE "), Degraded, &["NoSpace"]);
         check(alarm("memberID:3  alarm:CORRUPT"), Degraded, &["Corrupt"]);

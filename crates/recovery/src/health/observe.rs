@@ -6,7 +6,7 @@ use super::separation::{mark_lone_leaders, separated_peers};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::ancestry::has_restored_revisions;
 use rekindle_client::{Client, HashKv, Identity, Introduction, Member, MemberList, Status};
-use rekindle_client::{EtcdFault, Membership};
+use rekindle_client::{Divergence, EtcdFault, Membership};
 use rekindle_etcd::Version;
 use std::future::Future;
 use std::time::Duration;
@@ -28,6 +28,8 @@ pub(crate) struct ObservedCluster {
     pub hash_source: Option<HashSource>,
     /// Endpoints of remembered members that serve as a cluster apart from the listed members.
     pub separated_peers: Vec<String>,
+    /// A sentence that names the members and their revisions, if they are proven to have diverged.
+    pub divergence: Option<String>,
 }
 
 /// One member in an observation.
@@ -270,7 +272,7 @@ pub(crate) async fn observe_with(
     let listed =
         if is_proxied { Err("a gRPC proxy lists only proxies".to_owned()) } else { listed };
     let cluster = listed.as_ref().ok().map(|list| list.header.cluster_id);
-    let (mut list, unlisted) = match listed {
+    let (mut list, list_error) = match listed {
         Ok(list) => (Some(list), None),
         Err(why) => (remembered.clone(), Some(why)),
     };
@@ -291,6 +293,11 @@ pub(crate) async fn observe_with(
     for (member, probe) in all.iter().zip(&mut seen).filter(|_| is_proxied) {
         probe.is_proxy |= member.expected().is_none();
     }
+    let statuses = all
+        .iter()
+        .zip(&seen)
+        .filter_map(|(member, probe)| Some((member.clone(), probe.status.clone().ok()?)));
+    let divergence = Divergence::confirm(statuses.collect()).await;
     let hash_source = match deep {
         Some(policy) => hash_all(&all, &mut seen, within, policy).await,
         None => None,
@@ -323,7 +330,9 @@ pub(crate) async fn observe_with(
         Some((remembered, list)) => separated_peers(client, &remembered, &list, within / 2).await,
         None => Vec::new(),
     };
-    ObservedCluster { cluster, members, list_error: unlisted, at, hash_source, separated_peers }
+    let name = |id| Some(members.iter().find(|member| member.id == Some(id))?.label());
+    let divergence = divergence.map(|divergence| divergence.describe(name));
+    ObservedCluster { cluster, members, list_error, at, hash_source, separated_peers, divergence }
 }
 
 /// The current member list: from the given endpoints, or else from a remembered member that proves its identity.

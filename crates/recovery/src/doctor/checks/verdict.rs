@@ -5,12 +5,13 @@ use crate::remedy::recover_cluster;
 
 /// Findings that come before a repair of the members, most important first. The repair would fail,
 /// or an administrator must decide which data to keep.
-const PREREQUISITES: [FindingKind; 16] = [
+const PREREQUISITES: [FindingKind; 17] = [
     FindingKind::FilesGone,
     FindingKind::Fenced,
     FindingKind::Unfinished,
     FindingKind::KnowsMore,
     FindingKind::Split,
+    FindingKind::Diverged,
     FindingKind::WentBack,
     FindingKind::Corrupt,
     FindingKind::Foreign,
