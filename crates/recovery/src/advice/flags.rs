@@ -1,6 +1,7 @@
 //! The flags that suggested commands need to reach the configuration, the cluster and its hosts.
 
 use crate::deployment::named_endpoints;
+use crate::plan::members::share_url;
 use crate::remedy::input;
 use rekindle_config::LocalMember;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
@@ -153,7 +154,7 @@ pub(super) fn member_hosts(context: &Context, peers: &PeerList) -> Vec<Argument>
     let local = context.cluster().and_then(|cluster| cluster.member.as_ref());
     let own_urls = local.map_or(&[][..], |local| &local.peer_urls);
     let members = peers.iter().map(|(name, urls)| {
-        let is_local = own_urls.iter().any(|url| urls.contains(url));
+        let is_local = share_url(own_urls, urls);
         MemberHost { name, urls, is_local }
     });
     let hosts = destinations(&members.collect::<Vec<_>>()).into_iter().zip(1..);

@@ -8,6 +8,7 @@ mod tests;
 use crate::deployment::distribution_remedy;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
 use crate::member::{LocalMember, MemberOptions};
+use crate::plan::members::share_url;
 use crate::remedy::{Action, Host, Part, Remedy, input};
 use flags::{PeerList, member_hosts};
 use rekindle_config::static_pod::{KUBEADM_PATH, held_path};
@@ -200,6 +201,6 @@ impl Advisor<'_> {
 
     fn is_local(&self, member: &ObservedMember) -> bool {
         let own_urls = self.local.map_or(&[][..], |local| &local.peer_urls);
-        member.peer_urls.iter().any(|url| own_urls.contains(url))
+        share_url(&member.peer_urls, own_urls)
     }
 }

@@ -17,6 +17,7 @@ use crate::member::{StagedSummary, data_dir};
 use crate::plan::auto_recovery::{
     Decision, Epoch, FENCE_PREFIX, Plan, PlanSource, RestoreMark, Step, VoteData,
 };
+use crate::plan::members::share_url;
 use crate::plan::recover::Voter;
 use crate::remedy::Action;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
@@ -341,7 +342,7 @@ impl Participant<'_> {
     /// matches no host.
     fn host_names(&self, members: &[Voter]) -> BTreeSet<String> {
         let host = |voter: &Voter| {
-            let has = |urls: &[String]| urls.iter().any(|url| voter.peer_urls.contains(url));
+            let has = |urls: &[String]| share_url(urls, &voter.peer_urls);
             let hosts = &self.settings.hosts;
             let known = hosts.iter().find(|host| has(&host.peer_urls) || host.name == voter.name);
             known.map_or_else(

@@ -3,6 +3,7 @@
 //! Invariant: etcd never bootstraps from an empty directory if a cluster existed before. With the
 //! same flags, it would form a healthy, empty cluster with the same IDs.
 
+use super::members::share_url;
 use super::replace::ListedMember;
 use crate::remedy::{Action, Host, Remedy};
 use std::collections::BTreeSet;
@@ -172,8 +173,7 @@ fn decide_with_data(
 }
 
 fn decide_without_data(members: &[ListedMember], peer_urls: &[String]) -> StartDecision {
-    let is_own = |it: &&ListedMember| it.peer_urls.iter().any(|url| peer_urls.contains(url));
-    match members.iter().find(is_own) {
+    match members.iter().find(|member| share_url(&member.peer_urls, peer_urls)) {
         Some(member) if !member.has_started => StartDecision::Join,
         Some(_) => StartDecision::Refuse(
             "the member's data is lost, but the member is still registered in the cluster and has \

@@ -11,6 +11,7 @@ use crate::host::env_var_name;
 use crate::member::restore_source::{exact_point, storage_for_restore};
 use crate::member::steps::create_missing_dir;
 use crate::member::{LocalMember, MemberOptions, data_dir};
+use crate::plan::members::share_url;
 use crate::plan::reconfigure::{
     ArchiveState, ClusterAnswer, LocalData, NoteState, StartDecision, decide_start,
     describe_if_ahead,
@@ -381,11 +382,11 @@ fn restore_member(
 /// This member's peer URLs as the cluster lists them, which may be by name instead of by address.
 fn listed_peer_urls(own_urls: &[String], answer: &ClusterAnswer) -> Vec<String> {
     let ClusterAnswer::Serving { members, .. } = answer else { return own_urls.to_vec() };
-    let listed = || members.iter().flat_map(|member| &member.peer_urls);
-    if listed().any(|url| own_urls.contains(url)) {
+    if members.iter().any(|member| share_url(&member.peer_urls, own_urls)) {
         return own_urls.to_vec();
     }
-    listed().filter(|url| own_urls.iter().any(|own| is_same_peer(own, url))).cloned().collect()
+    let listed = members.iter().flat_map(|member| &member.peer_urls);
+    listed.filter(|url| own_urls.iter().any(|own| is_same_peer(own, url))).cloned().collect()
 }
 
 fn join_settings(
@@ -395,7 +396,7 @@ fn join_settings(
 ) -> Vec<(&'static str, String)> {
     let ClusterAnswer::Serving { members, .. } = answer else { return Vec::new() };
     let pairs = members.iter().flat_map(|it| {
-        let own = it.peer_urls.iter().any(|url| own_urls.contains(url));
+        let own = share_url(&it.peer_urls, own_urls);
         let name = match (own, &*it.name) {
             (true, _) => local.name.clone(),
             (false, "") => format!("m{:x}", it.id),

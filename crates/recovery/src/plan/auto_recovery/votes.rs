@@ -1,6 +1,7 @@
 //! Derives a recovery decision from the hosts' votes.
 
 use super::{LedgerView, Plan, PlanSource, Round, VoteData};
+use crate::plan::members::is_quorum;
 use std::collections::BTreeSet;
 
 /// The action that follows from the hosts' reports on their data (votes) in one recovery attempt.
@@ -37,7 +38,7 @@ pub(crate) fn tally_votes<N: Ord + Clone>(
         readable.iter().flat_map(|(_, data)| &data.memberships).collect();
     let has_quorum = |members: &&BTreeSet<N>| {
         let present = readable.iter().filter(|(name, _)| members.contains(name)).count();
-        2 * present > members.len()
+        is_quorum(present, members.len())
     };
     if !memberships.is_empty() && memberships.iter().all(has_quorum) {
         return VoteOutcome::Resume;

@@ -8,6 +8,7 @@
 //! applies a pause, the restart limit and the delay after a failure, and coordinates replacements
 //! with the other agents.
 
+use super::members::quorum;
 use std::cmp::Reverse;
 use std::fmt;
 
@@ -130,7 +131,7 @@ pub fn decide(inputs: &RepairInputs, failure_threshold: u32) -> RepairDecision {
         return RepairDecision::Wait(UNCONFIRMED);
     }
     let planner = RepairPlanner { inputs, failure_threshold, failed };
-    let quorum = voters / 2 + 1;
+    let quorum = quorum(voters);
     if healthy >= quorum { planner.degraded() } else { planner.without_quorum(quorum - healthy) }
 }
 
