@@ -28,6 +28,8 @@ pub(super) struct DurableState {
     pub fenced: Option<FencePromise>,
     /// The last recovery attempt (epoch) during which the cluster had a leader.
     pub served: Option<u16>,
+    /// The recovery attempt (epoch) that was current when the cluster last passed the acceptance.
+    pub accepted: Option<u16>,
     /// The recovery attempt (epoch) that was current when etcd was last restarted on its existing
     /// data. This limits such restarts to one per attempt.
     pub resumed: Option<u16>,

@@ -63,6 +63,9 @@ pub(super) struct DiskSummary {
     pub index: u64,
     /// Upper bound of the revision, including entries that are only in the WAL.
     pub revision: i64,
+    /// See [`VoteData::continued_to`]. Older releases neither write nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continued_to: Option<i64>,
     pub memberships: BTreeSet<BTreeSet<String>>,
 }
 
@@ -306,6 +309,7 @@ impl LedgerContents {
             plan,
             last_entry: (disk.term, disk.index),
             revision: disk.revision,
+            continued_to: disk.continued_to,
             conflicts_with_archive: false,
             memberships: disk.memberships.clone(),
         })
@@ -319,6 +323,7 @@ pub(super) fn origin_only(plan: Option<Epoch>) -> VoteData<String> {
         plan,
         last_entry: (0, 0),
         revision: 0,
+        continued_to: None,
         conflicts_with_archive: false,
         memberships: BTreeSet::new(),
     }

@@ -12,6 +12,7 @@ mod ledger;
 mod local_state;
 mod messages;
 mod observation;
+mod outcome;
 mod overrides;
 #[cfg(test)]
 mod released;
@@ -122,6 +123,7 @@ struct Participant<'a> {
     context: &'a Context,
     cluster: &'a Cluster,
     settings: &'a Unattended,
+    connect: &'a ConnectOptions,
     local: LocalMember,
     ledger: Ledger,
     /// The ledger as the present credential files open it.
@@ -139,7 +141,7 @@ struct Participant<'a> {
 }
 
 impl<'a> Participant<'a> {
-    fn new(context: &'a Context, options: &ConnectOptions) -> Result<Self, Failure> {
+    fn new(context: &'a Context, options: &'a ConnectOptions) -> Result<Self, Failure> {
         // Read the parent first, because the agent may exit during the slower setup below.
         let agent_pid = getppid();
         let (cluster, settings) = auto_recovery(context).ok_or_else(not_configured)?;
@@ -153,6 +155,7 @@ impl<'a> Participant<'a> {
             context,
             cluster,
             settings,
+            connect: options,
             local,
             ledger,
             opened_ledger,
@@ -240,6 +243,7 @@ impl<'a> Participant<'a> {
         // A manual command may have changed the saved state.
         self.durable = DurableState::load(self.context)?;
         self.save_pending_unrest()?;
+        self.reload_etcd_settings();
         let contents = self.ledger.read()?;
         local_state::remember_superseded(self.context, &contents.superseded_clusters());
         self.answer_liveness_call(&contents)?;
@@ -278,6 +282,10 @@ impl<'a> Participant<'a> {
             has_served: self.durable.served == Some(open.0) || self.durable.emptied.is_some(),
         };
         let (step, view) = self.decide_next(&own, view, &contents)?;
+        let is_over = step == Step::Wait && own.fenced_epoch.is_none() && !is_stuck;
+        if is_over && !self.check_outcome(open, &contents)? {
+            return Ok(false);
+        }
         // After etcd was started, keep the previous status until the cluster has a leader.
         let is_starting = own.fenced_epoch.is_none() && !is_stuck && !self.has_leader(is_stuck);
         if !is_starting || !self.status.is_recovering() {
@@ -290,6 +298,27 @@ impl<'a> Participant<'a> {
             }
             None => Ok(false),
         }
+    }
+
+    /// Reads etcd's manifest or unit again, because administrators edit it during an outage. The
+    /// earlier settings remain if it cannot be found, as may happen while etcd is stopped.
+    fn reload_etcd_settings(&mut self) {
+        if let Ok(LocalMember { etcd: Some(etcd), .. }) = local_member(self.context, self.connect) {
+            self.local.etcd = Some(etcd);
+        }
+    }
+
+    /// Refuses if etcd would drop the other members. Call this before a start is recorded or a
+    /// fence is lifted, so that the step is retried and no supervisor can start etcd meanwhile.
+    fn ensure_keeps_members(&self) -> Result<(), Failure> {
+        let source = self.local.forces_new_cluster().filter(|_| self.settings.hosts.len() > 1);
+        let Some(source) = source else { return Ok(()) };
+        Err(Failure::refused(format!(
+            "{}: etcd has --force-new-cluster in {source}, so it would drop all other members \
+             when it starts",
+            self.local.name
+        ))
+        .remedy("remove that flag from etcd's settings. Automatic recovery then continues"))
     }
 
     fn save_pending_unrest(&mut self) -> Result<(), Failure> {
@@ -305,6 +334,7 @@ impl<'a> Participant<'a> {
     /// Starts etcd on its existing data, and records that this was done in the current recovery
     /// attempt (epoch).
     fn resume_etcd(&mut self, open: Epoch) -> Result<(), Failure> {
+        self.ensure_keeps_members()?;
         self.durable.resumed = Some(open.0);
         self.durable.save(self.context)?;
         member_steps::restart(self.context, &self.local, START_TIMEOUT)?;

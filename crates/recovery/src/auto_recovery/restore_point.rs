@@ -2,16 +2,18 @@
 
 use super::advice::advise;
 use super::messages::{DiskSummary, LedgerContents, LedgerPoint, PlanRecord};
+use crate::member::data_dir::MemberDataReport;
 use crate::member::{LocalMember, steps, wal_replay};
 use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, Decision, MemberEvidence, Position, Selector};
 use rekindle_archive::{
-    BaseComparison, BaseRequest, HistoryEvent, SnapshotOrigin, WriteProgress, prepare_base,
+    BaseComparison, BaseRecords, BaseRequest, HistoryEvent, SnapshotOrigin, WriteProgress,
+    prepare_base,
 };
 use rekindle_config::Cluster;
 use rekindle_datadir::{Fence, RealDisk};
-use rekindle_etcd::{ClusterId, MemberId};
+use rekindle_etcd::{ClusterId, KeyValue, MemberId, RecordKey, Records, RecordsError, Revision};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::host_pins::HostPins;
 use rekindle_ops::access::key_files::with_signing_key;
@@ -21,13 +23,16 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::history_records;
 use rekindle_ops::options::{ReadKeyOptions, WriteKeyOptions};
 use rekindle_ops::restore::RestoreOptions;
-use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source};
+use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source, find_database};
 use rekindle_ops::time::now;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+/// Number of a member's newest key versions that are compared with an archive, and of its oldest.
+const COMPARED_RECORDS: usize = 10_000;
 /// Timeout for etcd to apply the entries that are only in the WAL. A large WAL has tens of
 /// thousands of them.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -42,18 +47,19 @@ pub(super) fn newest_point(
 ) -> Result<Option<LedgerPoint>, Failure> {
     let mut points = Vec::new();
     for archive in &cluster.archives {
-        points.extend(newest_point_in(context, archive, contents, before)?);
+        points.extend(newest_point_in(context, archive, contents, before)?.map(|(point, _)| point));
     }
     let current = contents.current_cluster();
     Ok(points.into_iter().max_by_key(|point| (Some(point.cluster) == current, point.revision)))
 }
 
+/// The newest restore point of one archive. It is opened, unless it is that of an earlier plan.
 fn newest_point_in(
     context: &Context,
     archive: &rekindle_config::Archive,
     contents: &LedgerContents,
     before: Option<Moment>,
-) -> Result<Option<LedgerPoint>, Failure> {
+) -> Result<Option<(LedgerPoint, Option<ArchivePoint>)>, Failure> {
     let opened = open_configured(archive)?;
     let mut listing = opened.list()?;
     if listing.bases.is_empty() && !listing.unreadable.is_empty() {
@@ -66,7 +72,9 @@ fn newest_point_in(
         // The current cluster has no backup yet, so use the point that it was restored from.
         Some((epoch, _)) => {
             let origin = contents.plan(epoch).map(|planned| planned.point.clone());
-            return Ok(origin.filter(|point| point.place == archive.place));
+            return Ok(origin
+                .filter(|point| point.place == archive.place)
+                .map(|point| (point, None)));
         }
         None => match *archived.intersection(&contents.clusters()).collect::<Vec<_>>() {
             [only] => Some(*only),
@@ -95,14 +103,88 @@ fn newest_point_in(
         let keys = &ReadKeyOptions::default();
         let point =
             ArchivePoint::open(context, opened.clone(), keys, selector, AuthPolicy::Enforce(None))?;
-        points.push(LedgerPoint {
+        let named = LedgerPoint {
             place: archive.place.clone(),
             timeline: point.entry.timeline().to_string(),
             revision: point.revision().get(),
             cluster: point.entry.cluster().0,
-        });
+        };
+        points.push((named, Some(point)));
     }
-    Ok(points.into_iter().max_by_key(|point| point.revision))
+    Ok(points.into_iter().max_by_key(|(point, _)| point.revision))
+}
+
+/// The revision of the archive's newest point, if that continues the history of the member's `data`
+/// and is ahead of it.
+pub(super) fn continuation(
+    context: &Context,
+    archive: &rekindle_config::Archive,
+    contents: &LedgerContents,
+    data: &Path,
+    found: &MemberDataReport,
+) -> Result<Option<i64>, Failure> {
+    let Some((newest, Some(point))) = newest_point_in(context, archive, contents, None)? else {
+        return Ok(None);
+    };
+    let facts = found.to_facts();
+    if newest.cluster != facts.cluster || newest.revision <= facts.revision_max() {
+        return Ok(None);
+    }
+    // The cluster ID is no proof: it survives an empty start, and writes to disks that were set back.
+    let is_empty = facts.revision <= Revision::FIRST.get();
+    let is_continued = has_same_records(&point, &sample_records(data)?)?.unwrap_or(is_empty);
+    Ok(is_continued.then_some(newest.revision))
+}
+
+/// Digests of a member's newest key versions, which show whether it has diverged, and of its oldest,
+/// which are the likeliest to have outlived a compaction in the archive.
+fn sample_records(data: &Path) -> Result<BTreeMap<(Revision, i64), u64>, Failure> {
+    let source = Source::open(&find_database(data)?, None)?.with_read_ahead();
+    let mut oldest = BTreeMap::new();
+    let mut newest = BTreeMap::new();
+    source.backend()?.for_each_record(&[], |key, kv| {
+        let sample = if oldest.len() < COMPARED_RECORDS { &mut oldest } else { &mut newest };
+        sample.extend(digest(&kv).map(|digest| ((key.revision, key.sub), digest)));
+        if newest.len() > COMPARED_RECORDS {
+            newest.pop_first();
+        }
+        Ok::<_, Failure>(())
+    })?;
+    oldest.append(&mut newest);
+    Ok(oldest)
+}
+
+/// Whether the key versions that both `point` and `sample` have are equal. `None` if they share none.
+fn has_same_records(
+    point: &ArchivePoint,
+    sample: &BTreeMap<(Revision, i64), u64>,
+) -> Result<Option<bool>, Failure> {
+    let Some(last) = sample.keys().next_back() else { return Ok(None) };
+    let ArchivePoint { archive, entry, base, tail, .. } = point;
+    let mut records = BaseRecords::with_tail(archive, entry, base, tail.as_ref())?;
+    let mut are_same = None;
+    while let Some(pair) = records.next_record().map_err(RecordsError::Records)? {
+        let (Ok(key), Ok(kv)) = (RecordKey::parse(pair.key), KeyValue::parse(pair.value)) else {
+            return Ok(Some(false));
+        };
+        let position = (key.revision, key.sub);
+        if position > *last {
+            break;
+        }
+        match sample.get(&position).zip(digest(&kv)) {
+            Some((own, archived)) if *own != archived => return Ok(Some(false)),
+            Some(_) => are_same = Some(true),
+            None => {}
+        }
+    }
+    Ok(are_same)
+}
+
+/// `None` for a revision bump or an erased key version.
+fn digest(kv: &KeyValue<'_>) -> Option<u64> {
+    let mut hasher = DefaultHasher::new();
+    (kv.key, kv.value).hash(&mut hasher);
+    (!kv.key.is_empty()).then(|| hasher.finish())
 }
 
 /// Whether the current cluster was created by an automatic recovery plan, and not adopted.

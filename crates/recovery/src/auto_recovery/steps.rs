@@ -115,6 +115,7 @@ impl Participant<'_> {
         start: impl FnOnce(&Self) -> Result<(), Failure>,
         id: String,
     ) -> Result<(), Failure> {
+        self.ensure_keeps_members()?;
         if let Some(promise) = &mut self.durable.fenced {
             promise.is_kept = true;
             self.durable.save(self.context)?;
@@ -286,7 +287,10 @@ impl Participant<'_> {
                 data: None,
                 fault: Some("etcd was started on an empty data directory".to_owned()),
             },
-            Ok((found, None)) => Vote { data: Some(self.disk_summary(&found)), fault: None },
+            Ok((found, None)) => {
+                let continued_to = self.continued_to(&data, &found, contents)?;
+                Vote { data: Some(self.disk_summary(&found, continued_to)), fault: None }
+            }
             Ok((_, Some(fault))) => Vote { data: None, fault: Some(fault.message) },
             // A vote is final, so a disk with a temporary error must not be reported as lost.
             Err(failure) if is_transient(&failure) && !self.has_wait_expired() => {
@@ -295,6 +299,10 @@ impl Participant<'_> {
             Err(failure) => Vote { data: None, fault: Some(failure.message) },
         };
         let message = match &vote.data {
+            Some(DiskSummary { revision, continued_to: Some(archived), .. }) => format!(
+                "this member's data is intact up to revision {revision}, and an archive continues \
+                 it up to revision {archived}"
+            ),
             Some(disk) => format!("this member's data is intact up to revision {}", disk.revision),
             None => {
                 format!(
@@ -317,7 +325,36 @@ impl Participant<'_> {
         journals.deliver().ensure_settled()
     }
 
-    fn disk_summary(&self, found: &data_dir::MemberDataReport) -> DiskSummary {
+    /// The highest revision up to which an archive continues the intact `data`. An archive that
+    /// cannot be used proves nothing, and must not keep an intact quorum from starting.
+    fn continued_to(
+        &self,
+        data: &Path,
+        found: &data_dir::MemberDataReport,
+        contents: &LedgerContents,
+    ) -> Result<Option<i64>, Failure> {
+        let mut highest = None;
+        for archive in &self.cluster.archives {
+            // The vote itself needs this archive's storage, so waiting for it costs nothing.
+            let may_wait = archive.name == self.settings.archive && !self.has_wait_expired();
+            match restore_point::continuation(self.context, archive, contents, data, found) {
+                Ok(revision) => highest = highest.max(revision),
+                Err(failure) if failure.code == Code::Interrupted => return Err(failure),
+                Err(failure) if failure.code == Code::Transient && may_wait => return Err(failure),
+                Err(failure) => self.context.warn(format!(
+                    "cannot check whether {} is ahead of this member's data: {}",
+                    archive.place, failure.message
+                )),
+            }
+        }
+        Ok(highest)
+    }
+
+    fn disk_summary(
+        &self,
+        found: &data_dir::MemberDataReport,
+        continued_to: Option<i64>,
+    ) -> DiskSummary {
         let facts = found.to_facts();
         let mut memberships = BTreeSet::from([self.host_names(&found.members)]);
         memberships
@@ -334,6 +371,7 @@ impl Participant<'_> {
             term: facts.last_entry.0,
             index: facts.last_entry.1,
             revision: found.revision.saturating_add(wal_only),
+            continued_to,
             memberships,
         }
     }

@@ -20,6 +20,7 @@ fn holds(found: Found) {
 #[track_caller]
 fn finds(flaw: Flaw, memberships: &[&[u8]], want: &str) {
     let setting = Setting { flaw: Some(flaw), ..Setting::long(memberships) };
+    let setting = if flaw == Flaw::IgnoresArchive { setting.with_setbacks() } else { setting };
     let found = wander(&setting, 100_000);
     let fault = found.fault.unwrap_or_else(|| panic!("{flaw:?} was not found in {}", found.states));
     assert!(fault.contains(want), "{flaw:?}: {fault}");
@@ -56,6 +57,14 @@ fn long_runs_with_up_to_five_members() {
     }
 }
 
+#[test]
+fn archived_writes_survive_disks_that_were_set_back() {
+    holds(explore(&Setting::of(&[&[1]]).with_setbacks(), 100_000 * times()));
+    for members in [&[1, 2][..], &[1, 2, 3], &[1, 2, 3, 4, 5]] {
+        holds(wander(&Setting::long(&[members]).with_setbacks(), 1_000 * times() as u64));
+    }
+}
+
 /// Defines one test for each planted flaw, which the checker must find.
 macro_rules! planted {
     ($($test:ident: $flaw:ident in $memberships:expr => $want:expr;)*) => {
@@ -71,5 +80,6 @@ planted! {
     planted_two_stores: TwoStores in &[&[1, 2, 3]] => "after a plan";
     planted_a_start_without_asking: StartsUnasked in &[&[1, 2, 3]] => "after a plan";
     planted_a_second_beginning: BeginsTwice in &[&[1]] => "was acknowledged";
+    planted_a_start_behind_the_archive: IgnoresArchive in &[&[1, 2, 3]] => "was acknowledged";
     planted_votes_by_an_old_membership: OldMembership in &[&[1], &[1, 2], &[2]] => "after a plan";
 }

@@ -30,6 +30,8 @@ pub enum Flaw {
     BeginsTwice,
     /// Only the members of the first membership have to vote.
     OldMembership,
+    /// A vote does not report that the archive is ahead of the disk.
+    IgnoresArchive,
 }
 
 const EPOCHS: u16 = 2;
@@ -42,6 +44,8 @@ pub struct Setting {
     pub writes: u8,
     pub losses: u8,
     pub boots: u8,
+    /// Maximum number of [`Event::SetsBack`], which needs a constant membership.
+    pub setbacks: u8,
 }
 
 impl Setting {
@@ -49,12 +53,17 @@ impl Setting {
         let memberships: Vec<BTreeSet<u8>> =
             memberships.iter().map(|it| it.iter().copied().collect()).collect();
         let writes = u8::try_from(memberships.len()).unwrap() + 1;
-        Self { memberships, flaw: None, writes, losses: 3, boots: 2 }
+        Self { memberships, flaw: None, writes, losses: 3, boots: 2, setbacks: 0 }
     }
 
     /// Larger limits for random walks, which would otherwise use them up before any recovery.
     pub fn long(memberships: &[&[u8]]) -> Self {
         Self { writes: 200, losses: 4, boots: 3, ..Self::of(memberships) }
+    }
+
+    /// Disks are also set back. No host goes off, because nobody can check the disk of a dead one.
+    pub fn with_setbacks(self) -> Self {
+        Self { losses: 1, boots: 0, setbacks: 2, ..self }
     }
 
     fn hosts(&self) -> BTreeSet<u8> {
@@ -94,6 +103,11 @@ pub struct World {
     /// Number of writes in the archive. `restored` has the number that each plan restored.
     archived: u8,
     restored: BTreeMap<Epoch, u8>,
+    /// The plan that created the cluster whose writes the archive has.
+    archived_plan: Option<Epoch>,
+    /// Whether disks were set back since the last decision. No supervisor starts etcd meanwhile.
+    is_set_back: bool,
+    setbacks: u8,
     writes: u8,
     losses: u8,
     boots: u8,
@@ -127,6 +141,10 @@ pub enum Event {
     Archives,
     LosesDisk {
         host: u8,
+    },
+    /// Every etcd stops, and the disks of these hosts lose all writes of their cluster.
+    SetsBack {
+        hosts: BTreeSet<u8>,
     },
     GoesOff {
         host: u8,
@@ -162,6 +180,9 @@ impl World {
             acknowledged: BTreeMap::new(),
             archived: 0,
             restored: BTreeMap::new(),
+            archived_plan: None,
+            is_set_back: false,
+            setbacks: setting.setbacks,
             writes: setting.writes,
             losses: setting.losses,
             boots: setting.boots,
@@ -205,10 +226,14 @@ impl World {
 
     fn data(&self, setting: &Setting, host: u8) -> Option<VoteData<u8>> {
         let disk = self.hosts[&host].disk.as_ref()?;
+        let is_continued = disk.plan == self.archived_plan
+            && disk.writes < self.archived
+            && setting.flaw != Some(Flaw::IgnoresArchive);
         Some(VoteData {
             plan: disk.plan,
             last_entry: (0, disk.writes.into()),
             revision: disk.writes.into(),
+            continued_to: is_continued.then_some(self.archived.into()),
             conflicts_with_archive: false,
             memberships: self.memberships(setting, disk),
         })
@@ -293,13 +318,49 @@ impl World {
         if self.archived < self.acknowledged.values().copied().max().unwrap_or(0) {
             events.push(Event::Archives);
         }
+        if self.can_set_back() {
+            let names: Vec<u8> = self.hosts.keys().copied().collect();
+            events.extend(subsets(&names).skip(1).map(|hosts| Event::SetsBack { hosts }));
+        }
         events
+    }
+
+    /// Whether no recovery is in progress, and the archive has writes of the current cluster.
+    fn can_set_back(&self) -> bool {
+        let current = self.restored.keys().next_back().copied();
+        let is_idle = |host: &Host| {
+            host.fenced.is_none() && host.disk.as_ref().is_some_and(|disk| disk.plan == current)
+        };
+        self.setbacks > 0
+            && self.archived_plan == current
+            && self.archived > self.first_writes()
+            && self.hosts.values().all(is_idle)
+    }
+
+    /// The number of writes with which the current cluster began.
+    fn first_writes(&self) -> u8 {
+        self.restored.values().next_back().copied().unwrap_or(0)
+    }
+
+    fn set_back(&mut self, names: &BTreeSet<u8>) {
+        let writes = self.first_writes();
+        for (name, host) in &mut self.hosts {
+            host.etcd = None;
+            if let Some(disk) = host.disk.as_mut().filter(|_| names.contains(name)) {
+                disk.writes = writes;
+            }
+        }
+        self.setbacks -= 1;
+        self.is_set_back = true;
+        // Only the writes that the archive has must survive.
+        self.acknowledged.insert(self.archived_plan, self.archived);
     }
 
     fn can_start(&self, setting: &Setting, host: &Host) -> bool {
         let is_there = host.disk.is_some() || setting.flaw == Some(Flaw::StartsEmpty);
         let may = host.may_start || setting.flaw == Some(Flaw::StartsUnasked);
-        !host.is_off && host.etcd.is_none() && host.fenced.is_none() && is_there && may
+        let is_stopped = !host.is_off && host.etcd.is_none();
+        is_stopped && host.fenced.is_none() && is_there && may && !self.is_set_back
     }
 
     fn possible_writes(&self, setting: &Setting) -> Vec<Event> {
@@ -313,9 +374,7 @@ impl World {
                 self.hosts[name].etcd.as_ref().is_some_and(has_less)
             };
             let there: Vec<u8> = voters.iter().copied().filter(follows).collect();
-            for bits in 0_u32..1 << there.len() {
-                let chosen = there.iter().enumerate().filter(|(place, _)| bits >> place & 1 == 1);
-                let quorum: BTreeSet<u8> = chosen.map(|(_, name)| *name).collect();
+            for quorum in subsets(&there) {
                 if !quorum.contains(&leader) || 2 * quorum.len() <= voters.len() {
                     continue;
                 }
@@ -355,8 +414,11 @@ impl World {
                 return self.write(*leader, quorum, *changes_membership);
             }
             Event::Archives => {
-                self.archived = self.acknowledged.values().copied().max().unwrap_or(0);
+                let newest = self.acknowledged.iter().max_by_key(|(_, writes)| **writes);
+                (self.archived_plan, self.archived) =
+                    newest.map_or((None, 0), |(plan, writes)| (*plan, *writes));
             }
+            Event::SetsBack { hosts } => self.set_back(hosts),
             Event::LosesDisk { host } => {
                 self.losses -= 1;
                 let host = self.host(*host);
@@ -490,7 +552,16 @@ impl World {
         decision: &Decision<u8>,
         round: &Round<u8>,
     ) -> Result<(), String> {
+        let was_set_back = std::mem::take(&mut self.is_set_back);
+        if was_set_back && *decision == Decision::GiveUp {
+            // The members start with the data that they have, and so begin another history.
+            self.acknowledged.remove(&self.archived_plan);
+            self.archived = 0;
+        }
         let Decision::Plan(plan) = decision else { return Ok(()) };
+        if !was_set_back && round.dead.is_empty() && self.has_intact_quorum(round) {
+            return Err("a plan replaces an intact quorum".to_owned());
+        }
         let had = |name: &u8| {
             let data = round.votes.get(name).and_then(Option::as_ref);
             data.map_or(0, |data| u8::try_from(data.revision).expect("there are few"))
@@ -507,6 +578,16 @@ impl World {
         }
         self.restored.insert(epoch, writes);
         Ok(())
+    }
+
+    /// Whether the voters with data of the current cluster are a quorum of all their memberships.
+    fn has_intact_quorum(&self, round: &Round<u8>) -> bool {
+        let current = self.restored.keys().next_back().copied();
+        let data = |name: &u8| round.votes.get(name)?.as_ref().filter(|data| data.plan == current);
+        let memberships: Vec<_> =
+            round.votes.keys().filter_map(data).flat_map(|data| &data.memberships).collect();
+        !memberships.is_empty()
+            && memberships.iter().all(|all| 2 * all.iter().filter_map(data).count() > all.len())
     }
 
     /// Checks liveness: with all hosts running, the cluster eventually serves or an administrator
@@ -540,4 +621,12 @@ impl World {
         }
         Err(format!("all are there, nobody serves, and nobody asks: {:?}", world.hosts))
     }
+}
+
+/// All subsets of `names`, beginning with the empty one.
+fn subsets(names: &[u8]) -> impl Iterator<Item = BTreeSet<u8>> {
+    (0_u32..1 << names.len()).map(move |bits| {
+        let chosen = names.iter().enumerate().filter(|(place, _)| bits >> place & 1 == 1);
+        chosen.map(|(_, name)| *name).collect()
+    })
 }

@@ -2,6 +2,7 @@
 
 use crate::harness::{DEADLINE, done, failed, rekindle, told};
 use crate::recovery::journal::strand_writes;
+use crate::recovery::membership::raise_corrupt_alarm;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::Host;
@@ -45,6 +46,13 @@ impl Drop for Guards<'_> {
 
 impl<'a> Guards<'a> {
     fn new(scene: &'a Scene) -> Self {
+        let mut guards = Self::configured(scene);
+        (0..guards.running.len()).for_each(|number| guards.begin(number));
+        guards
+    }
+
+    /// Like [`Self::new`], but starts no process.
+    fn configured(scene: &'a Scene) -> Self {
         let members = scene.hosts.iter().count();
         let mut guards = Self { scene, running: Vec::new(), keys: Vec::new() };
         for number in 0..members {
@@ -52,7 +60,6 @@ impl<'a> Guards<'a> {
             guards.keys.push(guards.new_key(&format!("m{number}.key")));
         }
         guards.configure();
-        (0..members).for_each(|number| guards.begin(number));
         guards
     }
 
@@ -153,10 +160,10 @@ fn recovers_automatically_after_losing_all_disks() {
     scene.save();
     let mut guards = Guards::new(&scene);
     guards.ready();
-    let before = scene.hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].clone();
+    let before = cluster_id(&scene);
     scene.hosts.iter().for_each(Host::lose);
     guards.have(10);
-    let after = scene.hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].clone();
+    let after = cluster_id(&scene);
     assert_ne!(before, after, "a new history is a new cluster");
     guards.ready();
     let listed = done(rekindle(["archive", "list", &scene.path("archive")]));
@@ -231,6 +238,103 @@ fn restarts_intact_quorum_without_data_loss() {
     guards.ready();
     scene.hosts.iter().for_each(Host::end);
     guards.have(9);
+}
+
+fn cluster_id(scene: &Scene) -> serde_json::Value {
+    scene.hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].clone()
+}
+
+/// Stops all members, with every write in their databases.
+fn shut_down(scene: &Scene) {
+    scene.hosts.wait_until_they_serve();
+    scene.hosts.etcdctl(&["defrag"]);
+    scene.hosts.iter().for_each(Host::end);
+}
+
+/// A stopped cluster and its ID. The archive has 20 keys, and all disks were set back to the first 3.
+fn set_back_cluster() -> (Scene, serde_json::Value) {
+    let scene = Scene::new(3);
+    let image = |host: &Host| scene.path(&format!("{}.image", host.name));
+    scene.fill(0, 3);
+    let id = cluster_id(&scene);
+    shut_down(&scene);
+    for host in scene.hosts.iter() {
+        done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(image(host)));
+        host.begin();
+    }
+    scene.hosts.wait_until_they_serve();
+    scene.fill(3, 20);
+    scene.save();
+    for host in scene.hosts.iter() {
+        host.lose();
+        done(Command::new("cp").arg("-a").arg(image(host)).arg(&host.data_dir));
+    }
+    (scene, id)
+}
+
+#[test]
+fn restores_an_archive_that_is_ahead_of_all_disks() {
+    let (scene, before) = set_back_cluster();
+    let guards = Guards::new(&scene);
+    guards.have(20);
+    assert_ne!(cluster_id(&scene), before);
+}
+
+/// The disks have a write that the archive lacks, although the archive has the higher revision.
+#[test]
+fn restarts_disks_that_have_diverged_from_the_archive() {
+    let (scene, before) = set_back_cluster();
+    scene.hosts.iter().for_each(Host::begin);
+    scene.hosts.wait_until_they_serve();
+    scene.hosts.put("/other", "value");
+    shut_down(&scene);
+    let guards = Guards::new(&scene);
+    guards.have(4);
+    assert_eq!(cluster_id(&scene), before);
+}
+
+#[test]
+fn is_not_ready_while_the_recovered_cluster_rejects_writes() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    raise_corrupt_alarm(&scene, 2);
+    scene.hosts.iter().for_each(Host::end);
+    for number in 0..3 {
+        let status = guards.wait(number, "rejects writes because of an alarm: CORRUPT");
+        assert!(status.contains("\"asks\"") && status.contains("rekindle doctor"), "{status}");
+    }
+    scene.hosts.etcdctl(&["alarm", "disarm"]);
+    guards.ready();
+    scene.has(5);
+}
+
+/// The flag appears in the settings of one host only after that host has begun to take part.
+#[test]
+fn never_starts_a_member_with_force_new_cluster() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    let mut guards = Guards::configured(&scene);
+    let (host, manifest) = (scene.hosts.host(0), scene.path("etcd.yaml"));
+    let pod = |flag: &str| {
+        format!("kind: Pod\nspec:\n  containers:\n  - name: etcd\n    command: [etcd, {flag}]\n")
+    };
+    fs::write(&manifest, pod("--name=m0")).unwrap();
+    fs::write(scene.path("forced.yaml"), pod("--force-new-cluster")).unwrap();
+    let force = format!("mv {} {manifest}\nexec {}", scene.path("forced.yaml"), host.stop);
+    let config = fs::read_to_string(scene.path("m0.yaml")).unwrap();
+    let config = config.replace(&host.stop, &scene.script("force-and-stop", &force));
+    fs::write(scene.path("m0.yaml"), format!("{config}  manifest: {manifest}\n")).unwrap();
+    (0..3).for_each(|number| guards.begin(number));
+    guards.ready();
+    // Only two members have data, so they cannot resume before the first has voted.
+    scene.hosts.host(2).lose();
+    scene.hosts.iter().for_each(Host::end);
+    guards.wait(0, "--force-new-cluster");
+    assert!(!host.runs(), "{}", guards.all());
+    fs::write(&manifest, pod("--name=m0")).unwrap();
+    scene.hosts.wait_until_serving(&["m0", "m1"]);
 }
 
 /// One of three disks remains, and has newer data than the archive.

@@ -3,7 +3,7 @@
 //! Each host's agent reads the shared ledger ([`LedgerView`]), inspects its own member ([`OwnState`]), and
 //! calls [`next_step`] for one step. After a crash or a long pause, it simply does so again. Ledger
 //! objects are created once and never changed. `docs/internals/recovery-protocol.md` explains why this is
-//! safe, and `tests/unattended` explores every order of steps, crashes and disk losses.
+//! safe, and `tests/auto_recovery` explores every order of steps, crashes and disk losses.
 //!
 //! Invariants: no plan is decided while any member of the cluster may be running. A plan never
 //! discards data that a quorum of disks has. A decided plan is never rolled back.
@@ -38,6 +38,9 @@ pub struct VoteData<N: Ord> {
     pub last_entry: (u64, u64),
     /// The highest revision in the database and the WAL.
     pub revision: i64,
+    /// The revision that an archive had reached when the host voted, if that archive continues the
+    /// data's history and is ahead of it.
+    pub continued_to: Option<i64>,
     /// Whether the data's history conflicts with the archive's.
     pub conflicts_with_archive: bool,
     /// The voters of every membership in the database and the WAL, including uncommitted changes.
@@ -69,7 +72,7 @@ pub struct Plan<N: Ord> {
 pub enum Decision<N: Ord> {
     /// All members are restored with this plan.
     Plan(Plan<N>),
-    /// A quorum of members has intact data, so all members restart with their existing data.
+    /// A quorum of members has intact, current data, so all members restart with their existing data.
     Resume,
     /// The recovery attempt timed out. All members restart with their existing data, and a new
     /// attempt may follow.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 /// The action that follows from the hosts' reports on their data (votes) in one recovery attempt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum VoteOutcome<N: Ord> {
-    /// A quorum of members has intact data, so restarting them loses nothing.
+    /// A quorum of members has intact, current data, so restarting them loses nothing.
     Resume,
     /// The cluster must be restored with this plan.
     Plan(Plan<N>),
@@ -34,22 +34,22 @@ pub(crate) fn tally_votes<N: Ord + Clone>(
     let votes = round.votes.iter();
     let readable: Vec<(&N, &VoteData<N>)> =
         votes.filter_map(|(name, vote)| Some((name, vote.as_ref().filter(is_current)?))).collect();
-    let memberships: BTreeSet<_> =
-        readable.iter().flat_map(|(_, data)| &data.memberships).collect();
-    let has_quorum = |members: &&BTreeSet<N>| {
-        let present = readable.iter().filter(|(name, _)| members.contains(name)).count();
-        is_quorum(present, members.len())
-    };
-    if !memberships.is_empty() && memberships.iter().all(has_quorum) {
-        return VoteOutcome::Resume;
-    }
     let has_voted = |name: &N| round.votes.contains_key(name) || round.dead.contains(name);
     let bound = view.required_hosts();
     let missing: BTreeSet<_> = bound.iter().filter(|name| !has_voted(name)).cloned().collect();
+    // A quorum lacks an archived write only if its disks were set back. It could elect a leader that
+    // overwrites the write. A disk that lags may form such a quorum with those that have not voted.
+    let archived = readable.iter().filter_map(|(_, data)| data.continued_to).max();
+    let mut lagging = readable.clone();
+    lagging.retain(|(_, data)| Some(data.revision) < archived);
+    let is_up_to_date = lagging.is_empty() || missing.is_empty() && !form_quorum(&lagging);
+    if form_quorum(&readable) && is_up_to_date {
+        return VoteOutcome::Resume;
+    }
     if !missing.is_empty() {
         return VoteOutcome::MissingVotes(missing);
     }
-    let are_known = memberships.iter().all(|members| members.is_subset(&bound));
+    let are_known = memberships(&readable).all(|members| members.is_subset(&bound));
     if !are_known || readable.iter().any(|(_, data)| data.conflicts_with_archive) {
         return VoteOutcome::Impossible;
     }
@@ -63,4 +63,20 @@ pub(crate) fn tally_votes<N: Ord + Clone>(
     };
     let members = round.votes.keys().cloned().collect();
     VoteOutcome::Plan(Plan { source, members })
+}
+
+/// Whether `disks` are a quorum of every membership that any of them names. Together they then have
+/// every committed write.
+fn form_quorum<N: Ord>(disks: &[(&N, &VoteData<N>)]) -> bool {
+    let has_quorum = |members: &BTreeSet<N>| {
+        let present = disks.iter().filter(|(name, _)| members.contains(name)).count();
+        is_quorum(present, members.len())
+    };
+    memberships(disks).next().is_some() && memberships(disks).all(has_quorum)
+}
+
+fn memberships<'a, N: Ord>(
+    disks: &[(&N, &'a VoteData<N>)],
+) -> impl Iterator<Item = &'a BTreeSet<N>> {
+    disks.iter().flat_map(|(_, data)| &data.memberships)
 }
