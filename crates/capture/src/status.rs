@@ -77,6 +77,8 @@ pub enum CaptureEvent {
         archive: usize,
         /// Details of the base backup.
         written: Box<PublishedBase>,
+        /// How the members differed when the snapshot was taken, if they had diverged.
+        divergence: Option<String>,
     },
     /// A base backup failed.
     BaseFailed {

@@ -36,6 +36,9 @@ pub enum CaptureLine {
         new_bytes: u64,
         /// Whether the base backup conflicts with the archive's earlier data.
         contradicts: bool,
+        /// How the members differed when the snapshot was taken. Absent unless they had diverged.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        divergence: Option<String>,
         /// The message for people.
         text: String,
     },

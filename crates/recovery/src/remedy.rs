@@ -111,6 +111,7 @@ actions! {
     RecoverDryRun: "show what a recovery of the cluster would lose",
     RecoverNewest: "replace the running cluster by the newest data on any host or in the backup",
     RecoverMember: "restore the cluster from one member's data",
+    RecoverDiverged: "replace the running cluster by the data of the member that the archive confirms",
     RecoverPoint: "restore the cluster to a restore point",
     RecoverFarthest: "restore the cluster to the highest revision that it had reached",
     RecoverResume: "resume the unfinished recovery",
@@ -189,6 +190,7 @@ impl Action {
                 | Self::RecoverDryRun
                 | Self::RecoverNewest
                 | Self::RecoverMember
+                | Self::RecoverDiverged
                 | Self::RecoverPoint
                 | Self::RecoverFarthest
                 | Self::RecoverResume

@@ -267,6 +267,15 @@ impl AlertEvaluator<'_> {
         }
     }
 
+    /// The remedy for members with different data. A majority that was emptied agrees with itself.
+    fn divergence_remedy(&self) -> String {
+        format!(
+            "run `{}` to compare the members with the archive. Do not replace any member before \
+             that: the one that differs from the others may have the only complete copy",
+            self.command("doctor")
+        )
+    }
+
     fn check_capture(&mut self, capture: &CaptureState, state: &ClusterState) {
         // A capture process that keeps restarting gets no response either, so count from its first
         // start.
@@ -282,12 +291,7 @@ impl AlertEvaluator<'_> {
             self.raise(AlertName::NotFollowed, "", &summary, remedy, last_contact);
         }
         if let Some((since, text)) = &capture.hash_mismatch {
-            let remedy = &format!(
-                "run `{}`, and replace the member whose hash differs. Each member blocks writes \
-                 during its scan",
-                self.command("check --force-hash-scan")
-            );
-            self.raise(AlertName::MembersDiffer, "", text, remedy, *since);
+            self.raise(AlertName::MembersDiffer, "", text, &self.divergence_remedy(), *since);
         }
         if let Some((since, text)) = &capture.timeline_change
             && self.elapsed_since(*since) < NEW_TIMELINE_ALERT_DURATION
@@ -322,6 +326,11 @@ impl AlertEvaluator<'_> {
                     self.command("check --deep")
                 );
                 self.raise(AlertName::BaseContradicts, place, text, remedy, *since);
+            }
+            if let Some((since, why)) = &archive.base_divergence {
+                let summary = format!("the base backup may have wrong data, because {why}");
+                let remedy = &self.divergence_remedy();
+                self.raise(AlertName::MembersDiffer, place, &summary, remedy, *since);
             }
             if let Some((since, text)) = &archive.base_failure {
                 let remedy =

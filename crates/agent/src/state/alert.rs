@@ -123,7 +123,8 @@ alerts! {
         "The state directory is full, read-only or failing, or has not responded for a minute. \
          Health checks and alerts continue. Resolves when writes succeed.";
     MembersDiffer: State, [Critical], "Members have different data",
-        "Members reported different HashKV values for the same revision. Resolves when they agree.";
+        "Members reported different HashKV values for the same revision, or had diverged at a \
+         base backup. Resolves when they agree in the next comparison of that kind.";
     BaseContradicts: FailedJob, [Critical], "Snapshot differs from the archive",
         "A snapshot of the cluster differs from the archive's data for the same revisions. \
          Resolves when a later base backup matches the archive's data.";

@@ -104,7 +104,9 @@ impl Health {
             problem.finding = finding;
             if !problem.is_confirmed {
                 problem.streak += 1;
-                problem.is_confirmed = problem.streak >= thresholds.failure;
+                // One check proves a divergence, and the next may miss it on a busy cluster.
+                let is_proven = problem.finding.name == FindingKind::Diverged;
+                problem.is_confirmed = is_proven || problem.streak >= thresholds.failure;
             }
             if problem.is_confirmed {
                 problem.streak = 0;

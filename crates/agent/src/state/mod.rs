@@ -197,6 +197,8 @@ pub struct ArchiveState {
     pub failure: Option<(Timestamp, String)>,
     /// Time and description, if the last base backup differs from the archive's earlier data.
     pub base_conflict: Option<(Timestamp, String)>,
+    /// Time and description, if the members had diverged at the last base backup.
+    pub base_divergence: Option<(Timestamp, String)>,
     /// Number of revisions that are missing from the change log and cannot be restored.
     pub gap_revisions: i64,
     /// Number of successful base backups.
@@ -420,13 +422,15 @@ impl ClusterState {
                     .hash_mismatch
                     .take_if(|_| self.archives.values().all(|it| it.status.stands_by));
             }
-            CaptureLine::Base { archive, revision, contradicts, text, .. } => {
+            CaptureLine::Base { archive, revision, contradicts, divergence, text, .. } => {
                 let state = self.archives.entry(archive).or_default();
                 match revision {
                     Some(_) => {
                         state.bases += 1;
                         state.base_failure = None;
                         state.base_conflict = contradicts.then_some((now, text));
+                        let since = state.base_divergence.as_ref().map_or(now, |(since, _)| *since);
+                        state.base_divergence = divergence.map(|why| (since, why));
                     }
                     None => {
                         state.bases_failed += 1;

@@ -255,6 +255,7 @@ fn successful_base_clears_base_problems() {
         time: None,
         new_bytes: 0,
         contradicts,
+        divergence: contradicts.then(String::new),
         text: "words".to_owned(),
     };
     state.apply_line(base(None, false), at(1));
@@ -266,4 +267,5 @@ fn successful_base_clears_base_problems() {
     assert!(archive.base_failure.is_none() && archive.base_conflict.is_some());
     state.apply_line(base(Some(8), false), at(4));
     assert!(state.archives["/a"].base_conflict.is_none());
+    assert!(state.archives["/a"].base_divergence.is_none());
 }

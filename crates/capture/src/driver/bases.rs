@@ -64,6 +64,8 @@ pub(super) struct SpooledSnapshot {
     crc: u32,
     /// Whether only one member was able to provide a snapshot.
     is_sole_source: bool,
+    /// How the members differed just before the snapshot, if they had diverged.
+    pub divergence: Option<String>,
 }
 
 /// Handle to the snapshot thread. Dropping it joins the thread, which uses the runtime until then.
@@ -138,8 +140,12 @@ impl SnapshotWorker {
     fn take_snapshot(&self) -> Result<SpooledSnapshot, String> {
         let client = self.members.client();
         let floor = self.block_on(client.linearizable_revision())?;
-        let candidates =
-            self.block_on(async { Ok::<_, NoMemberError>(query_statuses(&client).await) })?;
+        let (candidates, divergence) = self.block_on(async {
+            Ok::<_, NoMemberError>(tokio::join!(
+                query_statuses(&client),
+                client.describe_divergence()
+            ))
+        })?;
         let mut failures = Vec::new();
         let mut picked = self.block_on(pick(&client, candidates, floor, CATCH_UP_TIMEOUT))?;
         picked.sort_by_key(|(_, status)| {
@@ -163,7 +169,9 @@ impl SnapshotWorker {
                 continue;
             }
             match self.take_from(&member, &status, floor) {
-                Ok(taken) => return Ok(SpooledSnapshot { is_sole_source: is_alone, ..taken }),
+                Ok(taken) => {
+                    return Ok(SpooledSnapshot { is_sole_source: is_alone, divergence, ..taken });
+                }
                 Err(cause) => failures.push(format!("{}: {cause}", member.endpoint())),
             }
         }
@@ -213,6 +221,7 @@ impl SnapshotWorker {
             origin,
             crc,
             is_sole_source: false,
+            divergence: None,
         })
     }
 

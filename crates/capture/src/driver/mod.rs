@@ -79,6 +79,8 @@ struct ArchiveHandle {
     /// Whether the base backup in progress starts a new timeline, and the cluster has not left the
     /// new timeline since.
     starts_timeline: bool,
+    /// The divergence of the members in the snapshot of the base backup in progress.
+    divergence: Option<String>,
     /// The timeline being written.
     timeline: Option<TimelineId>,
     /// This host's most recent claim on the timeline being written.
@@ -96,6 +98,7 @@ impl ArchiveHandle {
             archive: None,
             current_timeline: None,
             starts_timeline: false,
+            divergence: None,
             commands,
             timeline: None,
             claim: None,
@@ -390,9 +393,11 @@ impl Driver {
             is_first_base: end.is_none(),
             claim: destination.claim.clone(),
         };
+        let divergence = snapshot.divergence.clone();
         self.bases.spawn(number, archive, snapshot, before, self.reports.clone())?;
         if let Some(destination) = self.destinations.get_mut(number) {
             destination.starts_timeline = leaves.is_some();
+            destination.divergence = divergence;
         }
         Ok(())
     }

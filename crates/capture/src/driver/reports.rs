@@ -258,7 +258,8 @@ impl Driver {
                     emit(CaptureEvent::Notice(Notice::Diverged { at: revision }));
                 }
                 let is_unconfirmed = written.is_unconfirmed;
-                emit(CaptureEvent::BaseWritten { archive, written });
+                let divergence = destination.divergence.take();
+                emit(CaptureEvent::BaseWritten { archive, written, divergence });
                 if let Some(timeline) = timeline.filter(|_| moved && destination.timeline.is_some())
                 {
                     let notice = Notice::NewTimeline { archive, timeline, is_unconfirmed };

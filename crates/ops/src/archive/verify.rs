@@ -397,9 +397,9 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             let message = "HashKV mismatch: the hash that a member reported differs from the hash of the \
                  archived data";
             Err(Failure::new(Code::BadData, message).remedy(
-                "compare the members with etcdctl endpoint hashkv --cluster --rev REVISION, and \
-                 replace any member that differs; until then, do not rely on either the member or \
-                 the backup",
+                "run `rekindle doctor` on a member's host, and do not replace any member yet: the \
+                 one that differs may have the only complete copy. Until the cause is known, do \
+                 not rely on either the member or the backup",
             ))
         }
         Some(FindingKind::Forked) => {

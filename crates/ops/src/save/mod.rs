@@ -45,6 +45,7 @@ use rekindle_capture::snapshot::{
 use rekindle_client::{Client, Error, Member, Status as MemberStatus};
 use rekindle_datadir::{FileSource, NewSnapshot, RealDisk, is_in_use};
 use rekindle_etcd::{Backend, ClusterId, Facts, KeyCount, MemberId, Status, Version, advisories};
+use rekindle_os::command::ShellCommand;
 use rekindle_os::directory::Owner;
 use rekindle_protocol::exit::Code;
 use report::SavedSnapshot;
@@ -462,7 +463,18 @@ async fn select_members(
         }
         Err(error) => return Err(explain(error)),
     };
-    let (candidates, ()) = tokio::join!(query_statuses(client), warn_of_v2_keys(context, client));
+    let (candidates, (), divergence) = tokio::join!(
+        query_statuses(client),
+        warn_of_v2_keys(context, client),
+        client.describe_divergence()
+    );
+    if let Some(divergence) = divergence {
+        let doctor = context.suggest(ShellCommand::rekindle("doctor"));
+        context.warn(format!(
+            "the backup may have wrong data, because {divergence}. Run `{doctor}` on a member's \
+             host before you replace any member"
+        ));
+    }
     for error in status_errors(&candidates) {
         context.warn(error);
     }

@@ -74,6 +74,9 @@ impl Advisor<'_> {
             Action::RecoverDryRun => self.recover_from_backup(topic).arg("--dry-run"),
             Action::RecoverNewest => recover().arg("--allow-healthy-cluster"),
             Action::RecoverMember => recover().input(value_flag("from", input::MEMBER)),
+            Action::RecoverDiverged => recover()
+                .input(value_flag("from", known_or(topic.subject, input::MEMBER)))
+                .arg("--allow-healthy-cluster"),
             Action::RecoverPoint => recover()
                 .input(at_chosen_point(archive))
                 .args(["--from=backup", "--allow-healthy-cluster"]),

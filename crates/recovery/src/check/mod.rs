@@ -13,6 +13,7 @@ use crate::member::MemberOptions;
 use crate::remedy::{Action, Host};
 use crate::{auto_recovery, deployment};
 use clap::Args;
+use recorded_hashes::RecordedHashes;
 use rekindle_client::Client;
 use rekindle_config::parse_duration;
 use rekindle_ops::access::cluster::connect;
@@ -125,7 +126,7 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, F
     let client = connect(context, &options.connect)?.client;
     let path = options.state.as_deref();
     let mut history = path.map(read_state).transpose()?;
-    let (observed, health) = match path.zip(history.as_mut()) {
+    let (observed, mut health) = match path.zip(history.as_mut()) {
         Some((path, history)) => {
             let checked = check_again(context, options, &calls, &client, history, Some(path))?;
             write_state(path, history)?;
@@ -133,9 +134,14 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, F
         }
         None => check_once(context, options, &calls, &client, &discovery::cached_members(context))?,
     };
+    let recorded = options.witnesses.then(|| RecordedHashes::read(context)).transpose()?;
+    if let Some(finding) = recorded.as_ref().and_then(|recorded| recorded.mismatch(&observed)) {
+        health.findings.insert(0, finding);
+        health.verdict = health.verdict.max(Verdict::Degraded);
+    }
     let mut report = build_report(context, options, &observed, &health, history.as_ref());
-    if options.witnesses {
-        recorded_hashes::add_recorded_hashes(context, &mut report, &observed)?;
+    if let Some(recorded) = recorded {
+        recorded.add_to(&mut report, &observed);
     }
     Ok(report)
 }

@@ -1,7 +1,8 @@
 //! Shows the latest member hashes that an archive has recorded, without querying the members.
 
 use super::CheckReport;
-use crate::health::ObservedCluster;
+use crate::health::{Finding, FindingKind, ObservedCluster, inconsistency_remedy};
+use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Identity};
 use rekindle_etcd::Revision;
@@ -21,31 +22,57 @@ const WITNESSES_READ_MAX: usize = 50;
 struct RecordedHash {
     revision: Revision,
     at: Moment,
+    /// The timeline, revision and compact revision. Only hashes of one scope are comparable.
+    scope: (TimelineId, Revision, Option<Revision>),
+    /// `None` if the hash cannot be decrypted.
+    hash: Option<u32>,
     /// Whether all hashes of this revision match. `None` if no other member reported one, or if the
     /// hashes cannot be decrypted.
     is_equal: Option<bool>,
 }
 
-/// Adds each member's latest recorded hash to the report.
-pub(super) fn add_recorded_hashes(
-    context: &Context,
-    report: &mut CheckReport,
-    observed: &ObservedCluster,
-) -> Result<(), Failure> {
-    let archive = context.cluster().and_then(|cluster| cluster.archives.first());
-    let archive = archive.ok_or_else(|| {
-        Failure::usage("--show-recorded-hashes requires a configured archive")
-            .remedy("add --config FILE with a configuration that lists the cluster's archives")
-    })?;
-    let latest = latest_hashes(&open_unlocked(archive)?)?;
-    for (member, json) in observed.members.iter().zip(&mut report.json.members) {
-        let hash = member.id.and_then(|id| latest.get(&id));
-        json.witness = Some(hash.map(RecordedHash::json));
-        let text =
-            hash.map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
-        report.text += &format!("{}: {text}\n", escape_controls(&member.label()));
+/// The latest recorded hash of each member, by ID.
+pub(super) struct RecordedHashes(BTreeMap<u64, RecordedHash>);
+
+impl RecordedHashes {
+    /// Reads the first configured archive.
+    pub(super) fn read(context: &Context) -> Result<Self, Failure> {
+        let archive = context.cluster().and_then(|cluster| cluster.archives.first());
+        let archive = archive.ok_or_else(|| {
+            Failure::usage("--show-recorded-hashes requires a configured archive")
+                .remedy("add --config FILE with a configuration that lists the cluster's archives")
+        })?;
+        Ok(Self(latest_hashes(&open_unlocked(archive)?)?))
     }
-    Ok(())
+
+    /// Reports two present members whose latest hashes are comparable and differ.
+    pub(super) fn mismatch(&self, observed: &ObservedCluster) -> Option<Finding> {
+        let mut first = BTreeMap::new();
+        observed.members.iter().find_map(|member| {
+            let RecordedHash { scope, hash, revision, .. } = self.0.get(&member.id?)?;
+            let (other, other_hash) = *first.entry(scope).or_insert((member, (*hash)?));
+            (*hash != Some(other_hash)).then(|| {
+                let message = format!(
+                    "HashKV mismatch: members {} and {} reported different hashes for revision \
+                     {revision}",
+                    other.label(),
+                    member.label()
+                );
+                Finding::new(FindingKind::WitnessesDiffer, message, inconsistency_remedy())
+            })
+        })
+    }
+
+    /// Adds each member's hash to the report.
+    pub(super) fn add_to(&self, report: &mut CheckReport, observed: &ObservedCluster) {
+        for (member, json) in observed.members.iter().zip(&mut report.json.members) {
+            let hash = member.id.and_then(|id| self.0.get(&id));
+            json.witness = Some(hash.map(RecordedHash::json));
+            let text =
+                hash.map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
+            report.text += &format!("{}: {text}\n", escape_controls(&member.label()));
+        }
+    }
 }
 
 /// Opens the archive, and unlocks it with the configured private keys if possible.
@@ -66,18 +93,18 @@ fn latest_hashes(archive: &Archive) -> Result<BTreeMap<u64, RecordedHash>, Failu
     let older = witnesses.len().saturating_sub(WITNESSES_READ_MAX);
     let newest = witnesses.split_off(older);
     let mut hashes: BTreeMap<_, Vec<Option<u32>>> = BTreeMap::new();
-    for entry in &newest {
-        let facts = &entry.facts;
-        let hash = archive.read_witness(entry).ok().map(|witness| witness.hash);
+    let read = |entry| archive.read_witness(entry).ok().map(|witness| witness.hash);
+    let newest: Vec<_> = newest.iter().map(|entry| (&entry.facts, read(entry))).collect();
+    for &(facts, hash) in &newest {
         hashes.entry((facts.timeline, facts.last, facts.compact)).or_default().push(hash);
     }
     let mut latest = BTreeMap::new();
-    for entry in newest {
-        let facts = entry.facts;
-        let all = &hashes[&(facts.timeline, facts.last, facts.compact)];
+    for (facts, hash) in newest {
+        let scope = (facts.timeline, facts.last, facts.compact);
+        let all = &hashes[&scope];
         let is_known = all.len() > 1 && all.iter().all(Option::is_some);
         let is_equal = is_known.then(|| all.iter().all(|hash| *hash == all[0]));
-        let last = RecordedHash { revision: facts.last, at: facts.state_at, is_equal };
+        let last = RecordedHash { revision: facts.last, at: facts.state_at, scope, hash, is_equal };
         latest.insert(facts.member.0, last);
     }
     Ok(latest)

@@ -2,9 +2,11 @@
 
 mod backups;
 pub(crate) mod checks;
+mod histories;
 mod local_member;
 mod other_hosts;
 mod report;
+mod second_cluster;
 mod stopped_member;
 
 use crate::advice::{Advisor, Topic, UnknownIdentity};
@@ -19,6 +21,7 @@ use crate::replace::peers::with_other_members;
 use crate::runbook::default_procedure_values;
 use checks::{Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude};
 use clap::Args;
+use histories::Histories;
 use jiff::Timestamp;
 use rekindle_archive::Store;
 use rekindle_client::Client;
@@ -125,6 +128,9 @@ pub fn diagnose(
             (examination, observed) = examine(Ok(&found))?;
             client = Ok(found);
         }
+    }
+    if let Ok(client) = &client {
+        examination.check_histories(context, &calls, client, &options.keys, &mut observed)?;
     }
     let present_revision = || {
         let observed = observe(client.as_ref().ok()?, options.timeout);
@@ -290,6 +296,34 @@ impl Examination {
             Err(failure) => self.notes.push(not_checked_note(&failure)),
         }
         self.local = local.ok();
+        Ok(())
+    }
+
+    /// Looks for a second cluster, and asks the archives which of the diverged members are right.
+    fn check_histories(
+        &mut self,
+        context: &Context,
+        calls: &CallRunner,
+        client: &Client,
+        keys: &ReadKeyOptions,
+        observed: &mut ObservedCluster,
+    ) -> Result<(), Failure> {
+        if observed.revision().is_none() {
+            return Ok(());
+        }
+        let histories = Histories::read(context, keys);
+        if let Some(finding) = self.findings.iter_mut().find(|it| it.kind == FindingKind::Diverged)
+        {
+            let sample = histories.sample_keys(context, keys);
+            calls.wait(async {
+                sample.settle(client, observed, finding).await;
+                Ok::<_, Failure>(())
+            })?;
+        }
+        let (local, archived) = (self.local.as_ref(), histories.peer_urls());
+        let split =
+            second_cluster::check_second_cluster(context, client, local, archived, observed);
+        self.findings.extend(calls.wait(async { Ok::<_, Failure>(split.await) })?);
         Ok(())
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod evidence;
 mod flag_sources;
 pub mod framing;
 mod host_step;
+pub(crate) mod known_peers;
 mod obstacles;
 pub(crate) mod raft_log;
 pub(crate) mod recorded_peers;

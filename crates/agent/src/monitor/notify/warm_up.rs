@@ -51,11 +51,13 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
             is_unchecked || is_found
         }
         AlertName::NotFollowed => capture.is_some_and(|it| it.last_contact.is_none()),
-        AlertName::MembersDiffer => capture.is_some_and(|it| it.last_hash_check.is_none()),
+        AlertName::MembersDiffer if alarm.subject.is_empty() => {
+            capture.is_some_and(|it| it.last_hash_check.is_none())
+        }
         AlertName::ArchiveBehind => {
             archive.is_some_and(|it| it.complete_at.is_none() && !it.status.stands_by)
         }
-        AlertName::BaseFailed | AlertName::BaseContradicts => {
+        AlertName::BaseFailed | AlertName::BaseContradicts | AlertName::MembersDiffer => {
             archive.is_some_and(|it| it.bases == 0)
         }
         AlertName::IdentitiesOnHost => {

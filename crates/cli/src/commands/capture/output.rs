@@ -90,7 +90,8 @@ impl CaptureReporter {
             }
             CaptureLine::Gap { text, .. }
             | CaptureLine::AnotherHistory { text }
-            | CaptureLine::Base { contradicts: true, text, .. } => {
+            | CaptureLine::Base { contradicts: true, text, .. }
+            | CaptureLine::Base { divergence: Some(_), text, .. } => {
                 tracing::warn!("{text}");
             }
             CaptureLine::Members { differ: true, text } => tracing::error!("{text}"),
@@ -168,7 +169,9 @@ impl CaptureReporter {
                 let text = format!("writing to archive {}", self.location(*archive));
                 of_archive(false, *archive, text)
             }
-            CaptureEvent::BaseWritten { archive, written } => self.base_line(*archive, written),
+            CaptureEvent::BaseWritten { archive, written, divergence } => {
+                self.base_line(*archive, written, divergence.clone())
+            }
             CaptureEvent::BaseFailed { archive, error } => self.base_failure_line(*archive, error),
             CaptureEvent::CaptureStatus(status) => self.status_line(status),
         }
@@ -178,7 +181,15 @@ impl CaptureReporter {
         let archive = self.location(archive).to_owned();
         let text = format!("base backup to {archive} failed: {error}");
         let (revision, time, new_bytes, contradicts) = (None, None, 0, false);
-        CaptureLine::Base { archive, revision, time, new_bytes, contradicts, text }
+        CaptureLine::Base {
+            archive,
+            revision,
+            time,
+            new_bytes,
+            contradicts,
+            divergence: None,
+            text,
+        }
     }
 
     fn format_backlog(&self, archive: usize, cluster: ClusterId, until: Revision) -> String {
@@ -380,7 +391,12 @@ impl CaptureReporter {
         }
     }
 
-    fn base_line(&self, archive: usize, written: &PublishedBase) -> CaptureLine {
+    fn base_line(
+        &self,
+        archive: usize,
+        written: &PublishedBase,
+        divergence: Option<String>,
+    ) -> CaptureLine {
         let facts = &written.facts;
         let compared = match &written.comparison {
             BaseComparison::First => "first base backup of its timeline".to_owned(),
@@ -412,8 +428,11 @@ impl CaptureReporter {
             ),
         };
         let archive = self.location(archive).to_owned();
+        let doubt =
+            divergence.as_ref().map(|why| format!("; it may have wrong data, because {why}"));
+        let doubt = doubt.unwrap_or_default();
         let text = format!(
-            "saved base backup of revision {} ({}, {} written) to {archive}: {compared}",
+            "saved base backup of revision {} ({}, {} written) to {archive}: {compared}{doubt}",
             group_digits(facts.last.get()),
             format_time(facts.state_at),
             text::format_bytes(facts.new_bytes),
@@ -424,6 +443,7 @@ impl CaptureReporter {
             time: Timestamp::from_millisecond(facts.state_at.0).ok(),
             new_bytes: facts.new_bytes,
             contradicts: matches!(written.comparison, BaseComparison::Contradicted { .. }),
+            divergence,
             text,
         }
     }
@@ -507,9 +527,11 @@ fn format_disagreement(disagreement: &Disagreement) -> String {
     let suspects: Vec<_> = disagreement.suspects.iter().map(ToString::to_string).collect();
     let what = match suspects.is_empty() {
         true => "cannot determine which member is correct".to_owned(),
-        false => {
-            format!("replace member {}; no snapshots will be taken from it", suspects.join(", "))
-        }
+        false => format!(
+            "no snapshots will be taken from member {}. Do not replace it yet: it may have the \
+             only complete copy",
+            suspects.join(", ")
+        ),
     };
     format!(
         "ALERT: members have inconsistent data at revision {}: {}; {what}",

@@ -370,7 +370,7 @@ fn snapshot_of_diverged_member_is_not_a_base() {
     let mut capturing = watching(leader, "--hash-check-interval=1s");
     capturing.wait_for_all(&["conflicts with the changes", "consistent with the archive"]);
     let alarm = capturing.wait_for("members have inconsistent data");
-    assert!(alarm.contains("replace member"), "{alarm}");
+    assert!(alarm.contains("Do not replace it yet"), "{alarm}");
     capturing.stop();
     assert_eq!(archived_hash(&place.at("latest")), agreed, "{said:#?}");
     let listed = place.listed();

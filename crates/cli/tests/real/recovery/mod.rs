@@ -5,6 +5,7 @@ mod auto_recovery;
 mod check;
 mod compaction;
 mod deployments;
+mod diverged;
 mod doctor;
 mod emptied;
 mod harness;

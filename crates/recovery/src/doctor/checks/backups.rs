@@ -1,7 +1,7 @@
 //! Checks that backups exist, are recent and have been verified.
 
-use crate::health::{Finding, FindingKind};
-use crate::remedy::{Action, Host, Remedy};
+use crate::health::{Finding, FindingKind, inconsistency_remedy};
+use crate::remedy::{Action, Remedy};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
@@ -202,13 +202,8 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
         let remedy = remedy![
             "run ",
             Action::DeepCheck,
-            " to see whether the members still differ. Find the member that differs from the \
-             archive with ",
-            Action::ArchiveVerify,
-            ", and run ",
-            Action::ReplaceOther.on(Host::OfMember),
-            " on its host. Then run ",
-            Action::Save
+            " to see whether the members still differ. If they do, ",
+            inconsistency_remedy()
         ];
         add(FindingKind::WitnessesDiffer, message, remedy);
     }

@@ -1,0 +1,163 @@
+//! Finds a member that has founded a cluster of its own, from either side of that split.
+//!
+//! After a removal or a restore, neither side may list the other, and their cluster IDs may be
+//! equal. So every address at which a member is known to have been is asked for its member list.
+
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
+use crate::member::{LocalMember, known_peers};
+use crate::plan::members::share_url;
+use crate::remedy::{Action, Host};
+use rekindle_client::{Client, MemberList, Timeouts, members_at_peer_url};
+use rekindle_ops::access::discovery::cached_members;
+use rekindle_ops::context::Context;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// Timeout of one request to a possible member.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reports a second cluster. `archived` has the peer URLs of the members in some base backups.
+/// If the observed cluster is the separated member, also sets its `separated_peers`.
+pub(super) async fn check_second_cluster(
+    context: &Context,
+    client: &Client,
+    local: Option<&LocalMember>,
+    archived: Vec<Vec<String>>,
+    observed: &mut ObservedCluster,
+) -> Option<Finding> {
+    if serving(observed).next().is_none() || !observed.separated_peers.is_empty() {
+        return None;
+    }
+    let mut known = archived;
+    known.extend(cached_members(context).remembered_list(client).as_ref().map(peer_urls));
+    known.extend(local.into_iter().flat_map(known_peers::recorded_lists));
+    let mut lists = lists_at_peer_urls(known, local, observed).await;
+    let servers = local.map(|local| known_peers::apiserver_endpoints(context, local));
+    lists.extend(lists_of_apiserver(client, servers.unwrap_or_default(), observed).await);
+    let (side, list) =
+        lists.iter().find_map(|list| Some((separated_side(observed, list)?, list)))?;
+    let members = list.members.iter().map(|it| format!("{} ({})", it.name, it.peer_urls.join(",")));
+    let members = members.collect::<Vec<_>>().join(", ");
+    let cause = "formed a separate cluster, for example after starting on an empty data directory";
+    let (message, remedy) = match side {
+        Side::Other => (
+            format!("the cluster is split: {members} {cause}"),
+            remedy![
+                "stop etcd on that host, because clients may write to it, and run ",
+                Action::ReplaceOther.on(Host::OfMember),
+                " there. If its data is the data to keep, stop the other members instead"
+            ],
+        ),
+        Side::Observed => {
+            let own = listed(observed).next()?.label();
+            let own_urls = own_peer_urls(observed);
+            let others = list.members.iter().filter(|it| !share_url(&it.peer_urls, &own_urls));
+            observed.separated_peers = others.flat_map(|it| list.own_urls(it)).cloned().collect();
+            (
+                format!("the cluster is split: {own} {cause}. Another cluster runs with {members}"),
+                remedy![
+                    "stop etcd on the separated member, because clients may write to it, and run ",
+                    Action::ReplaceSeparated.on(Host::Each),
+                    " on its host. If its data is the data to keep, stop the other members instead"
+                ],
+            )
+        }
+    };
+    Some(Finding::new(FindingKind::Split, message, remedy))
+}
+
+/// The side of a split that consists of one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Side {
+    Observed,
+    Other,
+}
+
+/// Compares the observed cluster with the `list` of a present or former member. Pure.
+fn separated_side(observed: &ObservedCluster, list: &MemberList) -> Option<Side> {
+    let theirs = peer_urls(list);
+    let lists_serving = serving(observed).any(|member| share_url(&member.peer_urls, &theirs));
+    match (listed(observed).count(), list.members.len()) {
+        (_, 1) => (!lists_serving).then_some(Side::Other),
+        (1, 2..) => {
+            // A copy that was restored on purpose has left the others.
+            let status = listed(observed).find_map(ObservedMember::status)?;
+            (lists_serving || !observed.shows_restore(status)).then_some(Side::Observed)
+        }
+        _ => None,
+    }
+}
+
+/// The member lists at the peer URLs of members that do not serve the observed cluster. Each item
+/// of `known` counts only if it has a present member too.
+async fn lists_at_peer_urls(
+    mut known: Vec<Vec<String>>,
+    local: Option<&LocalMember>,
+    observed: &ObservedCluster,
+) -> Vec<MemberList> {
+    let own = own_peer_urls(observed);
+    known.retain(|urls| share_url(urls, &own));
+    let urls: BTreeSet<_> = known.into_iter().flatten().chain(own).collect();
+    let mut requests = JoinSet::new();
+    for url in urls {
+        let url = [url];
+        if serving(observed).any(|member| share_url(&member.peer_urls, &url)) {
+            continue;
+        }
+        let identity = local.map(LocalMember::peer_identity).unwrap_or_default();
+        requests.spawn(async move {
+            let timeouts =
+                Timeouts { dial: PROBE_TIMEOUT, command: PROBE_TIMEOUT, ..Timeouts::default() };
+            let list = members_at_peer_url(&url[0], identity, &timeouts).await?;
+            share_url(&peer_urls(&list), &url).then_some(list)
+        });
+    }
+    requests.join_all().await.into_iter().flatten().collect()
+}
+
+/// The member lists at kube-apiserver's `endpoints`, if one of them has a present member.
+async fn lists_of_apiserver(
+    client: &Client,
+    mut endpoints: Vec<String>,
+    observed: &ObservedCluster,
+) -> Vec<MemberList> {
+    // Credentials that are meant for TLS must not reach a plain connection.
+    if client.given().any(|member| member.endpoint().is_tls()) {
+        endpoints.retain(|url| url.starts_with("https://"));
+    }
+    let Ok(all) = client.with_more(&endpoints) else { return Vec::new() };
+    let mut requests = JoinSet::new();
+    for member in all.members() {
+        if share_url(&[member.endpoint().to_string()], &endpoints) {
+            let member = member.clone();
+            requests.spawn(timeout(PROBE_TIMEOUT, async move { member.known_members().await }));
+        }
+    }
+    let lists = requests.join_all().await.into_iter().flatten().flatten();
+    let lists: Vec<_> = lists.filter(|list| !list.is_from_proxy()).collect();
+    let own = own_peer_urls(observed);
+    let is_related = lists.iter().any(|list| share_url(&peer_urls(list), &own));
+    if is_related { lists } else { Vec::new() }
+}
+
+fn listed(observed: &ObservedCluster) -> impl Iterator<Item = &ObservedMember> {
+    observed.members.iter().filter(|member| member.is_listed())
+}
+
+/// The listed members that answer for the observed cluster.
+fn serving(observed: &ObservedCluster) -> impl Iterator<Item = &ObservedMember> {
+    listed(observed).filter(|member| {
+        let identity = member.best_probe().and_then(|probe| probe.identity);
+        member.is_serving() && identity.map(|identity| identity.cluster) == observed.cluster
+    })
+}
+
+fn own_peer_urls(observed: &ObservedCluster) -> Vec<String> {
+    observed.members.iter().flat_map(|member| member.peer_urls.clone()).collect()
+}
+
+fn peer_urls(list: &MemberList) -> Vec<String> {
+    list.members.iter().flat_map(|member| member.peer_urls.clone()).collect()
+}
