@@ -26,6 +26,8 @@ use tempfile::TempDir;
 const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const OTHER_ETCD_REMEDY: &str = "add --etcd FILE with an etcd binary of the cluster's version. If \
+     there is none, remove etcd from PATH and add --allow-wal-loss";
 
 /// A member's database with the entries of its WAL.
 #[derive(Debug)]
@@ -101,18 +103,34 @@ fn replay_with_etcd(
     let copy = directory.path().join("data");
     copy_files(&member_directory(data).join("snap"), &copy.join("member/snap"))?;
     copy_files(&wal_directory_of(data, wal), &copy.join("member/wal"))?;
-    commit_all(&copy.join("member/wal"), learner_id(source)?)?;
+    let last = commit_all(&copy.join("member/wal"), learner_id(source)?)?;
     let (mut child, client_port) = start(etcd, &copy, directory.path())?;
     let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
     wait_until_serving(context, &mut child, client_port, directory.path(), deadline)?;
     terminate(&mut child)?;
-    Ok(ReplayedDatabase { path: copy.join("member/snap/db"), _directory: Some(directory) })
+    let path = copy.join("member/snap/db");
+    ensure_applied(&path, last)?;
+    Ok(ReplayedDatabase { path, _directory: Some(directory) })
+}
+
+/// Fails unless the database has all entries up to `last`. An answer of etcd does not prove that.
+fn ensure_applied(database: &Path, last: RaftIndex) -> Result<(), Failure> {
+    let reached = Source::open(database, None)?.backend()?.facts()?.consistent_index;
+    let reached = reached.unwrap_or_default();
+    if reached >= last {
+        return Ok(());
+    }
+    let message = format!(
+        "cannot apply the WAL: etcd stopped at entry {reached} on a copy of the data, but the WAL \
+         ends at entry {last}"
+    );
+    Err(Failure::new(Code::Failed, message).remedy(OTHER_ETCD_REMEDY))
 }
 
 /// Marks all WAL entries as committed. The cluster may have acknowledged entries that this member
 /// never saw committed, and `--force-new-cluster` would drop them. It also removes all other
-/// members, so a `learner` is promoted first.
-fn commit_all(directory: &Path, learner: Option<MemberId>) -> Result<(), Failure> {
+/// members, so a `learner` is promoted first. Returns the index of the member's last entry.
+fn commit_all(directory: &Path, learner: Option<MemberId>) -> Result<RaftIndex, Failure> {
     let log = read_wal(directory)?;
     if let Some(corruption) = log.corruption() {
         // etcd may take the corruption for the end of the log, and start without the rest.
@@ -120,7 +138,7 @@ fn commit_all(directory: &Path, learner: Option<MemberId>) -> Result<(), Failure
         return Err(Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptWal));
     }
     let (Some((segment, end)), Some((term, last))) = (log.end, log.state.last_entry) else {
-        return Ok(());
+        return Ok(RaftIndex::default());
     };
     let term = term.max(log.state.hard_state.term);
     let commit = RaftIndex(last.0.saturating_add(u64::from(learner.is_some())));
@@ -136,7 +154,8 @@ fn commit_all(directory: &Path, learner: Option<MemberId>) -> Result<(), Failure
         file.seek(SeekFrom::End(0))?;
         file.write_all(&end.with_records(&records))
     };
-    write().map_err(|error| Failure::io("writing", &path, &error))
+    write().map_err(|error| Failure::io("writing", &path, &error))?;
+    Ok(last)
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<(), Failure> {
@@ -171,6 +190,8 @@ fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, u16),
     let mut command = command_tied_to_parent(etcd);
     // etcd exits if an inherited `ETCD_*` variable conflicts with a flag.
     command.env_clear();
+    // etcd 3.4 records its applied index only with a changed key or a raft snapshot.
+    command.env("ETCD_SNAPSHOT_COUNT", "1");
     command.args(["--name=replay", "--force-new-cluster", "--data-dir"]).arg(data);
     command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
@@ -210,10 +231,7 @@ fn wait_until_serving(
                      {last}"
                 ),
             )
-            .remedy(
-                "add --etcd FILE with an etcd binary of the cluster's version. If there is none, \
-                 remove etcd from PATH and add --allow-wal-loss",
-            ));
+            .remedy(OTHER_ETCD_REMEDY));
         }
         if Instant::now() >= deadline {
             return Err(Failure::new(

@@ -119,6 +119,30 @@ fn an_entry_that_only_etcd_can_apply_needs_etcd_or_consent() {
     assert_eq!(scene.hosts.etcdctl(&["role", "list"]).trim(), "reader");
 }
 
+#[test]
+fn a_replay_by_etcd_must_reach_the_end_of_the_wal() {
+    for version in [Version::V3_4, Version::V3_5, Version::V3_6, Version::LATEST] {
+        let hosts = Hosts::with(version, Members(1)).flag("--backend-batch-interval=1h");
+        let scene = Scene::of(hosts.start(), None);
+        let host = scene.hosts.host(0);
+        let older = current_database(&scene, host);
+        scene.hosts.etcdctl(&["role", "add", "reader"]);
+        scene.fill(0, 5);
+        // The last entry changes no key.
+        scene.hosts.etcdctl(&["lease", "grant", "600"]);
+        cut_power(host);
+        fs::write(database(&host.data_dir), older).unwrap();
+        let etcd = version.binary("etcd").display().to_string();
+        // It answers like the real one, but from another data directory.
+        let other = format!("exec {etcd} \"$@\" --data-dir {}", scene.path("other"));
+        let other = format!("--etcd={}", scene.script("other-etcd", &other));
+        let failure = exits(1, scene.recover(&["--from=m0", &other, "--id=r1"])).all();
+        assert!(failure.contains("but the WAL ends at entry"), "{failure}");
+        done(scene.recover(&["--from=m0", &format!("--etcd={etcd}"), "--id=r1"]));
+        scene.has(5);
+    }
+}
+
 /// The voter is lost, and the learner has the last write only in its WAL. `before` precedes that write.
 /// Returns the output of the recovery.
 fn recover_from_learner(before: &[&str], flags: &[&str]) -> String {
