@@ -36,7 +36,7 @@ mod screen;
 mod suggested;
 mod terminal;
 
-use command_line::{AccessFlags, ParseError};
+use command_line::{AccessFlags, ParseError, RejectedFlags};
 use commands::{Args, Command};
 use rekindle_ops::completion::complete_failure;
 use rekindle_ops::context::Context;
@@ -133,8 +133,14 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
         }
         (_, None) => context,
     };
-    dispatch(&context, command, config, cluster)
-        .map_err(|failure| complete_failure(&context, failure))
+    let rejected = RejectedFlags::of(&command);
+    dispatch(&context, command, config, cluster).map_err(|failure| {
+        let failure = complete_failure(&context, failure);
+        match rejected {
+            Some(rejected) => rejected.remove_from(failure),
+            None => failure,
+        }
+    })
 }
 
 /// Runs a command. `config` and `cluster` are the values of `--config` and `--config-cluster`.

@@ -3,6 +3,7 @@
 mod access_flags;
 mod configured_archive;
 mod default_config;
+mod foreign_advice;
 mod help;
 mod ignored;
 mod old_versions;
@@ -16,6 +17,7 @@ use crate::commands::Args;
 pub(crate) use access_flags::AccessFlags;
 use clap::{Command, CommandFactory, FromArgMatches};
 pub(crate) use default_config::host_configs;
+pub(crate) use foreign_advice::RejectedFlags;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::error::Failure;
 use std::ffi::OsString;

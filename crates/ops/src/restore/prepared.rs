@@ -419,9 +419,8 @@ fn check_space(
                 format_bytes(need)
             );
             return Err(Failure::refused(message).of_kind(FailureKind::NoSpace).remedy(
-                "free some space, or choose another --data-dir. The estimate is an upper bound, \
-                 so you can also try --skip-space-check; if the data does not fit, nothing is \
-                 changed",
+                "free some space, or use a larger disk. The estimate is an upper bound, so you \
+                 can also try --skip-space-check; if the data does not fit, nothing is changed",
             ));
         }
     }

@@ -105,6 +105,35 @@ fn recover_stops_an_etcd_that_starts_without_the_restored_data() {
 }
 
 #[test]
+fn recover_advises_only_flags_that_it_accepts() {
+    let scene = Scene::new(1);
+    scene.save();
+    let (host, archive) = (scene.hosts.host(0), scene.path("archive"));
+    // The running etcd occupies the peer URL, for which `restore` advises a flag.
+    let mut stage = rekindle(["on-host"]);
+    stage.args(member(&scene.hosts, host));
+    stage.args([
+        "stage",
+        "--id=r0",
+        "--from=a",
+        "--initial-cluster",
+        &host.initial(),
+        "--",
+        &archive,
+    ]);
+    let text = told(&stage.output().unwrap());
+    assert!(text.contains("stop etcd on every host") && !text.contains("--allow-live"), "{text}");
+
+    // A host with an older release.
+    let remedy = "what to do: free some space. You can also try --skip-space-check";
+    scene.instead("m0", "stage", &format!("echo 'error: full' >&2; echo '{remedy}' >&2; exit 4"));
+    let output = scene.run(&[&archive, "--allow-healthy-cluster", "--from=backup"]);
+    let text = String::from_utf8(output.stderr).unwrap();
+    let last = text.rsplit("what to do:").next().unwrap();
+    assert!(last.contains("free some space") && !last.contains("--skip-space-check"), "{text}");
+}
+
+#[test]
 fn no_step_starts_a_member_of_several_with_force_new_cluster() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
