@@ -148,7 +148,7 @@ pub(crate) fn unit_properties(unit: &str, properties: &str) -> Properties {
     Properties(run_systemctl(&["show", unit, "--property", properties]).unwrap_or_default())
 }
 
-fn run_systemctl(arguments: &[&str]) -> Result<String, String> {
+pub(super) fn run_systemctl(arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new("systemctl");
     command.args(arguments).stdin(Stdio::null());
     let (sender, receiver) = mpsc::channel();

@@ -11,6 +11,7 @@ mod config_file;
 mod distribution;
 mod env_file;
 mod export;
+pub mod hold;
 mod host;
 pub mod manifest;
 mod model;
@@ -36,5 +37,7 @@ pub(crate) use host::unit_properties;
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
 pub use procedure::Procedure;
 pub use select::{LOCAL_ETCD_VAR, Selector, discover, moved_manifest, read_unit, selected};
-pub(crate) use select::{NO_SEARCH, from_manifest, read_named, search_host};
+pub(crate) use select::{
+    NO_SEARCH, from_manifest, member_unit, read_named, search_host, unit_names,
+};
 pub use settings::{Mismatch, SettingSource};

@@ -8,11 +8,13 @@ use super::manifest::{KUBEADM_PATH, Manifest};
 use super::model::LocalEtcd;
 use super::process::Process;
 use super::search::{self, SearchResult};
-use super::static_pod;
+use super::unit::Program;
+use super::{static_pod, unit};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The variable that stands in for `--local-etcd`.
@@ -106,6 +108,23 @@ fn effective_value(context: &Context, selector: Selector<'_>) -> Option<String> 
 pub fn read_unit(unit: &str) -> Result<LocalEtcd, Failure> {
     let host = Host::local();
     Ok(search::complete(&host, search::read_unit(&host, unit)?, ApiServer::find(&host)))
+}
+
+/// The names of the units that may run etcd. `None` if systemd does not run.
+pub(crate) fn unit_names() -> Option<BTreeSet<String>> {
+    unit::list(&Host::local())
+}
+
+/// The settings of a unit, if it runs an etcd member itself.
+pub(crate) fn member_unit(name: &str) -> Option<LocalEtcd> {
+    let host = Host::local();
+    let unit = unit::read(&host, name).ok()?;
+    let is_member = match unit.program {
+        Program::Etcd => true,
+        Program::Other => name == "etcd.service",
+        Program::Proxy | Program::Server(_) => false,
+    };
+    is_member.then(|| search::complete(&host, unit.etcd, None))
 }
 
 /// The etcd of a manifest that is already read.

@@ -100,6 +100,8 @@ findings! {
     FilesGone: Urgent,
     /// Two sources disagree about one of etcd's settings.
     Flags: Warning,
+    /// A member's settings have `force-new-cluster`.
+    ForceNewCluster: Warning,
     /// A member belongs to another cluster.
     Foreign: Urgent,
     /// Much of a member's database file is unused.
@@ -126,6 +128,8 @@ findings! {
     Leaders: Urgent,
     /// A member is a learner.
     Learner: Warning,
+    /// A member of several would start a new cluster if its data were lost.
+    ListsOnlyItself: Warning,
     /// The running cluster has no backup in an archive yet.
     NewCluster: Warning,
     /// A newer etcd version has written the member's data.

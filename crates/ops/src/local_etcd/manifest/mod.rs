@@ -56,7 +56,7 @@ impl Manifest {
         Self::parse(path, &std::fs::read_to_string(&now).map_err(io)?)
     }
 
-    fn parse(path: &Path, yaml: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(path: &Path, yaml: &str) -> Result<Self, Failure> {
         let pod: Pod = serde_saphyr::from_str(yaml)
             .map_err(|error| invalid_manifest_error(path, &format!("not a valid Pod: {error}")))?;
         if pod.kind != "Pod" {
@@ -77,6 +77,13 @@ impl Manifest {
     /// Whether the pod has init containers, which may create files for etcd.
     pub fn has_init_containers(&self) -> bool {
         self.etcd.has_init_containers
+    }
+
+    /// Whether a container of the pod runs `rekindle reconfigure`.
+    pub(super) fn runs_reconfigure(&self) -> bool {
+        let lines = self.yaml.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let mut words = lines.flat_map(|line| line.split(|c: char| !c.is_alphanumeric()));
+        self.yaml.contains("rekindle") && words.any(|word| word == "reconfigure")
     }
 
     /// The value of one of etcd's flags, such as `name`, as far as the manifest shows it.

@@ -4,6 +4,7 @@
 mod backups;
 mod certificates;
 mod host;
+mod start_settings;
 mod verdict;
 
 pub(crate) use backups::{ArchiveFacts, check_archive, check_snapshot, check_without_snapshot};
@@ -11,4 +12,5 @@ pub(crate) use certificates::{KeyPair, check_key_pair};
 pub(crate) use host::{
     DataDirFacts, check_data_dir, check_disk_latency, check_fragmentation, check_stray_manifests,
 };
+pub(crate) use start_settings::check_start_settings;
 pub(crate) use verdict::{Verdict, conclude};
