@@ -1,11 +1,12 @@
 //! Backup and restore of host files, such as certificates and manifests.
 //!
 //! Invariants of a restore: no file is written outside the target directory, no existing file is
-//! lost, and no secret is readable by other users at any point.
+//! lost, no secret is readable by other users at any point, and no empty etcd starts.
 
 mod certificates;
 mod collect;
 mod defaults;
+mod empty_etcd;
 mod restore;
 mod save;
 mod write;

@@ -2,8 +2,10 @@
 
 use super::certificates::certificates;
 use super::collect::collect;
+use super::empty_etcd::Holds;
 use super::write::{
-    Difference, FileRestoreError, FileRestoreOptions, RestoredFiles, differences, restore_files,
+    Difference, FileRestoreError, FileRestoreOptions, RestoredFiles, check_conflicts, differences,
+    restore_files,
 };
 use super::{local_hostname, parse_host};
 use crate::access::archive::open_archive;
@@ -460,8 +462,20 @@ fn write_files(
     let to = std::path::absolute(to).map_err(|error| Failure::io("resolving", to, &error))?;
     let suffix = format!(".before-{}", time::filename_timestamp());
     let options = FileRestoreOptions { root: &to, replace, backup_suffix: &suffix };
-    let RestoredFiles { written, unchanged, renamed, chown_failures } =
-        restore_files(files, options).map_err(restore_failure)?;
+    let is_this_host = to.canonicalize().is_ok_and(|root| root == Path::new("/"));
+    let RestoredFiles { written, unchanged, renamed, chown_failures } = if is_this_host {
+        let holds = Holds::plan(files)?;
+        // A conflict must leave the host unchanged, at either path of a manifest.
+        for files in [files, &holds.files] {
+            check_conflicts(files, options).map_err(restore_failure)?;
+        }
+        holds.begin(&suffix)?;
+        let restored = restore_files(&holds.files, options).map_err(restore_failure)?;
+        holds.finish(context)?;
+        restored
+    } else {
+        restore_files(files, options).map_err(restore_failure)?
+    };
     Ok(Output::of(&RestoredFilesReport {
         backup: describe_backup(context, files, entry),
         written: written.len(),

@@ -93,15 +93,19 @@ pub(crate) enum FileRestoreError {
     Failed(String),
 }
 
-/// Restores host files under `options.root`.
-pub(crate) fn restore_files(
-    files: &HostFilesBackup,
+/// An entry, its path on disk, and how that differs.
+type Compared<'a> = (&'a FileEntry, PathBuf, Option<Difference>);
+
+fn io_error(path: &Path, error: &io::Error) -> FileRestoreError {
+    FileRestoreError::Failed(format!("restoring {}: {error}", path.display()))
+}
+
+/// Compares the entries with the disk, and fails if [`restore_files`] would meet a conflict.
+pub(super) fn check_conflicts<'a>(
+    files: &'a HostFilesBackup,
     options: FileRestoreOptions<'_>,
-) -> Result<RestoredFiles, FileRestoreError> {
-    let FileRestoreOptions { root, replace, backup_suffix: aside } = options;
-    let io_error = |path: &Path, error: &io::Error| {
-        FileRestoreError::Failed(format!("restoring {}: {error}", path.display()))
-    };
+) -> Result<Vec<Compared<'a>>, FileRestoreError> {
+    let FileRestoreOptions { root, replace, .. } = options;
     let mut found = Vec::new();
     for entry in &files.entries {
         let path = path_under(root, &entry.path);
@@ -116,8 +120,7 @@ pub(crate) fn restore_files(
         let is = difference(entry, &path).map_err(|error| io_error(&path, &error))?;
         found.push((entry, path, is));
     }
-    let in_the_way = |is: &Option<Difference>| *is == Some(Difference::Changed);
-    let ways: Vec<_> = found.iter().filter(|(_, _, is)| in_the_way(is)).collect();
+    let ways: Vec<_> = found.iter().filter(is_in_the_way).collect();
     if let (Some((_, path, _)), false) = (ways.first(), replace) {
         let others = match ways.len() {
             1 => " already exists".to_owned(),
@@ -127,10 +130,24 @@ pub(crate) fn restore_files(
             format!("{}{others} with different content; nothing was written", path.display());
         return Err(FileRestoreError::Conflict(message));
     }
+    Ok(found)
+}
+
+fn is_in_the_way((_, _, difference): &&Compared<'_>) -> bool {
+    *difference == Some(Difference::Changed)
+}
+
+/// Restores host files under `options.root`.
+pub(crate) fn restore_files(
+    files: &HostFilesBackup,
+    options: FileRestoreOptions<'_>,
+) -> Result<RestoredFiles, FileRestoreError> {
+    let aside = options.backup_suffix;
+    let mut found = check_conflicts(files, options)?;
     // Entries under a path that will be renamed were compared through that path, so they must be
     // written again.
     let replaced: Vec<_> =
-        found.iter().filter(|(_, _, is)| in_the_way(is)).map(|(_, path, _)| path.clone()).collect();
+        found.iter().filter(is_in_the_way).map(|(_, path, _)| path.clone()).collect();
     for (_, path, is) in &mut found {
         if replaced.iter().any(|above| path.starts_with(above) && path != above) {
             *is = Some(Difference::Missing);

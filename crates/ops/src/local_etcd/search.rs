@@ -3,6 +3,7 @@
 use super::api_server::{self, ApiServer};
 use super::choice::{self, Purpose};
 use super::distribution::{self, DISTRIBUTIONS, Distribution, RootSetting};
+use super::hold::{hold_commands, lacks_data};
 use super::host::Host;
 use super::manifest::{KUBEADM_PATH, Manifest};
 use super::model::{LocalEtcd, Supervisor};
@@ -13,6 +14,7 @@ use super::{client, config_file, env_file, static_pod};
 use crate::error::Failure;
 use rekindle_config::static_pod::current_manifest_path;
 use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
@@ -67,7 +69,7 @@ pub(super) fn search(host: &Host, purpose: Purpose) -> Result<Option<SearchResul
         found.into_iter().map(|etcd| complete(host, etcd, api_server.clone())).collect();
     let index = match moved.first() {
         Some(_) if found.len() > 1 => None,
-        Some(path) if purpose == Purpose::Manage => return Err(moved_manifest_error(path)),
+        Some(path) if purpose == Purpose::Manage => return Err(moved_manifest_error(path, &found)),
         _ => choice::choose(host, &found, purpose),
     };
     let index = index.ok_or_else(|| choice::several_error(&found, purpose))?;
@@ -117,11 +119,20 @@ pub(super) fn moved_manifest(host: &Host) -> Option<PathBuf> {
     }
 }
 
-fn moved_manifest_error(path: &str) -> Failure {
-    Failure::refused(format!(
+fn moved_manifest_error(path: &str, found: &[LocalEtcd]) -> Failure {
+    let failure = Failure::refused(format!(
         "etcd's manifest was moved to {path}, so the kubelet cannot start etcd"
-    ))
-    .remedy(advice!(
+    ));
+    if found.iter().filter_map(|etcd| etcd.path_flag("data-dir")).any(|it| lacks_data(&it)) {
+        let commands = hold_commands(Path::new(path), Path::new(KUBEADM_PATH));
+        return failure.remedy(advice!(
+            "run ",
+            Advice::sequence(commands, "hand the manifest over to Rekindle"),
+            ", then run this command again. In the kubelet's directory, the manifest would start \
+             an empty etcd"
+        ));
+    }
+    failure.remedy(advice!(
         "move it back: ",
         ShellCommand::new("mv").location(path).arg(KUBEADM_PATH).purpose("move the manifest back")
     ))

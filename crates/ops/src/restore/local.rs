@@ -4,6 +4,7 @@ use super::options::RestoreOptions;
 use super::target::{RestoreSettings, TargetDirectories, is_same_path};
 use crate::context::Context;
 use crate::error::Failure;
+use crate::local_etcd::hold::release_restored;
 use crate::local_etcd::manifest::{KUBEADM_PATH, stray_manifests};
 use crate::local_etcd::{LocalEtcd, Purpose, Selector, Supervisor};
 use crate::local_etcd::{discover, distributions_on_host, selected};
@@ -119,6 +120,20 @@ pub(super) fn written_directories(place: &Place) -> Vec<PathBuf> {
         path.ancestors().take_while(|above| !above.exists()).last().unwrap_or(path).to_owned()
     };
     std::iter::once(place.swapped()).chain(wal_dir).map(top).collect()
+}
+
+/// Lets etcd start on the restored data, if it was held for lack of data.
+pub(super) fn release_held_etcd(
+    context: &Context,
+    settings: &RestoreSettings,
+    local: Option<&LocalEtcd>,
+) -> Result<(), Failure> {
+    let TargetDirectories::One { data_dir, .. } = &settings.directories else { return Ok(()) };
+    let changes = release_restored(local, |path| is_same_path(path, data_dir));
+    for change in changes.map_err(|failure| failure.with_progress("the data was restored"))? {
+        context.info(change);
+    }
+    Ok(())
 }
 
 /// Gives `directories` to the `User=` of etcd's unit, if it has one.

@@ -202,7 +202,8 @@ fn restore_from(
         text += &format!("then: {RESTART_ADVICE}\n");
     }
     context.print(&text)?;
-    local::chown_to_unit_user(local.filter(|_| options.target.members.is_none()), &written)
+    local::chown_to_unit_user(local.filter(|_| options.target.members.is_none()), &written)?;
+    local::release_held_etcd(context, settings, local)
 }
 
 /// Warns if this host's journal has newer changes than the archive, as happens if the archive was
@@ -295,7 +296,8 @@ fn resume_or_roll_back(
         }
         let ended = resume(&RealDisk, &place)?;
         context.print(&report::completion_text(&place, &ended))?;
-        return local::chown_to_unit_user(local, &local::written_directories(&place));
+        local::chown_to_unit_user(local, &local::written_directories(&place))?;
+        return local::release_held_etcd(context, settings, local);
     }
     let undo = plan_roll_back(&RealDisk, &place)?;
     context.print(&report::rollback_plan(&place, &undo, &now))?;

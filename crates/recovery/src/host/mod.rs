@@ -19,6 +19,7 @@ pub(crate) use static_pod::{KubeletState, held_manifests, kubelet_state};
 pub(crate) use unit::is_missing;
 
 use rekindle_config::static_pod::held_path;
+use rekindle_ops::local_etcd::hold::drop_in_dir;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
@@ -143,7 +144,7 @@ impl ServiceManager {
                 let plan = (!settings.is_empty()).then(|| systemd::plan_join(unit, settings).ok());
                 let files = plan.flatten().unwrap_or_default().files.into_keys();
                 let edited = files.filter_map(|file| parent(&file.canonicalize().ok()?));
-                edited.chain([systemd::drop_in_dir(unit)]).collect()
+                edited.chain([drop_in_dir(unit)]).collect()
             }
             Self::StaticPod { manifest } => {
                 parent(manifest).into_iter().chain(parent(&held_path(manifest))).collect()

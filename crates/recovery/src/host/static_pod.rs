@@ -2,6 +2,7 @@
 
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, io_error, patch};
 use rekindle_config::static_pod::{HELD_DIR, current_manifest_path, diff_lines, held_path};
+use rekindle_ops::local_etcd::hold::original_path;
 use rekindle_os::fs::remove_if_exists;
 use serde::Deserialize;
 use std::io::Write;
@@ -13,8 +14,6 @@ use std::time::{Duration, Instant};
 const DEPENDENT_MANIFESTS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
 
-/// Extension of the saved copy of the original manifest.
-const ORIGINAL_EXTENSION: &str = "before";
 /// Polling interval while waiting for processes to start or exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -157,10 +156,6 @@ fn release_manifest(path: &Path) -> Result<(), HostError> {
         true => std::fs::rename(&from, path).map_err(io_error("moving back", &from)),
         false => Ok(()),
     }
-}
-
-fn original_path(manifest: &Path) -> PathBuf {
-    held_path(manifest).with_added_extension(ORIGINAL_EXTENSION)
 }
 
 /// Saves a copy of the manifest. An existing copy is kept, because it predates all changes.

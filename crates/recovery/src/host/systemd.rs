@@ -4,17 +4,15 @@
 use super::join::{JoinPlan, is_plain_value};
 use super::unit::{PROPERTIES, Unit};
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, command, edited_files, io_error};
+use rekindle_ops::local_etcd::hold::{HOLD_DROP_IN, SAVED_DROP_IN, drop_in_dir};
 use rekindle_ops::local_etcd::properties::Properties;
 use rekindle_ops::local_etcd::read_unit;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::fs::remove_if_exists;
+use rekindle_os::directory::Owner;
+use rekindle_os::fs::{Durability, remove_if_exists, write_atomic_as};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Directory for the administrator's units and drop-ins.
-const UNIT_DIR: &str = "/etc/systemd/system";
-/// Name of the drop-in that prevents the unit from starting.
-const HOLD_DROP_IN: &str = "90-rekindle-held.conf";
 /// Name of the drop-in that passes settings to a joining member. systemd applies drop-ins in the order
 /// of their names, and this one must be last.
 const JOIN_DROP_IN: &str = "zzz-rekindle.conf";
@@ -26,10 +24,8 @@ const JOIN_EDITS: &str = "zzz-rekindle.json";
 const DISCOVERY_FLAGS: [&str; 4] =
     ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints"];
 /// Name of the drop-in in which the first release sets etcd's flags. A resumed operation removes it.
+/// [`SAVED_DROP_IN`] is its saved copy, which systemd ignores, and is empty if it did not exist.
 const SETTINGS_DROP_IN: &str = "80-rekindle.conf";
-/// Name of the saved copy of [`SETTINGS_DROP_IN`], which systemd ignores. It is empty if that drop-in did
-/// not exist. The copy also marks an unfinished operation.
-const SAVED_DROP_IN: &str = "80-rekindle.conf.before";
 /// The suffixes of unit names (systemd.unit(5)).
 const UNIT_TYPES: [&str; 11] = [
     "automount",
@@ -165,11 +161,6 @@ pub(super) fn plan_join(unit: &str, settings: &StartSettings) -> Result<JoinPlan
     plan.map_err(unsupported)
 }
 
-/// The directory of the unit's drop-ins.
-pub(super) fn drop_in_dir(unit: &str) -> PathBuf {
-    Path::new(UNIT_DIR).join(format!("{unit}.d"))
-}
-
 /// Whether the unit exists and is not running. False if there is no systemd.
 pub(super) fn is_down(unit: &str) -> bool {
     show_property(unit, "LoadState").is_ok_and(|state| ["loaded", "masked"].contains(&state.trim()))
@@ -262,10 +253,12 @@ fn drop_in(unit: &str, name: &str) -> PathBuf {
     drop_in_dir(unit).join(name)
 }
 
+/// Writes durably: after a power loss, a unit without its hold or its settings could start empty.
 fn write(path: &Path, text: &str) -> Result<(), HostError> {
-    let parent = path.parent().unwrap_or(Path::new(UNIT_DIR));
+    let parent = path.parent().unwrap_or(path);
     std::fs::create_dir_all(parent).map_err(io_error("creating", parent))?;
-    std::fs::write(path, text).map_err(io_error("writing", path))
+    write_atomic_as(Owner::Creator, path, text.as_bytes(), 0o644, Durability::Synced)
+        .map_err(io_error("writing", path))
 }
 
 fn show_property(unit: &str, property: &str) -> Result<String, HostError> {
@@ -328,7 +321,7 @@ mod tests {
             ("etcd@main", "etcd@main.service"),
             ("etcd-3.5", "etcd-3.5.service"),
         ] {
-            let want = format!("{UNIT_DIR}/{want}.d/{SETTINGS_DROP_IN}");
+            let want = format!("/etc/systemd/system/{want}.d/{SETTINGS_DROP_IN}");
             assert_eq!(drop_in(&full_name(unit), SETTINGS_DROP_IN), Path::new(&want));
         }
     }

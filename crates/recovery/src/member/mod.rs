@@ -37,11 +37,12 @@ use clap::Args;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
 use rekindle_ops::arguments::{Arguments, ToArgs};
 use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::hold::release_units;
 use rekindle_ops::local_etcd::manifest::USE_COMMANDS_REMEDY;
 use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, read_unit};
 use rekindle_ops::restore::peer_urls::are_same_peers;
-use rekindle_ops::restore::real_path;
+use rekindle_ops::restore::{is_same_path, real_path};
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
@@ -220,6 +221,11 @@ impl LocalMember {
         let fence = Fence::locate(&RealDisk, &self.paths, id)?;
         self.stop_then(|| fence.put(&RealDisk, why))?;
         self.wait_for_peer_urls_closed();
+        if let ServiceManager::Command { .. } = self.host {
+            // The start command may start a unit that `restore-files` has held. The fence holds it now.
+            let is_own = |path: PathBuf| is_same_path(&path, &self.paths.data_dir);
+            release_units(|etcd| etcd.path_flag("data-dir").is_some_and(is_own))?;
+        }
         Ok(())
     }
 

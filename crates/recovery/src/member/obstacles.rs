@@ -6,6 +6,7 @@ use crate::remedy::Action;
 use rekindle_datadir::{Error, Fence, RealDisk};
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::LocalEtcd;
+use rekindle_ops::local_etcd::hold::{hold_commands, lacks_data};
 use rekindle_ops::local_etcd::manifest::{Manifest, stray_etcd_manifests, stray_manifests};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
@@ -123,13 +124,31 @@ impl LocalMember {
             let state = kubelet_state();
             if state != KubeletState::Running {
                 let message = "no running kubelet was found, and only the kubelet can start etcd";
-                let start = ShellCommand::new("systemctl").args(["start", "kubelet"]);
-                let remedy = advice!("run ", start.purpose("start the kubelet"));
-                add(message.to_owned(), remedy, state == KubeletState::Stopped);
+                add(
+                    message.to_owned(),
+                    self.start_kubelet_advice(manifest),
+                    state == KubeletState::Stopped,
+                );
             }
         }
         found.extend(self.mount_obstacle());
         found
+    }
+
+    /// How to start the kubelet so that it does not start a second cluster.
+    fn start_kubelet_advice(&self, manifest: &Path) -> Advice {
+        let start = ShellCommand::new("systemctl").args(["start", "kubelet"]);
+        let is_harmful = lacks_data(&self.paths.data_dir) || self.forces_new_cluster().is_some();
+        if !is_harmful || !manifest.exists() {
+            return advice!("run ", start.purpose("start the kubelet"));
+        }
+        let mut commands = hold_commands(manifest, manifest);
+        commands.push(start);
+        advice!(
+            "run ",
+            Advice::sequence(commands, "start the kubelet without etcd"),
+            ". With the manifest in place, etcd could start a new cluster"
+        )
     }
 
     /// A file system that is mounted inside the data that a fence would move aside.

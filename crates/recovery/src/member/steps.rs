@@ -3,7 +3,7 @@
 
 use super::wal_replay::replay;
 use super::{LocalMember, data_dir};
-use crate::host::StartSettings;
+use crate::host::{ServiceManager, StartSettings};
 use crate::plan::replace::DataDirState;
 use crate::remedy::Action;
 use clap::ValueEnum;
@@ -12,6 +12,8 @@ use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::LocalEtcd;
+use rekindle_ops::local_etcd::hold::{hold_unit, lacks_data};
 use rekindle_ops::restore::{RestoreOptions, TargetOptions, restore};
 use rekindle_ops::source::Source;
 use rekindle_os::advice;
@@ -399,6 +401,21 @@ pub fn finish(local: &LocalMember, id: &str) -> Result<(), Failure> {
     Ok(local.host.finish()?)
 }
 
+/// Allows a later start of etcd, but not on an empty data directory, unless `rekindle reconfigure`
+/// guards the start.
+fn leave_stopped(local: &LocalMember) -> Result<(), Failure> {
+    match &local.host {
+        ServiceManager::Systemd { unit }
+            if lacks_data(&local.paths.data_dir)
+                && !local.etcd.as_ref().is_some_and(LocalEtcd::has_start_guard) =>
+        {
+            hold_unit(unit, Some(&local.paths.data_dir))?;
+            Ok(local.host.finish()?)
+        }
+        host => Ok(host.unblock_start()?),
+    }
+}
+
 /// Moves the old data back into place, and leaves etcd in the state `then`.
 pub fn undo(
     context: &Context,
@@ -434,7 +451,7 @@ pub fn undo(
             false
         }
         (StateAfterUndo::AsBefore, Some(false)) => {
-            local.host.unblock_start()?;
+            leave_stopped(local)?;
             false
         }
         // This recovery changed nothing on this host.
@@ -461,12 +478,10 @@ pub fn undo(
         }
         local.host.finish()?;
     } else if runs {
-        // Without data, etcd would form a new cluster, unless `rekindle reconfigure` guards its
-        // start.
-        local.host.unblock_start()?;
-        let (_, starts) = local.host.describe_actions();
+        leave_stopped(local)?;
         context.info(format!(
-            "{} was not started, because it has no data. To start it later: {starts}",
+            "{} was not started, because it has no data, and would start an empty cluster. Run \
+             `rekindle doctor` on its host for the next step",
             local.name
         ));
     }

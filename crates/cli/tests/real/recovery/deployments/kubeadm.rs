@@ -7,10 +7,10 @@ use crate::harness::told;
 use rekindle_testkit::Version;
 use std::fs;
 
-const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
-const DATA_DIR: &str = "/var/lib/etcd";
-const PKI: &str = "/etc/kubernetes/pki";
-const LOCAL: &str = "127.0.0.1:2379";
+pub(super) const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+pub(super) const DATA_DIR: &str = "/var/lib/etcd";
+pub(super) const PKI: &str = "/etc/kubernetes/pki";
+pub(super) const LOCAL: &str = "127.0.0.1:2379";
 
 /// The flags of member `index` of a cluster with `size` members. Member 0 is on the host.
 fn member_flags(pki: &str, index: usize, size: usize) -> Vec<String> {
@@ -27,14 +27,14 @@ fn member_flags(pki: &str, index: usize, size: usize) -> Vec<String> {
     flags
 }
 
-fn write_manifest(host: &Host, pki: &str, size: usize) {
+pub(super) fn write_manifest(host: &Host, pki: &str, size: usize) {
     let command = [vec!["etcd".to_owned()], member_flags(pki, 0, size)].concat();
     let certificates = format!("{pki}/etcd");
     let mounts = [(DATA_DIR, DATA_DIR), (&*certificates, &*certificates)];
     host.write(MANIFEST, &manifest("etcd", &command, &mounts));
 }
 
-fn stacked(version: Version, pki: &str, size: usize) -> Host {
+pub(super) fn stacked(version: Version, pki: &str, size: usize) -> Host {
     let mut host = Host::new(version);
     host.install_ca(&format!("{pki}/etcd/ca.crt"));
     host.install_server(&format!("{pki}/etcd/server"));

@@ -4,3 +4,4 @@
 mod distributions;
 pub mod host;
 mod kubeadm;
+mod lost_host;
