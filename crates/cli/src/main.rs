@@ -106,14 +106,16 @@ fn exit_after_panic() -> ! {
 fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
     let Args { config, config_cluster, config_note, log, command } = args;
     let mode = match command {
-        Command::Capture(_) | Command::Unattended(_) => logging::Mode::Foreground,
+        Command::Capture(_) | Command::AutoRecovery(_) => logging::Mode::Foreground,
         Command::OnHost(_) => logging::Mode::HostStep,
         _ => logging::Mode::Command,
     };
     logging::init(&log, mode)?;
     // Other commands join their threads, and clean up while they unwind.
-    if let Command::Agent(_) | Command::Capture(_) | Command::Operator(_) | Command::Unattended(_) =
-        command
+    if let Command::Agent(_)
+    | Command::Capture(_)
+    | Command::Operator(_)
+    | Command::AutoRecovery(_) = command
     {
         rekindle_os::panics::on_uncaught(exit_after_panic);
     }
@@ -176,7 +178,7 @@ fn dispatch(
         Command::Recover(args) => commands::recover::run(context, &args),
         Command::Salvage(args) => commands::salvage::run(context, &args),
         Command::OnHost(args) => commands::on_host::run(context, &args),
-        Command::Unattended(args) => commands::unattended::run(context, &args),
+        Command::AutoRecovery(args) => commands::auto_recovery::run(context, &args),
         Command::Defragment(args) => commands::defragment::run(context, &args),
         Command::SaveFiles(args) => commands::host_files::save::run(context, &args),
         Command::RestoreFiles(args) => commands::host_files::restore::run(context, &args),

@@ -26,7 +26,7 @@ pub mod units;
 mod validate;
 
 pub use alerts::{Alarms, Heartbeat, Webhook, WebhookFormat};
-pub use cluster::unattended::{Unattended, UnattendedHost};
+pub use cluster::auto_recovery::{AutoRecovery, AutoRecoveryHost};
 pub use cluster::{Capture, Check, Cluster, Defragment, LocalMember, Recover};
 pub use destination::{Archive, Drill, HostFiles, Prune, Snapshots, Verify, VerifyLevel};
 pub use error::ConfigError;

@@ -204,8 +204,8 @@ impl Validator {
         }
         self.capture(&format!("{at}.capture"), cluster);
         self.health_check(&format!("{at}.healthCheck"), cluster);
-        let unattended = cluster.unattended.iter().flat_map(|it| it.validate(cluster));
-        for (field, message) in unattended {
+        let auto_recovery = cluster.auto_recovery.iter().flat_map(|it| it.validate(cluster));
+        for (field, message) in auto_recovery {
             self.reject(&format!("{at}.autoRecovery{field}"), message);
         }
         if let Some(defragment) = &cluster.defragment {

@@ -4,8 +4,8 @@ mod finding;
 
 pub use finding::{FindingKind, Severity};
 
+use crate::auto_recovery::Standing;
 use crate::suggestion::Suggestion;
-use crate::unattended::Standing;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -42,8 +42,8 @@ pub struct HealthReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<Next>,
     /// Status of automatic recovery, if this host's agent has published one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub unattended: Option<Standing>,
+    #[serde(rename = "unattended", skip_serializing_if = "Option::is_none")]
+    pub auto_recovery: Option<Standing>,
 }
 
 /// The data that the hashes of a deep check cover.

@@ -3,6 +3,7 @@
 //! The writer and the reader share each type, so a renamed field fails to compile. Serialised names
 //! are a released interface.
 
+pub mod auto_recovery;
 pub mod capture;
 pub mod diagnostics;
 pub mod exit;
@@ -13,4 +14,3 @@ pub mod jobs;
 pub mod pause;
 pub mod restore_job;
 pub mod suggestion;
-pub mod unattended;

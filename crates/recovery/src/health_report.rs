@@ -209,7 +209,7 @@ pub(crate) fn health_json(
         findings,
         hashed: hash_coverage(observed),
         next: None,
-        unattended: None,
+        auto_recovery: None,
     }
 }
 

@@ -167,7 +167,7 @@ impl<'a> ClusterCommands<'a> {
             name: name.to_owned(),
             peer_urls: urls.to_vec(),
         };
-        match &self.cluster.unattended {
+        match &self.cluster.auto_recovery {
             _ if !known.is_empty() => known.clone(),
             Some(recovery) => {
                 recovery.hosts.iter().map(|it| member(&it.name, &it.peer_urls)).collect()

@@ -2,6 +2,7 @@
 //! thread supervises them, handles signals and raises alerts.
 
 mod activity;
+mod auto_recovery;
 mod capture;
 mod context;
 mod disk;
@@ -19,7 +20,6 @@ mod restarts;
 mod shared_snapshot;
 mod state_dir;
 mod trends;
-mod unattended;
 
 pub use opener::OpenArchive;
 pub use recheck::ParseCertificates;
@@ -473,8 +473,8 @@ fn start_backup_threads(
     if !cluster.archives.is_empty() {
         threads.push(thread("listing", context, inventory::run)?);
     }
-    if cluster.unattended.is_some() {
-        threads.push(thread("auto-recovery", context, unattended::run)?);
+    if cluster.auto_recovery.is_some() {
+        threads.push(thread("auto-recovery", context, auto_recovery::run)?);
     }
     for lane in [Lane::Base, Lane::Snapshot, Lane::Maintenance] {
         threads.push(thread("jobs", context, move |context| job_worker::run(context, lane))?);

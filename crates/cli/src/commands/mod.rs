@@ -2,6 +2,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod archive;
+pub(crate) mod auto_recovery;
 pub(crate) mod browse;
 pub(crate) mod capture;
 pub(crate) mod check;
@@ -28,11 +29,11 @@ pub(crate) mod salvage;
 pub(crate) mod save;
 pub(crate) mod status;
 pub(crate) mod top;
-pub(crate) mod unattended;
 pub(crate) mod undo;
 
 use agent::AgentArgs;
 use archive::ArchiveArgs;
+use auto_recovery::AutoRecoveryArgs;
 use browse::{DiffArgs, GetArgs, HistoryArgs, KeysArgs};
 use capture::CaptureArgs;
 use check::CheckArgs;
@@ -61,7 +62,6 @@ use save::SaveArgs;
 use status::StatusArgs;
 use std::path::PathBuf;
 use top::TopArgs;
-use unattended::UnattendedArgs;
 use undo::UndoArgs;
 
 /// Backup, point-in-time recovery and disaster recovery for etcd.
@@ -114,7 +114,8 @@ pub(crate) enum Command {
     Salvage(Box<SalvageArgs>),
     #[command(hide = true)]
     OnHost(Box<OnHostArgs>),
-    Unattended(UnattendedArgs),
+    #[command(name = "unattended")]
+    AutoRecovery(AutoRecoveryArgs),
     Defragment(Box<DefragmentArgs>),
     SaveFiles(Box<SaveFilesArgs>),
     RestoreFiles(Box<RestoreFilesArgs>),

@@ -1,11 +1,11 @@
 //! Settings for one etcd cluster: its connection, continuous backup, health checks and
 //! defragmentation.
 
-pub(crate) mod unattended;
+pub(crate) mod auto_recovery;
 
 use crate::{
-    Archive, Bytes, Env, Period, Secret, Snapshots, Store, Unattended, defaults, is_same_location,
-    parse_date_from_name,
+    Archive, AutoRecovery, Bytes, Env, Period, Secret, Snapshots, Store, defaults,
+    is_same_location, parse_date_from_name,
 };
 use rekindle_client::{Credentials, TlsFiles};
 use schemars::JsonSchema;
@@ -64,7 +64,7 @@ pub struct Cluster {
     pub recover: Recover,
     /// Automatic recovery of the cluster after quorum loss. If omitted, recovery is manual.
     #[serde(rename = "autoRecovery", alias = "unattended")]
-    pub unattended: Option<Unattended>,
+    pub auto_recovery: Option<AutoRecovery>,
     /// Scheduled defragmentation of members whose database has much free space. It runs only while
     /// all members are healthy, one member at a time, with the leader last.
     pub defragment: Option<Defragment>,

@@ -158,7 +158,7 @@ fn start_cluster_checks(
         let subject = format!("archive {}", archive.name);
         let writer = AgentWriter::new(path, config, cluster, &archive);
         let context = context.clone();
-        let ledger = cluster.unattended.as_ref().map(|settings| settings.archive.clone());
+        let ledger = cluster.auto_recovery.as_ref().map(|settings| settings.archive.clone());
         checks.push(RunningCheck::start(subject, move || {
             storage::check_archive(&context, &archive, &writer, ledger.as_deref())
         }));

@@ -16,7 +16,7 @@ use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
 use rekindle_ops::error::Failure;
 use rekindle_ops::time::format_time;
-use rekindle_protocol::unattended::Phase;
+use rekindle_protocol::auto_recovery::Phase;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 

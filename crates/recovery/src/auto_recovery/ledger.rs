@@ -6,7 +6,7 @@
 
 use super::messages::{LedgerContents, Registration, invalid_object};
 use rekindle_archive::{Probe, Signer, SigningKey, Store, StoreErrorKind, verify_statement};
-use rekindle_config::{Cluster, Unattended};
+use rekindle_config::{AutoRecovery, Cluster};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::error::Failure;
 use rekindle_ops::storage_check::ensure_can_coordinate;
@@ -32,7 +32,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn open(cluster: &Cluster, settings: &Unattended) -> Result<Self, Failure> {
+    pub(super) fn open(cluster: &Cluster, settings: &AutoRecovery) -> Result<Self, Failure> {
         let archive = cluster.archives.iter().find(|archive| archive.name == settings.archive);
         let archive = archive.ok_or_else(|| {
             Failure::usage("autoRecovery.archive does not name a configured archive")
@@ -54,7 +54,7 @@ impl Ledger {
     }
 
     /// The files that [`Self::open`] reads.
-    pub(super) fn credential_files(cluster: &Cluster, settings: &Unattended) -> Vec<PathBuf> {
+    pub(super) fn credential_files(cluster: &Cluster, settings: &AutoRecovery) -> Vec<PathBuf> {
         let archives = cluster.archives.iter().filter(|archive| archive.name == settings.archive);
         let files = archives.flat_map(|archive| archive.store.files());
         files.chain([settings.signing_key.clone()]).collect()

@@ -1,7 +1,7 @@
 //! This host's settings, locks and durable state for automatic recovery.
 
 use crate::remedy::Action;
-use rekindle_config::{Cluster, Unattended};
+use rekindle_config::{AutoRecovery, Cluster};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_os::advice;
@@ -61,9 +61,9 @@ pub(super) fn not_configured() -> Failure {
 }
 
 /// The selected cluster and its automatic recovery settings, if it has any.
-pub(super) fn auto_recovery(context: &Context) -> Option<(&Cluster, &Unattended)> {
+pub(super) fn auto_recovery(context: &Context) -> Option<(&Cluster, &AutoRecovery)> {
     let cluster = context.cluster()?;
-    Some((cluster, cluster.unattended.as_ref()?))
+    Some((cluster, cluster.auto_recovery.as_ref()?))
 }
 
 pub(super) fn state_dir(context: &Context) -> Result<PathBuf, Failure> {

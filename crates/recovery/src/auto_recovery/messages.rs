@@ -17,7 +17,7 @@ use crate::member::StagedSummary;
 use crate::plan::auto_recovery::{
     Decision, Epoch, LedgerView, Plan, PlanSource, RestoreMark, Round, VoteData,
 };
-use rekindle_config::UnattendedHost;
+use rekindle_config::AutoRecoveryHost;
 use rekindle_etcd::Revision;
 use rekindle_etcd::restore::bump_above;
 use rekindle_ops::error::{Failure, FailureKind};
@@ -273,7 +273,7 @@ impl LedgerContents {
     /// step.
     pub(super) fn to_view(
         &self,
-        hosts: &[UnattendedHost],
+        hosts: &[AutoRecoveryHost],
         archived: Option<i64>,
     ) -> Result<LedgerView<String>, Failure> {
         let roster = hosts.iter().map(|host| host.name.clone()).collect();

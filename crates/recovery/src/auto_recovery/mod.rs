@@ -43,7 +43,7 @@ use messages::{LedgerContents, LedgerId, LedgerPoint, LivenessCall, Registration
 use observation::{Observation, WaitState};
 use rekindle_archive::format::header::Moment;
 use rekindle_client::Client;
-use rekindle_config::{Cluster, Unattended};
+use rekindle_config::{AutoRecovery, Cluster};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::calls::CallRunner;
@@ -51,9 +51,9 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::reload::Reloading;
+use rekindle_protocol::auto_recovery::Phase;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::pause::Pause;
-use rekindle_protocol::unattended::Phase;
 use rustix::process::{Pid, getppid};
 use status::StatusPublisher;
 use std::time::{Duration, Instant};
@@ -100,7 +100,7 @@ fn ensure_can_decrypt(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// Opens the ledger for the member `own`, whose signing key this host must have.
-fn open_ledger(cluster: &Cluster, settings: &Unattended, own: &str) -> Result<Ledger, Failure> {
+fn open_ledger(cluster: &Cluster, settings: &AutoRecovery, own: &str) -> Result<Ledger, Failure> {
     let ledger = Ledger::open(cluster, settings)?;
     ledger.check_key(own)?;
     Ok(ledger)
@@ -122,7 +122,7 @@ fn random_bytes<const N: usize>() -> Result<[u8; N], Failure> {
 struct Participant<'a> {
     context: &'a Context,
     cluster: &'a Cluster,
-    settings: &'a Unattended,
+    settings: &'a AutoRecovery,
     connect: &'a ConnectOptions,
     local: LocalMember,
     ledger: Ledger,
@@ -424,7 +424,7 @@ impl<'a> Participant<'a> {
     }
 
     fn registration(&self) -> Registration {
-        let host = |host: &rekindle_config::UnattendedHost| {
+        let host = |host: &rekindle_config::AutoRecoveryHost| {
             (host.name.clone(), host.peer_urls.clone(), host.key.clone())
         };
         let hosts = self.settings.hosts.iter().map(host).collect();

@@ -9,8 +9,8 @@ use crate::health::{ObservedCluster, observe};
 use crate::plan::auto_recovery::Epoch;
 use crate::remedy::{Action, Remedy};
 use rekindle_ops::error::Failure;
+use rekindle_protocol::auto_recovery::Phase;
 use rekindle_protocol::exit::Code;
-use rekindle_protocol::unattended::Phase;
 use std::time::Duration;
 
 /// Timeout for querying the members, and for the test write. A failed check is repeated.

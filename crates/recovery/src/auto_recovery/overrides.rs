@@ -11,7 +11,7 @@ use super::{empty_start, local_member};
 use crate::plan::auto_recovery::Epoch;
 use crate::plan::recover::Voter;
 use crate::remedy::{Action, Host, do_not_intervene};
-use rekindle_config::{Unattended, UnattendedHost};
+use rekindle_config::{AutoRecovery, AutoRecoveryHost};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -29,7 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the shared recovery ledger. Also returns the settings and the current recovery attempt
 /// (epoch).
-fn open_ledger(context: &Context) -> Result<(&Unattended, Ledger, LedgerContents, Epoch), Failure> {
+fn open_ledger(
+    context: &Context,
+) -> Result<(&AutoRecovery, Ledger, LedgerContents, Epoch), Failure> {
     let (cluster, settings) = auto_recovery(context).ok_or_else(not_configured)?;
     let mut ledger = Ledger::open(cluster, settings)?;
     let contents = ledger.read()?;
@@ -85,7 +87,7 @@ pub fn declare_dead(
     context.print(&format!("Declared {hosts} dead in recovery attempt {}.\n", epoch.0))
 }
 
-fn ensure_unreachable(host: &UnattendedHost) -> Result<(), Failure> {
+fn ensure_unreachable(host: &AutoRecoveryHost) -> Result<(), Failure> {
     for url in &host.peer_urls {
         let mut addresses = authority(url).to_socket_addrs().map_err(|error| {
             Failure::refused(format!(
@@ -110,7 +112,7 @@ fn ensure_unreachable(host: &UnattendedHost) -> Result<(), Failure> {
 fn ensure_no_agent_replies(
     context: &Context,
     names: &[String],
-    settings: &Unattended,
+    settings: &AutoRecovery,
     ledger: &mut Ledger,
     epoch: Epoch,
 ) -> Result<(), Failure> {
@@ -223,7 +225,7 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
         ))
         .remedy(advise(context, &remedy)));
     }
-    let is_fenced = |host: &UnattendedHost| {
+    let is_fenced = |host: &AutoRecoveryHost| {
         contents.epoch(epoch).is_some_and(|records| records.has_voted(&host.name))
     };
     if let Some(host) = settings.hosts.iter().find(|host| is_fenced(host)) {

@@ -64,7 +64,7 @@ fn released_statements_lead_to_the_same_decisions() {
     for release in RELEASES {
         let (_directory, config) = recorded_host(release);
         let cluster = &config.clusters[0];
-        let settings = cluster.unattended.as_ref().unwrap();
+        let settings = cluster.auto_recovery.as_ref().unwrap();
         let contents = Ledger::open(cluster, settings).unwrap().read().unwrap();
         let view = contents.to_view(&settings.hosts, None).unwrap();
         let [power_cut, disk_loss] = &view.rounds[..] else { panic!("{view:?}") };

@@ -8,8 +8,8 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_os::advice::Advice;
+use rekindle_protocol::auto_recovery::{Phase, STATUS_FILE, Standing};
 use rekindle_protocol::exit::Code;
-use rekindle_protocol::unattended::{Phase, STATUS_FILE, Standing};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 

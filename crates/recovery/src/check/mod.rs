@@ -25,9 +25,9 @@ use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::report::{Field, Report, Tone};
 use rekindle_os::advice::Advice;
 use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_protocol::auto_recovery::{Phase, Standing};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::HealthReport;
-use rekindle_protocol::unattended::{Phase, Standing};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -192,7 +192,7 @@ fn build_report(
     }
     if let Some(standing) = auto_recovery::read_status(context) {
         text += &format_recovery_status(&standing);
-        json.unattended = Some(standing);
+        json.auto_recovery = Some(standing);
     }
     CheckReport { verdict: health.verdict, json, text }
 }
@@ -356,7 +356,7 @@ impl CheckReport {
         let member = member_prefix(worst);
         let failure = finding_failure(code, format!("{member}{}", worst.what), worst);
         // While the agents act, the advice for a manual recovery would interfere with them.
-        Err(match &self.json.unattended {
+        Err(match &self.json.auto_recovery {
             Some(Standing { phase: Phase::AtWork, .. }) => failure.remedy(
                 "wait for automatic recovery, which is in progress, and run the check again",
             ),

@@ -13,8 +13,8 @@ use crate::text::group_digits;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::auto_recovery::Phase;
 use rekindle_protocol::health::{Decision, FindingKind, Step};
-use rekindle_protocol::unattended::Phase;
 
 /// Renders the card. Returns `None` if the cluster is not known to be down.
 pub(super) fn card(

@@ -67,7 +67,7 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
                 && state.checks.get(&alarm.subject).is_none_or(|it| it.other_recipients.is_none())
         }
         AlertName::BroughtBack => {
-            config.is_some_and(|it| it.unattended.is_some()) && state.auto_recovery.is_none()
+            config.is_some_and(|it| it.auto_recovery.is_some()) && state.auto_recovery.is_none()
         }
         AlertName::CertificateExpires => state.jobs.iter().any(|(name, job)| {
             let has_run = job.run_counts.get(Outcome::Done.name()).is_some_and(|runs| *runs > 0);

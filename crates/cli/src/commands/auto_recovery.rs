@@ -16,7 +16,7 @@ use std::path::PathBuf;
 /// lost. Otherwise, all members are restored from the source that loses the least data. If the safe
 /// choice is unclear, the agent alerts an administrator.
 #[derive(Debug, ClapArgs)]
-pub(crate) struct UnattendedArgs {
+pub(crate) struct AutoRecoveryArgs {
     /// Create this host's signing key in FILE, and print the public key for the configuration of
     /// all hosts
     #[arg(
@@ -33,8 +33,8 @@ pub(crate) struct UnattendedArgs {
     pub connect: ConnectOptions,
 }
 
-pub(crate) fn run(context: &Context, args: &UnattendedArgs) -> Result<(), Failure> {
-    let UnattendedArgs { make_key, adopt: should_adopt, connect } = args;
+pub(crate) fn run(context: &Context, args: &AutoRecoveryArgs) -> Result<(), Failure> {
+    let AutoRecoveryArgs { make_key, adopt: should_adopt, connect } = args;
     match make_key {
         Some(path) => context.print(&format!("{}\n", create_signing_key(path)?)),
         None if *should_adopt => adopt(context, connect),

@@ -13,8 +13,7 @@ use std::time::Duration;
 /// `docs/recovery-protocol.md` for the rules.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(rename = "AutoRecovery")]
-pub struct Unattended {
+pub struct AutoRecovery {
     /// Name of the archive whose storage the hosts use to coordinate.
     #[serde(default = "defaults::archive_name")]
     pub archive: String,
@@ -22,7 +21,7 @@ pub struct Unattended {
     /// --generate-key FILE`.
     pub signing_key: PathBuf,
     /// All hosts that can run a member of the cluster.
-    pub hosts: Vec<UnattendedHost>,
+    pub hosts: Vec<AutoRecoveryHost>,
     /// How long the cluster must have no leader before recovery starts. Use at least ten times
     /// etcd's election timeout.
     #[serde(rename = "leaderlessTimeout", alias = "after", default = "defaults::seconds::<30>")]
@@ -46,8 +45,7 @@ pub struct Unattended {
 /// A host that takes part in automatic recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(rename = "AutoRecoveryHost")]
-pub struct UnattendedHost {
+pub struct AutoRecoveryHost {
     /// Name of the host's member, as in etcd's `--name`.
     pub name: String,
     /// Peer URLs of the host's member.
@@ -56,7 +54,7 @@ pub struct UnattendedHost {
     pub key: String,
 }
 
-impl Unattended {
+impl AutoRecovery {
     /// Validates the section. Each error is a key path relative to the section, and a message.
     pub(crate) fn validate(&self, cluster: &Cluster) -> Vec<(String, String)> {
         let mut errors = Vec::new();
@@ -128,11 +126,8 @@ clusters:
         let keys = keys.map(|key| key.to_string());
         let text = VALID.replace("KEY0", &keys[0]).replace("KEY1", &keys[1]);
         let config = Config::parse(&text).unwrap();
-        let unattended = config.clusters[0].unattended.as_ref().unwrap();
-        assert_eq!(
-            (unattended.after.to_string(), &*unattended.archive),
-            ("30s".to_owned(), "main")
-        );
+        let settings = config.clusters[0].auto_recovery.as_ref().unwrap();
+        assert_eq!((settings.after.to_string(), &*settings.archive), ("30s".to_owned(), "main"));
         let check = |from: &str, to: &str, want: &str| {
             let errors = Config::parse(&text.replace(from, to)).unwrap_err();
             assert!(errors[0].to_string().contains(want), "{errors:?}");

@@ -4,8 +4,8 @@ use super::context::ClusterContext;
 use super::respawn::{self, SupervisedProcess};
 use crate::jobs::records::now;
 use rekindle_os::child::{OnFreeze, Program};
+use rekindle_protocol::auto_recovery::{Phase, Standing};
 use rekindle_protocol::diagnostics::CommandFailure;
-use rekindle_protocol::unattended::{Phase, Standing};
 use std::sync::Arc;
 
 struct AutoRecoveryProcess<'a>(&'a ClusterContext);
