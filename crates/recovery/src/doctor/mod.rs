@@ -155,6 +155,12 @@ pub fn diagnose(
     if options.last_snapshot.is_none() {
         findings.extend(checks::check_without_snapshot(context.cluster()));
     }
+    // No member must join a cluster that has itself lost data, so the restore comes first.
+    if observed.separated_peers.is_empty()
+        && findings.iter().any(|finding| finding.kind == FindingKind::WentBack)
+    {
+        findings.retain(|finding| finding.kind != FindingKind::Split);
+    }
     let procedure = owner(context, &options.connect, examination.etcd.as_ref());
     if procedure.is_none() {
         findings.extend(other_hosts::check_other_hosts(context, options, &observed));

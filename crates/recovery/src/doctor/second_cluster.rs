@@ -3,7 +3,7 @@
 //! After a removal or a restore, neither side may list the other, and their cluster IDs may be
 //! equal. So every address at which a member is known to have been is asked for its member list.
 
-use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, inconsistency_remedy};
 use crate::member::{LocalMember, known_peers};
 use crate::plan::members::share_url;
 use crate::remedy::{Action, Host};
@@ -50,6 +50,12 @@ pub(super) async fn check_second_cluster(
                 " there. If its data is the data to keep, stop the other members instead"
             ],
         ),
+        Side::Both => {
+            let own = listed(observed).next()?.label();
+            let message =
+                format!("the cluster is split: {own} and {members} each run as a cluster of one");
+            (message, inconsistency_remedy())
+        }
         Side::Observed => {
             let own = listed(observed).next()?.label();
             let own_urls = own_peer_urls(observed);
@@ -73,6 +79,7 @@ pub(super) async fn check_second_cluster(
 enum Side {
     Observed,
     Other,
+    Both,
 }
 
 /// Compares the observed cluster with the `list` of a present or former member. Pure.
@@ -80,6 +87,7 @@ fn separated_side(observed: &ObservedCluster, list: &MemberList) -> Option<Side>
     let theirs = peer_urls(list);
     let lists_serving = serving(observed).any(|member| share_url(&member.peer_urls, &theirs));
     match (listed(observed).count(), list.members.len()) {
+        (1, 1) => (!lists_serving).then_some(Side::Both),
         (_, 1) => (!lists_serving).then_some(Side::Other),
         (1, 2..) => {
             // A copy that was restored on purpose has left the others.

@@ -98,14 +98,15 @@ fn reports_members_restored_from_different_backups() {
     let cluster =
         Cluster::with(Version::LATEST).members(Members(3)).flag(LOG_HASHES).on(sites).start();
     let first = cluster.member(0).client_url();
-    until(first, 0);
+    let (code, plain) = check(first, &[]);
+    assert!(code == 10 && names(&plain).contains(&"Diverged"), "{plain:#}");
     let (code, deep) = check(first, &["--deep"]);
-    assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
-    assert_eq!(deep["findings"][0]["member"], cluster.member(1).name(), "{deep:#}");
+    assert_eq!((code, names(&deep)), (10, vec!["Diverged", "Hashes"]), "{deep:#}");
+    assert_eq!(deep["findings"][1]["member"], cluster.member(1).name(), "{deep:#}");
     // All members now have that revision, but with different contents.
     cluster.etcdctl(["put", "b", "1"]);
     let (code, deep) = check(first, &["--deep"]);
-    assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
+    assert_eq!((code, names(&deep)), (10, vec!["Diverged", "Hashes"]), "{deep:#}");
     // A write on the older member alone aligns the revisions. The hashes still differ.
     etcdctl_with_input(&cluster, &["txn"], "value(\"a\") = \"older.db\"\n\nput d 1\n\n\n");
     write_and_compact(&cluster);
