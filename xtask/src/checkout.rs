@@ -97,6 +97,13 @@ pub fn build_workspace_example(example: &str) -> Result<PathBuf> {
     build_binary(build, example)
 }
 
+/// Builds the unit tests of all libraries, as `cargo xtask test` does, and returns the binary of one.
+pub fn build_unit_tests(library: &str) -> Result<PathBuf> {
+    let mut build = cargo();
+    build.args(["test", "--locked", "--no-run", "--lib"]).args(TESTED);
+    build_binary(build, library)
+}
+
 /// Runs a build with cargo's progress output visible, and returns the path of the binary `name`.
 fn build_binary(mut build: Command, name: &str) -> Result<PathBuf> {
     build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());

@@ -17,9 +17,10 @@ Usage: cargo xtask disasters [--first-seed N] [--seeds N] [--with TEXT]... [--wi
        cargo xtask disasters --only SEED,...
        cargo xtask disasters --gigabyte
 
-Requires root. Each seed chooses a deployment, its earlier life and a disaster. The hosts are
-namespaces with real etcd and sshd. A program then does what `rekindle doctor` suggests, and the
-result must be one cluster with the newest data that survived. See docs/internals/disaster-test.md.
+Requires root. Each seed chooses a deployment, its earlier life and one or two disasters. The hosts
+are namespaces with real etcd and sshd. A program may run a wrong command, and then does what
+`rekindle doctor` suggests. The result must be one cluster with the newest data that survived.
+See docs/internals/disaster-test.md.
 
   --first-seed N  The first seed (default 1)
   --seeds N       Number of seeds (default 10)

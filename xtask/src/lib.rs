@@ -13,6 +13,7 @@ pub mod interrupt;
 pub mod lanes;
 pub mod packages;
 mod quickstart;
+mod simulate;
 mod test;
 pub mod tidy;
 pub mod tools;
@@ -37,6 +38,7 @@ struct Command {
 const COMMANDS: &[Command] = &[
     quickstart::COMMAND,
     test::COMMAND,
+    simulate::COMMAND,
     disasters::COMMAND,
     book::COMMAND,
     tools::COMMAND,

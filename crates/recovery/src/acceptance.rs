@@ -2,14 +2,13 @@
 //!
 //! A failed acceptance is only reported. The cluster is available, so nothing may be rolled back.
 
-use crate::health::{ObservedCluster, ObservedMember};
+use crate::health::ObservedMember;
 use crate::remedy::{Action, Remedy};
 use rekindle_client::{
     Alarm, AlarmKind, Client, Compare, CompareIs, Error, EtcdFault, Op, Put, Txn,
 };
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::error::Failure;
-use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use std::time::{Duration, Instant};
 
@@ -17,87 +16,55 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The key of the test write. It is never created.
 const TEST_KEY: &str = "rekindle-restore";
 
-/// Checks a cluster whose members have been started.
-pub(crate) struct Acceptance<'a> {
-    pub calls: &'a CallRunner,
-    /// Supplies the connection settings.
-    pub client: &'a Client,
-    /// The cluster, without the answers of any other.
-    pub observed: &'a ObservedCluster,
-    /// The ID of a member that this command removed, and whose data it discarded.
-    pub discarded_member: Option<u64>,
-    /// How long transient errors are retried.
-    pub timeout: Duration,
-    /// Completes a remedy with the flags of the command.
-    pub advise: &'a dyn Fn(&Remedy) -> Advice,
+/// Checks the started voters `members`, and retries transient errors until `timeout`. Returns a sentence
+/// for the result, which says whether the write could be tried.
+///
+/// # Errors
+/// The cluster has an alarm, or accepts no write in time. [`failure_remedy`] is the advice for both.
+pub(crate) fn accept(
+    calls: &CallRunner,
+    members: &Client,
+    timeout: Duration,
+) -> Result<String, Failure> {
+    let deadline = Instant::now() + timeout;
+    let why = loop {
+        match calls.wait(async { Ok::<_, Failure>(attempt(members).await) })? {
+            Ok(alarms) if alarms.is_empty() => {
+                return Ok("The cluster has no alarm, and accepted a test write.".to_owned());
+            }
+            Ok(alarms) => {
+                let listed: Vec<_> = alarms.iter().map(describe).collect();
+                break format!("rejects writes because of an alarm: {}", listed.join(", "));
+            }
+            Err(error) if is_denied(&error) => {
+                return Ok(format!(
+                    "A test write was not tried, because it needs a user with the root role: {error}"
+                ));
+            }
+            Err(error) if error.is_transient() && Instant::now() < deadline => {
+                calls.sleep(POLL_INTERVAL)?;
+            }
+            Err(error) => break format!("accepted no write: {error}"),
+        }
+    };
+    Err(Failure::new(Code::Failed, format!("the cluster is running, but {why}")))
 }
 
-impl Acceptance<'_> {
-    /// Returns a sentence for the result, which says whether the write could be tried.
-    ///
-    /// # Errors
-    /// The cluster has an alarm, or accepts no write in time.
-    pub(crate) fn check(&self) -> Result<String, Failure> {
-        let members = serving_voters(self.client, self.observed.members.iter())?;
-        let deadline = Instant::now() + self.timeout;
-        loop {
-            let attempt =
-                self.calls.wait(async { Ok::<_, Failure>(self.attempt(&members).await) })?;
-            match attempt {
-                Ok(alarms) if alarms.is_empty() => {
-                    return Ok("The cluster has no alarm, and accepted a test write.".to_owned());
-                }
-                Ok(alarms) => return Err(self.alarm_failure(&alarms)),
-                Err(error) if is_denied(&error) => {
-                    return Ok(format!(
-                        "A test write was not tried, because it needs a user with the root role: \
-                         {error}"
-                    ));
-                }
-                Err(error) if error.is_transient() && Instant::now() < deadline => {
-                    self.calls.sleep(POLL_INTERVAL)?;
-                }
-                Err(error) => {
-                    let message = format!("the cluster is running, but accepted no write: {error}");
-                    let remedy = (self.advise)(&remedy!["run ", Action::Check, " for details"]);
-                    return Err(Failure::new(Code::Failed, message).remedy(remedy));
-                }
-            }
-        }
-    }
+pub(crate) fn failure_remedy() -> Remedy {
+    remedy!["run ", Action::Doctor, ", which shows the cause and what to do"]
+}
 
-    fn voters(&self) -> impl Iterator<Item = &ObservedMember> {
-        self.observed.members.iter().filter(|member| member.is_voter)
+/// Returns the alarms. Without any, it also makes the test write.
+async fn attempt(members: &Client) -> Result<Vec<Alarm>, Error> {
+    let alarms = members.alarms().await?;
+    if alarms.is_empty() {
+        test_write(members).await?;
     }
+    Ok(alarms)
+}
 
-    /// Returns the alarms that remain. Without any, it also makes the test write.
-    async fn attempt(&self, members: &Client) -> Result<Vec<Alarm>, Error> {
-        let mut alarms = members.alarms().await?;
-        if let Some(id) = self.discarded_member.filter(|id| *id != 0)
-            && self.voters().all(ObservedMember::is_serving)
-            && clear_alarm_of_discarded(members, id).await?
-        {
-            alarms = members.alarms().await?;
-        }
-        if alarms.is_empty() {
-            test_write(members).await?;
-        }
-        Ok(alarms)
-    }
-
-    fn alarm_failure(&self, alarms: &[Alarm]) -> Failure {
-        let describe = |alarm: &Alarm| {
-            let kind = format!("{:?}", alarm.kind).to_uppercase();
-            format!("{kind} of member {:x}", alarm.member_id)
-        };
-        let listed: Vec<_> = alarms.iter().map(describe).collect();
-        let message = format!(
-            "the cluster is running, but rejects writes because of an alarm: {}",
-            listed.join(", ")
-        );
-        let remedy = remedy!["run ", Action::Doctor, ", which shows how to clear the alarm"];
-        Failure::new(Code::Failed, message).remedy((self.advise)(&remedy))
-    }
+fn describe(alarm: &Alarm) -> String {
+    format!("{} of member {:x}", format!("{:?}", alarm.kind).to_uppercase(), alarm.member_id)
 }
 
 /// A client with one endpoint for each available voter among `members`.

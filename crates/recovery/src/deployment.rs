@@ -161,6 +161,7 @@ pub(crate) fn distribution_remedy(finding: &Finding) -> Option<Remedy> {
 mod tests {
     use super::*;
     use crate::doctor::checks::{DataDirFacts, check_data_dir};
+    use crate::engine::Replacement;
     use crate::member::Corruption;
 
     #[test]
@@ -186,9 +187,13 @@ mod tests {
             wal_ids: Some((7, 2)),
             ..DataDirFacts::default()
         };
-        let mut findings = check_data_dir(&dir, Some((7, &[1])), None);
-        let orphan = DataDirFacts { orphan_pid: Some(1), revision: Some(9), ..dir };
-        findings.extend(check_data_dir(&orphan, Some((7, &[1])), Some(2)));
+        let mut findings = check_data_dir(&dir, Some((7, &[1])));
+        let orphan = DataDirFacts {
+            orphan_pid: Some(1),
+            replacement: Replacement::WouldLose { why: String::new(), has_other_history: false },
+            ..dir
+        };
+        findings.extend(check_data_dir(&orphan, Some((7, &[1]))));
         for finding in findings {
             let remedy = distribution_remedy(&finding).unwrap();
             assert!(remedy.suggests(Action::Runbook), "{remedy:?}");

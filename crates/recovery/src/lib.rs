@@ -1,12 +1,11 @@
 //! Diagnoses an etcd cluster and recovers it.
 //!
-//! - [`health`] queries and evaluates the members, and
-//!   [`plan`] decides what to do. [`host`] stops and starts this host's etcd.
-//! - [`member`] has the steps that run on one host.
-//! - [`recover`], [`replace`] and [`reconfigure`] execute the plans. [`auto_recovery`] does so
-//!   automatically, together with the other hosts.
+//! - [`health`] queries and evaluates the members. [`host`] stops and starts this host's etcd, and
+//!   [`member`] has the steps that run on one host.
+//! - `engine` surveys, plans and executes for [`recover`] and [`replace`]. [`doctor`] and [`check`] advise
+//!   from its planner. Those two and [`runbook`] change nothing.
+//! - [`auto_recovery`] and [`reconfigure`] act without a coordinating host. [`plan`] has their pure decisions.
 //! - [`volume_restore`] has the tasks of the operator's restore Jobs.
-//! - [`check`], [`doctor`] and [`runbook`] report and change nothing.
 
 // The other modules use its macro, so it comes first.
 #[macro_use]
@@ -18,6 +17,8 @@ pub mod auto_recovery;
 pub mod check;
 pub(crate) mod deployment;
 pub mod doctor;
+pub(crate) mod engine;
+pub(crate) mod etcd_calls;
 pub mod health;
 pub(crate) mod health_report;
 pub mod host;

@@ -3,7 +3,6 @@
 use super::bugs::Bug;
 
 const PLAN: &str = "crates/recovery/src/plan/recover.rs";
-const FINISH: &str = "crates/recovery/src/recover/finish.rs";
 
 /// `tests` has the arguments of `cargo xtask disasters` that select the seeds which can reach a bug.
 pub const BUGS: &[Bug] = &[
@@ -16,14 +15,14 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a host that cannot be asked counts as gone",
-        file: "crates/recovery/src/recover/hosts.rs",
-        right: "                    Err(failure) => {\n",
-        wrong: "                    Err(_) if voter.id > 0 => self.options.lost.excluded.push(voter.label()),\n                    Err(failure) => {\n",
+        file: "crates/recovery/src/engine/survey/mod.rs",
+        right: "map_or(are_named_gone, |member| goal.is_excluded(member))",
+        wrong: "map_or(are_named_gone, |member| goal.is_excluded(member) || member.id > 0)",
         tests: &["--with=CutOff", "--with=Lost", "--without=LeftToAgents", "--without=GoesBack"],
     },
     Bug {
         name: "members at new addresses are only started",
-        file: "crates/recovery/src/recover/transport.rs",
+        file: "crates/recovery/src/engine/real/transport.rs",
         right: "report.has_moved = addresses::has_moved(&report);",
         wrong: "report.has_moved = addresses::has_moved(&report) && report.name.is_empty();",
         tests: &["--with=m0=NewAddress m1=NewAddress", "--without=GoesBack"],
@@ -37,14 +36,14 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "every host reads the archive itself",
-        file: "crates/recovery/src/recover/restore.rs",
-        right: "!host.is_local() && report.frames)",
-        wrong: "!host.is_local() && !report.frames)",
+        file: "crates/recovery/src/engine/survey/mod.rs",
+        right: "!host.host.is_local() && host.frames)",
+        wrong: "!host.host.is_local() && !host.frames)",
         tests: &["--with=Kubelet", "--with=m0=Lost m1=Lost m2=Lost", "--with=agents=One"],
     },
     Bug {
         name: "a host without the configuration cannot take part",
-        file: "crates/recovery/src/recover/routes.rs",
+        file: "crates/recovery/src/engine/real/routes.rs",
         right: "    // A search does not find a stopped etcd in every unit",
         wrong: "    if !commands.is_empty() {\n        return commands;\n    }\n    // A search does not find a stopped etcd in every unit",
         tests: &["--with=Kubelet", "--with=m1=Lost", "--without=agents=All"],
@@ -58,9 +57,9 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "automatic recovery does not follow a manual recovery",
-        file: FINISH,
-        right: "        auto_recovery::adopt_or_warn(self.context, &self.options.connect);\n",
-        wrong: "        if hosts.is_empty() {\n            auto_recovery::adopt_or_warn(self.context, &self.options.connect);\n        }\n",
+        file: "crates/recovery/src/engine/execute/history.rs",
+        right: "        if is_own && matches!(",
+        wrong: "        if !is_own && matches!(",
         tests: &["--with=Automatic", "--with=GoesBack"],
     },
     Bug {
@@ -77,7 +76,7 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "etcd 3.5.16 is expected to add a member while another is down",
-        file: "crates/recovery/src/plan/replace.rs",
+        file: "crates/recovery/src/etcd_calls/view.rs",
         right: "    version < Version::new(3, 5, 30)\n",
         wrong: "    version < Version::new(3, 0, 0)\n",
         tests: &[

@@ -116,7 +116,8 @@ fn real(filters: &[String]) -> Result<Count> {
 }
 
 /// The seeds of the disaster test that every run includes: two lost members beside a learner, two
-/// lost static pods, a changed password and key, and a rollback before the loss of all disks.
+/// lost static pods, a changed password and key with a wrong first command, and a rollback before
+/// the loss of all disks.
 const SEEDS: [&str; 4] = ["4", "9", "22", "24"];
 
 fn seeds(_: &[String]) -> Result<Count> {

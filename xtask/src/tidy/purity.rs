@@ -5,8 +5,13 @@ use super::words::has_word;
 use super::{Finding, PURE};
 
 /// Pure directories inside crates that are not pure as a whole.
-const FOLDERS: &[&str] =
-    &["archive/src/format", "archive/src/plan", "capture/src/machine", "recovery/src/plan"];
+const FOLDERS: &[&str] = &[
+    "archive/src/format",
+    "archive/src/plan",
+    "capture/src/machine",
+    "recovery/src/plan",
+    "recovery/src/engine/plan",
+];
 
 const MODULES: &[&str] = &["fs", "net", "env", "process"];
 

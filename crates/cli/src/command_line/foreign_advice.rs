@@ -43,7 +43,7 @@ impl RejectedFlags {
         let root = definition();
         let flags = |name| {
             let arguments =
-                root.find_subcommand(name).into_iter().flat_map(|it| it.get_arguments());
+                root.find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments);
             let names = arguments.flat_map(|argument| {
                 argument
                     .get_all_aliases()

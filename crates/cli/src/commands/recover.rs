@@ -1,5 +1,7 @@
 //! `rekindle recover`.
 
+use crate::args::OutputArgs;
+use crate::output::{self, Format};
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -26,8 +28,13 @@ use rekindle_recovery::recover::{RecoverOptions, recover};
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
     pub options: RecoverOptions,
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 pub(crate) fn run(context: &Context, args: &RecoverArgs) -> Result<(), Failure> {
-    recover(context, &args.options)
+    // Released programs may have ETCDCTL_WRITE_OUT set, so only the flag selects a report.
+    let format = args.output.format.filter(|format| *format != Format::Table);
+    let report = recover(context, &args.options, format.is_some())?;
+    format.map_or(Ok(()), |format| output::print_report(&report, format))
 }

@@ -1,5 +1,7 @@
 //! `rekindle replace`.
 
+use crate::args::OutputArgs;
+use crate::output::{self, Format};
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -17,8 +19,13 @@ use rekindle_recovery::replace::{ReplaceOptions, replace};
 pub(crate) struct ReplaceArgs {
     #[command(flatten)]
     pub options: ReplaceOptions,
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 pub(crate) fn run(context: &Context, args: &ReplaceArgs) -> Result<(), Failure> {
-    replace(context, &args.options)
+    // Released programs may have ETCDCTL_WRITE_OUT set, so only the flag selects a report.
+    let format = args.output.format.filter(|format| *format != Format::Table);
+    let report = replace(context, &args.options, format.is_some())?;
+    format.map_or(Ok(()), |format| output::print_report(&report, format))
 }

@@ -4,7 +4,7 @@
 use super::Participant;
 use super::advice::advise;
 use super::messages::LedgerContents;
-use crate::acceptance::Acceptance;
+use crate::acceptance::{accept, failure_remedy, serving_voters};
 use crate::health::{ObservedCluster, observe};
 use crate::plan::auto_recovery::Epoch;
 use crate::remedy::{Action, Remedy};
@@ -81,14 +81,8 @@ impl Participant<'_> {
                  answers at its endpoints"
             ));
         }
-        let acceptance = Acceptance {
-            calls: &self.calls,
-            client: &self.client,
-            observed,
-            discarded_member: None,
-            timeout: CHECK_TIMEOUT,
-            advise: &advise,
-        };
-        acceptance.check()
+        let members = serving_voters(&self.client, observed.members.iter())?;
+        accept(&self.calls, &members, CHECK_TIMEOUT)
+            .map_err(|it| it.remedy(advise(&failure_remedy())))
     }
 }

@@ -139,7 +139,7 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, F
         health.findings.insert(0, finding);
         health.verdict = health.verdict.max(Verdict::Degraded);
     }
-    let mut report = build_report(context, options, &observed, &health, history.as_ref());
+    let mut report = build_report(context, options, &client, &observed, &health, history.as_ref());
     if let Some(recorded) = recorded {
         recorded.add_to(&mut report, &observed);
     }
@@ -150,6 +150,7 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, F
 fn build_report(
     context: &Context,
     options: &CheckOptions,
+    client: &Client,
     observed: &ObservedCluster,
     health: &Health,
     history: Option<&HealthHistory>,
@@ -180,6 +181,7 @@ fn build_report(
         let next = next_step::recommend(
             context,
             &options.connect,
+            client,
             observed,
             health,
             history,
@@ -310,7 +312,14 @@ pub fn watch(
         });
         if is_new {
             context.print(&format!("{}\n", observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
-            on_change(&build_report(context, options, &observed, &health, Some(&history)))?;
+            on_change(&build_report(
+                context,
+                options,
+                &client,
+                &observed,
+                &health,
+                Some(&history),
+            ))?;
         }
         before = Some(health);
         match calls.sleep(interval) {

@@ -2,17 +2,19 @@
 
 use crate::advice::{Advisor, Topic};
 use crate::deployment::runbook_remedy;
+use crate::engine::{RealWorld, Replacement};
 use crate::health::{
     DebouncedState, FindingKind, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
 };
 use crate::member::REPLACE_FENCE_PREFIX;
+use crate::member::data_dir::DataDirState;
 use crate::member::steps::excluded_marker_path;
 use crate::member::{LocalMember, MemberOptions, data_dir};
 use crate::plan::decide::{
     MemberFacts, MemberState, RepairDecision, RepairInputs, RepairStep, decide,
 };
-use crate::plan::replace::DataDirState;
 use crate::remedy::{Action, Host, Remedy};
+use rekindle_client::Client;
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_ops::context::Context;
 use rekindle_ops::options::ConnectOptions;
@@ -38,6 +40,7 @@ pub(crate) struct Recommendation {
 pub(crate) fn recommend(
     context: &Context,
     connect: &ConnectOptions,
+    client: &Client,
     observed: &ObservedCluster,
     health: &Health,
     history: &HealthHistory,
@@ -87,8 +90,38 @@ pub(crate) fn recommend(
         RepairDecision::Execute(step) | RepairDecision::NeedsApproval(_, step) => step_member(step),
         RepairDecision::NoAction | RepairDecision::Wait(_) => None,
     };
-    let is_local = local.is_some_and(|local| subject.is_some_and(|name| name == local.name));
-    Recommendation { is_local, ..Recommendation::new(decision) }
+    let Some(local) = local.filter(|local| subject == Some(&local.name)) else {
+        return Recommendation::new(decision);
+    };
+    match planner_objection(&decision, || {
+        RealWorld::preview_replacement(context, &local, client, observed)
+    }) {
+        Some(why) => Recommendation::new(RepairDecision::NeedsApproval(why, RepairStep::Recover)),
+        None => Recommendation { is_local: true, ..Recommendation::new(decision) },
+    }
+}
+
+/// Why the recovery planner would not take the step of `decision` for this host's member.
+fn planner_objection(
+    decision: &RepairDecision,
+    preview: impl Fn() -> Replacement,
+) -> Option<&'static str> {
+    let (RepairDecision::Execute(step) | RepairDecision::NeedsApproval(_, step)) = decision else {
+        return None;
+    };
+    let replaces = matches!(step, RepairStep::Replace(_));
+    if !replaces && !matches!(step, RepairStep::Restart(_)) {
+        return None;
+    }
+    match preview() {
+        Replacement::WouldLose { .. } => {
+            Some("this host's member has writes that the cluster lacks")
+        }
+        Replacement::Refused if replaces => {
+            Some("this host's member cannot be replaced on its own")
+        }
+        Replacement::Refused | Replacement::Possible => None,
+    }
 }
 
 /// The state of each member in the member list.

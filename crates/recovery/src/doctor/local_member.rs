@@ -2,7 +2,8 @@
 
 use super::checks::{DataDirFacts, KeyPair, check_data_dir, check_disk_latency};
 use super::stopped_member::find_corruption;
-use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
+use crate::engine::Replacement;
+use crate::health::{Finding, FindingKind, ObservedCluster, Severity};
 use crate::host::{ServiceManager, held_manifests};
 use crate::member::{FlagSource, LocalMember, MUST_MATCH_FLAGS, check_flag_sources, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
@@ -30,6 +31,7 @@ pub(super) fn check_host(
     local: &LocalMember,
     observed: &ObservedCluster,
     etcd: Option<&LocalEtcd>,
+    replacement: Replacement,
 ) -> Result<Vec<Finding>, Failure> {
     // The configured directories say nothing about an etcd that runs on other ones.
     let changed = check_changed_directories(etcd.map_or(&[], LocalEtcd::mismatches));
@@ -38,13 +40,8 @@ pub(super) fn check_host(
     }
     let ids: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
     let listed = observed.cluster.map(|cluster| (cluster, ids.as_slice()));
-    let is_other = |urls: &[String]| !urls.iter().any(|url| local.peer_urls.contains(url));
-    let is_in_the_way =
-        |member: &ObservedMember| member.is_down() || (member.is_listed() && !member.is_voter);
-    let has_failed_peer =
-        observed.members.iter().any(|it| is_in_the_way(it) && is_other(&it.peer_urls));
-    let dir = DataDirFacts { has_failed_peer, ..inspect_data_dir(local, etcd)? };
-    let mut findings = check_data_dir(&dir, listed, observed.revision());
+    let dir = DataDirFacts { replacement, ..inspect_data_dir(local, etcd)? };
+    let mut findings = check_data_dir(&dir, listed);
     findings.extend(check_flag_sources(&collect_flag_sources(local, observed, etcd, dir.wal_ids)));
     findings.extend(super::checks::check_start_settings(local, etcd, observed));
     // The latency test is skipped if the directory is not writable.
@@ -108,7 +105,6 @@ fn inspect_data_dir(
         foreign_owned_path: foreign_owned.map(|path| path.display().to_string()),
         wal_ids: data_dir::wal_metadata(&data_dir::wal_directory(&local.paths))
             .map(|wal| (wal.cluster.0, wal.member.0)),
-        revision: data_dir::revision(&local.paths),
         orphan_pid: find_etcd_process(local, None)
             .map(|process| process.pid)
             .filter(|_| !has_member && !is_running),
@@ -128,7 +124,7 @@ fn inspect_data_dir(
         free_bytes: rustix::fs::statvfs(&disk).ok().map(|stats| stats.f_bavail * stats.f_frsize),
         write_error: test_write_error(&disk),
         is_running,
-        has_failed_peer: false,
+        replacement: Replacement::Refused,
     })
 }
 

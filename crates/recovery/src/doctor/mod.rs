@@ -11,13 +11,14 @@ mod stopped_member;
 
 use crate::advice::{Advisor, Topic, UnknownIdentity};
 use crate::deployment::{distribution_remedy, named_endpoints, owner, related_etcd};
+use crate::engine::{RealWorld, with_other_members};
+use crate::etcd_calls::ClusterView;
 use crate::health::{
     Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe,
     observe_with,
 };
 use crate::member::{LocalMember, MemberOptions, data_dir, evidence, recorded_peers};
 use crate::remedy::Action;
-use crate::replace::peers::with_other_members;
 use crate::runbook::default_procedure_values;
 use checks::{Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude};
 use clap::Args;
@@ -141,7 +142,7 @@ pub fn diagnose(
         evidence::of_data_dir(&paths.data_dir, Some(&data_dir::wal_directory(paths)))
     });
     findings.extend(backups::check_backups(
-        &context.with_evidence(evidence::with_running(disk, &observed)),
+        &context.with_evidence(evidence::with_running(disk, &ClusterView::of(&observed))),
         &observed,
         now,
         &options.keys,
@@ -216,7 +217,7 @@ fn examine(
         moved_manifest: moved_manifest.map(Path::to_owned),
         ..Examination::default()
     };
-    examination.check_this_host(context, options, &observed, now)?;
+    examination.check_this_host(context, options, client.ok(), &observed, now)?;
     Ok((examination, observed))
 }
 
@@ -241,6 +242,7 @@ impl Examination {
         &mut self,
         context: &Context,
         options: &DoctorOptions,
+        client: Option<&Client>,
         observed: &ObservedCluster,
         now: Timestamp,
     ) -> Result<(), Failure> {
@@ -297,7 +299,11 @@ impl Examination {
             self.findings.extend(check_key_pair(&pair, now));
         }
         let checked = local.as_ref().map_err(Failure::clone);
-        match checked.and_then(|local| local_member::check_host(local, observed, etcd)) {
+        let check = |local| {
+            let preview = |client| RealWorld::preview_replacement(context, local, client, observed);
+            local_member::check_host(local, observed, etcd, client.map(preview).unwrap_or_default())
+        };
+        match checked.and_then(check) {
             Ok(findings) => self.findings.extend(findings),
             Err(failure) => self.notes.push(not_checked_note(&failure)),
         }

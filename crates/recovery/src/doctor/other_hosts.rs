@@ -2,8 +2,8 @@
 
 use super::DoctorOptions;
 use crate::advice::flags::PeerList;
+use crate::engine::probe_hosts;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
-use crate::recover::probe_hosts;
 use rekindle_ops::context::Context;
 use std::sync::mpsc::channel;
 use std::time::Duration;

@@ -438,8 +438,13 @@ impl Evaluator {
                     "cluster ID mismatch: the member belongs to another cluster ({:x})",
                     status.header.cluster_id
                 );
-                let remedy =
-                    remedy!["the member was started with the wrong data: ", recover_cluster()];
+                let cause = if member.is_listed() {
+                    "the member was started with the wrong data: "
+                } else {
+                    "this cluster does not list the member. If a recovery has left it out, stop its etcd. \
+                     If this cluster is the wrong one, "
+                };
+                let remedy = remedy![cause, recover_cluster()];
                 self.add_finding(FindingKind::Foreign, Some(member), message, remedy);
             } else if newest.saturating_sub(status.raft_applied_index) > APPLY_LAG_MAX {
                 let behind = newest - status.raft_applied_index;

@@ -19,6 +19,8 @@ pub use history::Thresholds;
 pub(crate) use history::{DebouncedState, HealthHistory, Rollback};
 pub use judge::{Health, Verdict};
 pub(crate) use judge::{evaluate, inconsistency_remedy};
-pub(crate) use observe::{EndpointProbe, ObservedCluster, ObservedMember, observe, observe_with};
+#[cfg(test)]
+pub(crate) use observe::EndpointProbe;
+pub(crate) use observe::{ObservedCluster, ObservedMember, observe, observe_with};
 pub use rekindle_client::Membership;
 pub(crate) use rekindle_protocol::health::{FindingKind, Severity};

@@ -166,7 +166,7 @@ impl ObservedCluster {
 }
 
 impl EndpointProbe {
-    pub(super) fn failed(endpoint: String, why: String) -> Self {
+    pub(crate) fn failed(endpoint: String, why: String) -> Self {
         Self {
             endpoint,
             identity: None,

@@ -4,7 +4,6 @@ use super::raft_log::RaftLog;
 use super::voters::VoterSets;
 use crate::member::Corruption;
 use crate::plan::recover::{MemberData, Voter};
-use crate::plan::replace::DataDirState;
 use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
 use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::replay::Replay;
@@ -21,6 +20,20 @@ use std::path::{Path, PathBuf};
 
 /// Number of attempts to read data that a running etcd may be changing.
 const READ_ATTEMPTS_MAX: usize = 3;
+
+/// The contents of the data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum DataDirState {
+    /// No member data.
+    Empty,
+    /// The data of the member with this ID.
+    Member(u64),
+    /// Data whose identity cannot be read.
+    Unreadable,
+    /// The directory is fenced.
+    Fenced,
+}
 
 /// The member's WAL directory.
 pub(crate) fn wal_directory(place: &Place) -> PathBuf {
@@ -114,22 +127,22 @@ pub fn revision(place: &Place) -> Option<i64> {
 }
 
 /// The serializable form of [`MemberData`], which hosts exchange.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberDataReport {
-    cluster: u64,
-    member: u64,
-    changes: usize,
-    first: u64,
-    prints: BTreeMap<u64, u32>,
-    last_term: u64,
-    last_index: u64,
-    applied: u64,
+    pub(crate) cluster: u64,
+    pub(crate) member: u64,
+    pub(crate) changes: usize,
+    pub(crate) first: u64,
+    pub(crate) prints: BTreeMap<u64, u32>,
+    pub(crate) last_term: u64,
+    pub(crate) last_index: u64,
+    pub(crate) applied: u64,
     /// Number of WAL entries that are not in the database.
     pub beyond: u64,
     /// The revision of the database.
     pub revision: i64,
-    sound: bool,
+    pub(crate) sound: bool,
     /// The voters according to the member's database and WAL.
     pub members: Vec<Voter>,
     /// Other sets of voters that are consistent with the database and the WAL. `None` from an older

@@ -2,11 +2,11 @@
 //! histories is theirs.
 
 use super::data_dir::wal_metadata;
-use crate::health::ObservedCluster;
-use rekindle_archive::ancestry::RecordSample;
+use crate::etcd_calls::{ClusterView, Write};
+use rekindle_archive::ancestry::{RecordSample, has_restored_revisions};
 use rekindle_archive::points::MemberEvidence;
 use rekindle_datadir::FileSource;
-use rekindle_etcd::Backend;
+use rekindle_etcd::{Backend, RecordKey, Revision, schema};
 use rekindle_ops::restore::distinct_voters;
 use rekindle_ops::source::find_database;
 use std::path::Path;
@@ -34,16 +34,69 @@ pub(crate) fn of_data_dir(data: &Path, wal: Option<&Path>) -> Option<MemberEvide
     Some(read().unwrap_or(of_ids))
 }
 
+/// Whether the data is that of a cluster which one member founded empty, and which never had another.
+pub(crate) fn is_founded_alone(data: &Path) -> bool {
+    let read = || {
+        let backend = Backend::open(FileSource::open(&find_database(data).ok()?).ok()?).ok()?;
+        let facts = backend.facts().ok()?;
+        let removed = backend.bucket(schema::MEMBERS_REMOVED).ok()?;
+        let has_removed = removed.is_some_and(|it| !matches!(backend.db().last_key(&it), Ok(None)));
+        let is_restored =
+            has_restored_revisions(facts.revision().get(), facts.consistent_index?.0, 2);
+        Some(facts.members.len() == 1 && !has_removed && !is_restored)
+    };
+    read().unwrap_or_default()
+}
+
+/// Some of the oldest and the newest puts of a data directory, in order, also while etcd is running.
+pub(crate) fn sample_writes(data: &Path) -> Vec<Write> {
+    /// Number of puts from each end.
+    const WRITES: usize = 6;
+    /// Number of revisions that are searched for the newest puts.
+    const REVISIONS: i64 = 64;
+    /// Longer keys would not fit into a command line.
+    const KEY_BYTES_MAX: usize = 512;
+    let read = || {
+        let backend = Backend::open(FileSource::open(&find_database(data).ok()?).ok()?).ok()?;
+        let scan = |from: &[u8], limit: usize| {
+            let mut writes = Vec::new();
+            // `None` ends the scan.
+            let _: Result<(), Option<rekindle_etcd::Error>> =
+                backend.for_each_record(from, |record, kv| {
+                    if !record.tombstone && (1..=KEY_BYTES_MAX).contains(&kv.key.len()) {
+                        let (key, digest) = (kv.key.to_vec(), Write::digest_of(kv.value));
+                        writes.push(Write {
+                            revision: record.revision.get(),
+                            created: kv.create_revision,
+                            key,
+                            digest,
+                        });
+                    }
+                    if writes.len() < limit { Ok(()) } else { Err(None) }
+                });
+            writes
+        };
+        let first = Revision::new(backend.facts().ok()?.revision().get() - REVISIONS);
+        let mut newest =
+            scan(&RecordKey::first_of(first.unwrap_or(Revision::FIRST)).to_bytes(), usize::MAX);
+        newest.drain(..newest.len().saturating_sub(WRITES));
+        Some([scan(&[], WRITES), newest].concat())
+    };
+    read().unwrap_or_default()
+}
+
 /// The evidence of `disks`, and that of the running members whose disks were not read.
 pub(crate) fn with_running(
     disks: impl IntoIterator<Item = MemberEvidence>,
-    observed: &ObservedCluster,
+    cluster: &ClusterView,
 ) -> Vec<MemberEvidence> {
     let mut all = Vec::from_iter(disks);
-    for header in observed.members.iter().filter_map(|member| Some(&member.status()?.header)) {
-        if !all.iter().any(|it| (it.cluster, it.member) == (header.cluster_id, header.member_id)) {
-            let status = MemberEvidence::of_status(header.cluster_id, header.revision);
-            all.push(MemberEvidence { member: header.member_id, ..status });
+    for server in &cluster.responders {
+        let is_new =
+            all.iter().all(|it| (it.cluster, it.member) != (server.cluster, server.member));
+        if let Some(revision) = server.revision.filter(|_| is_new) {
+            let status = MemberEvidence::of_status(server.cluster, revision);
+            all.push(MemberEvidence { member: server.member, ..status });
         }
     }
     all

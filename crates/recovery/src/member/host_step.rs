@@ -1,12 +1,14 @@
 //! The requests that a coordinating host sends to each host, and their execution.
 
 use super::framing::FrameWriter;
-use super::report::{InspectOptions, inspect_host, query_availability};
-use super::steps::{self, StateAfterUndo, existing_cluster_settings};
+use super::report::{Depth, InspectOptions, inspect_host, query_availability};
+use super::steps::{self, StateAfterUndo};
 use super::{LocalMember, MemberOptions, salvage, step_lock};
+use crate::etcd_calls;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
 use rekindle_config::parse_duration;
 use rekindle_etcd::Revision;
+use rekindle_ops::access::cluster;
 use rekindle_ops::arguments::{Arguments, ToArgs};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -49,6 +51,15 @@ pub enum HostStep {
     Compare {
         #[arg(long)]
         initial_cluster: String,
+        /// Check that etcd can join the cluster without data
+        #[arg(long)]
+        join: bool,
+    },
+    /// Make a request to etcd with this host's certificates, and print the reply as JSON
+    Etcd {
+        /// The request, as JSON
+        #[arg(long)]
+        request: String,
     },
     /// Write the changes that only this host's journal has to the configured archives
     Deliver,
@@ -56,6 +67,9 @@ pub enum HostStep {
     Fence {
         #[arg(long)]
         id: String,
+        /// The backup that the user chose. Older releases do not know this flag.
+        #[arg(long)]
+        chosen: Option<String>,
     },
     /// Check that this host can open the backup
     Read {
@@ -139,11 +153,15 @@ impl ToArgs for HostStep {
                 .switch("--beside-etcd", *allow_running)
                 .flag("--id", id)
                 .optional("--since", *since),
-            Self::Compare { initial_cluster } => {
-                args.arg("compare").flag("--initial-cluster", initial_cluster)
-            }
+            Self::Compare { initial_cluster, join } => args
+                .arg("compare")
+                .flag("--initial-cluster", initial_cluster)
+                .switch("--join", *join),
+            Self::Etcd { request } => args.arg("etcd").flag("--request", request),
             Self::Deliver => args.arg("deliver"),
-            Self::Fence { id } => args.arg("fence").flag("--id", id),
+            Self::Fence { id, chosen } => {
+                args.arg("fence").flag("--id", id).optional("--chosen", chosen.as_ref())
+            }
             Self::Read { restore } => args.arg("read").group(restore),
             Self::Send { id, etcd, ready_timeout } => args
                 .arg("send")
@@ -294,26 +312,33 @@ pub fn run_step(
     let _lock = (!is_transfer).then(|| step_lock::acquire(context, &local)).transpose()?;
     match step {
         HostStep::Look { id, since, allow_running } => {
-            let (since, allow_running) = (since.and_then(Revision::new), *allow_running);
-            let mut report = inspect_host(&local, InspectOptions { id, since, allow_running })?;
+            let since = since.and_then(Revision::new);
+            let depth = if *allow_running { Depth::Always } else { Depth::Stopped };
+            let mut report = inspect_host(&local, InspectOptions { id, since, depth })?;
             let connect = &local.connect_options(context, connect);
             report.availability =
                 report.is_running.then(|| query_availability(context, connect)).transpose()?;
             report.has_journal = Journals::find(context).has_undelivered();
             print_reply(context, &report)
         }
-        HostStep::Compare { initial_cluster } => {
-            local.ensure_settings_match()?;
-            let changes = local.ensure_can_start(&existing_cluster_settings(initial_cluster))?;
-            print_reply(context, &changes)
+        HostStep::Compare { initial_cluster, join } => {
+            print_reply(context, &local.preview_start(initial_cluster, *join)?)
+        }
+        HostStep::Etcd { request } => {
+            let request = serde_json::from_str(request)
+                .map_err(|error| Failure::usage(format!("invalid --request: {error}")))?;
+            let client =
+                cluster::connect(context, &local.connect_options(context, connect))?.client;
+            print_reply(context, &etcd_calls::call(&context.calls()?, &client, &request)?)
         }
         HostStep::Deliver => Journals::find(context).deliver().ensure_complete(),
-        HostStep::Fence { id } => {
+        HostStep::Fence { id, chosen } => {
             let why = format!(
                 "A recovery of the cluster is in progress. If it was interrupted, run `rekindle \
                  recover --resume {id}` on the host that started it. To roll it back, add \
                  --rollback."
             );
+            steps::note_choice(&local, id, chosen.as_deref())?;
             steps::fence(&local, id, &why)
         }
         HostStep::Read { restore } => {

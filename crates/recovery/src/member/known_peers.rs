@@ -12,14 +12,9 @@ use std::path::{Path, PathBuf};
 pub(crate) fn recorded_lists(local: &LocalMember) -> Vec<Vec<String>> {
     let directories = data_directories(local);
     let recorded = directories.iter().map(|(data, wal)| recorded_peers::read(data, wal));
-    std::iter::once(configured_peers(local)).chain(recorded).collect()
-}
-
-/// The peer URLs in etcd's `--initial-cluster`.
-pub(crate) fn configured_peers(local: &LocalMember) -> Vec<String> {
-    let members = local.etcd.as_ref().and_then(|etcd| etcd.flag("initial-cluster"));
-    let pairs = members.unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(_, url)| url.trim().trim_end_matches('/').to_owned()).collect()
+    std::iter::once([local.initial_peers(), local.peer_urls.clone()].concat())
+        .chain(recorded)
+        .collect()
 }
 
 /// The `--etcd-servers` of this host's kube-apiserver.

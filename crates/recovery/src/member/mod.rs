@@ -7,6 +7,7 @@ pub(crate) mod evidence;
 mod flag_sources;
 pub mod framing;
 mod host_step;
+pub(crate) mod join;
 pub(crate) mod known_peers;
 mod obstacles;
 pub(crate) mod raft_log;
@@ -14,6 +15,7 @@ pub(crate) mod recorded_peers;
 mod report;
 mod resolve;
 pub mod restore_source;
+mod restored;
 mod salvage;
 mod started;
 mod step_lock;
@@ -27,6 +29,8 @@ pub(crate) use flag_sources::{FlagSource, MUST_MATCH_FLAGS, check_flag_sources};
 pub use host_step::{HostStep, StepRestore, run_step};
 pub use obstacles::Obstacle;
 pub use report::{Availability, HostReport};
+pub(crate) use report::{Depth, InspectOptions, inspect_host};
+pub(crate) use restored::RestoredData;
 pub use started::MemberIdentity;
 pub use steps::{StagedSummary, StateAfterUndo};
 pub(crate) use voters::{VoterSets, VotersAt};
@@ -58,8 +62,8 @@ const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Polling interval while waiting for etcd to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Flags that should have the same value on all hosts of a cluster.
-const CLUSTER_WIDE_FLAGS: [&str; 3] =
-    ["quota-backend-bytes", "auto-compaction-mode", "auto-compaction-retention"];
+const CLUSTER_WIDE_FLAGS: [&str; 4] =
+    ["quota-backend-bytes", "auto-compaction-mode", "auto-compaction-retention", "max-learners"];
 /// Delay before the stop is repeated. A supervisor may restart etcd between the stop and the fence.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(3);
 
@@ -136,6 +140,15 @@ impl LocalMember {
         let mut flags = self.configured_flags()?.flags;
         flags.retain(|name, _| CLUSTER_WIDE_FLAGS.contains(&&**name));
         Some(flags)
+    }
+
+    /// The peer URLs of the other members in etcd's `--initial-cluster`.
+    pub(crate) fn initial_peers(&self) -> Vec<String> {
+        let members = self.etcd.as_ref().and_then(|etcd| etcd.flag("initial-cluster"));
+        let pairs = members.unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
+        let others = pairs.filter(|(name, _)| name.trim() != self.name);
+        let urls = others.map(|(_, url)| url.trim().trim_end_matches('/').to_owned());
+        urls.filter(|url| !self.peer_urls.contains(url)).collect()
     }
 
     /// The member's quota in bytes, if its manifest or unit sets one.

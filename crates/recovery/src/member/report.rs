@@ -1,8 +1,9 @@
 //! The state that a host reports before and during a cluster recovery.
 
-use super::data_dir::{self, MemberDataReport};
+use super::data_dir::{self, DataDirState, MemberDataReport};
 use super::steps::{WAS_RUNNING, data_paths, source_label_path, was_running_path};
-use super::{LocalMember, Obstacle, evidence};
+use super::{LocalMember, Obstacle, RestoredData, evidence};
+use crate::etcd_calls::Write;
 use crate::health::{ObservedMember, observe};
 use crate::host::{ServiceManager, StartSettings};
 use rekindle_archive::points::MemberEvidence;
@@ -34,7 +35,7 @@ pub enum Availability {
 }
 
 /// A host's reply to `on-host look`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HostReport {
     /// The member's name.
@@ -98,7 +99,7 @@ pub struct HostReport {
     /// What the member's data shows about its history, even if it is in use or corrupt. Older
     /// releases report none: use [`Self::evidence`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    evidence: Option<MemberEvidence>,
+    pub(crate) evidence: Option<MemberEvidence>,
     /// Whether the host's journal has writes that an archive lacks, or that cannot be compared with
     /// an unreachable archive. Such a host accepts `on-host deliver`.
     #[serde(default)]
@@ -106,6 +107,10 @@ pub struct HostReport {
     /// Whether the member's data lists it at outdated addresses. The coordinator sets this.
     #[serde(skip)]
     pub has_moved: bool,
+    /// Whether the member's data is a copy, because a server answers at the address that it lists.
+    /// The coordinator sets this.
+    #[serde(skip)]
+    pub is_duplicate: bool,
     /// Conditions that may keep etcd from starting again. The first release reports none.
     #[serde(default)]
     pub obstacles: Vec<Obstacle>,
@@ -117,7 +122,41 @@ pub struct HostReport {
     unit: Option<String>,
     /// The kind of `fault`. Older releases report none: use [`Self::fault_kind`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    fault_kind: Option<FailureKind>,
+    pub(crate) fault_kind: Option<FailureKind>,
+    /// Whether the host accepts `on-host etcd`, `on-host compare --join` and `replace --accept-loss`.
+    /// Only such a host reports the following fields.
+    #[serde(default)]
+    pub(crate) relays: bool,
+    /// What is in place of the data directory now.
+    #[serde(default)]
+    pub(crate) contents: Option<DataDirState>,
+    /// Where this operation keeps the old data.
+    #[serde(default)]
+    pub(crate) set_aside: PathBuf,
+    /// Puts that identify the history of the member's data.
+    #[serde(default)]
+    pub(crate) writes: Vec<Write>,
+    /// The backup that the user chose for this recovery.
+    #[serde(default)]
+    pub(crate) chosen_backup: Option<String>,
+    /// Whether the member founded its cluster alone and empty, and no other has ever joined.
+    #[serde(default)]
+    pub(crate) is_founded_alone: bool,
+    /// Whether a recovery has left the member stopped, so that it must not start with its data.
+    #[serde(default)]
+    pub(crate) is_left_out: bool,
+    /// The peer URLs of the other members in etcd's `--initial-cluster`.
+    #[serde(default)]
+    pub(crate) initial_peers: Vec<String>,
+    /// Where etcd's settings have `--force-new-cluster`.
+    #[serde(default)]
+    pub(crate) forces_new_cluster: Option<String>,
+    /// Whether components that were stopped together with etcd are still stopped.
+    #[serde(default)]
+    pub(crate) has_stopped_clients: bool,
+    /// The present state of the restored data, once that is in place.
+    #[serde(default)]
+    pub(crate) restored: Option<RestoredData>,
 }
 
 impl HostReport {
@@ -168,20 +207,29 @@ impl HostReport {
 
 /// Options for inspecting a host.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct InspectOptions<'a> {
+pub(crate) struct InspectOptions<'a> {
     /// ID of the recovery.
     pub id: &'a str,
     /// Count the keys that changed after this revision.
     pub since: Option<Revision>,
-    /// Inspect the data even if etcd is running.
-    pub allow_running: bool,
+    pub depth: Depth,
 }
 
-pub(super) fn inspect_host(
+/// When all of a member's data is read and verified. A few pages are read in any case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// Only if it is in place, and etcd is stopped.
+    InPlace,
+    /// Unless etcd is running on it.
+    Stopped,
+    Always,
+}
+
+pub(crate) fn inspect_host(
     local: &LocalMember,
     options: InspectOptions<'_>,
 ) -> Result<HostReport, Failure> {
-    let InspectOptions { id, since, allow_running } = options;
+    let InspectOptions { id, since, depth } = options;
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let (stops, starts) = local.host.describe_actions();
     let runs = data_dir::is_running(&local.paths)?;
@@ -189,7 +237,12 @@ pub(super) fn inspect_host(
     let fenced_by = fence_at(&RealDisk, &local.paths)?;
     let opened = restored_from.is_some() && fenced_by.is_none();
     let facts = if runs { data_dir::inspect_running } else { data_dir::inspect_stopped };
-    let found = if runs && !opened && !allow_running {
+    let is_skipped = match depth {
+        Depth::InPlace => runs || fenced_by.is_some(),
+        Depth::Stopped => runs && !opened,
+        Depth::Always => false,
+    };
+    let found = if is_skipped {
         Err(Failure::refused("the data was not inspected, because etcd is running")
             .of_kind(FailureKind::DataDirInUse))
     } else {
@@ -208,6 +261,9 @@ pub(super) fn inspect_host(
         let message = format!("{}: {}", local.name, failure.message);
         Obstacle::new(message, &failure.remedy.unwrap_or_default(), true)
     });
+    let mut obstacles: Vec<_> =
+        unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect();
+    obstacles.extend(replaced_data(local).filter(|_| !runs && data.is_none()));
     let advertised = local.etcd.as_ref().and_then(|etcd| etcd.flag("advertise-client-urls"));
     Ok(HostReport {
         name: local.name.clone(),
@@ -248,9 +304,40 @@ pub(super) fn inspect_host(
             .and_then(|(data, wal)| evidence::of_data_dir(&data, wal.as_deref())),
         has_journal: false,
         has_moved: false,
+        is_duplicate: false,
+        relays: true,
+        contents: data_dir::classify(&local.paths).ok(),
+        set_aside: fence.set_aside(),
+        writes: data_paths(local, &fence)
+            .map(|(data, _)| evidence::sample_writes(&data))
+            .unwrap_or_default(),
+        chosen_backup: std::fs::read_to_string(super::steps::chosen_backup_path(&fence)).ok(),
+        is_founded_alone: data_paths(local, &fence)
+            .is_ok_and(|(data, _)| evidence::is_founded_alone(&data)),
+        is_left_out: super::steps::excluded_marker_path(&local.paths).exists(),
+        initial_peers: local.initial_peers(),
+        forces_new_cluster: local.forces_new_cluster(),
+        has_stopped_clients: local.host.is_unfinished(),
+        restored: opened.then(|| RestoredData::read(local, &fence)),
         unit_state: local.host.unit_state(),
-        obstacles: unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect(),
+        obstacles,
     })
+}
+
+/// A warning about the data that the last replacement has moved aside. It may be the newest copy that is left.
+fn replaced_data(local: &LocalMember) -> Option<Obstacle> {
+    let (path, wal) = super::known_peers::data_directories(local).into_iter().nth(1)?;
+    path.to_string_lossy()
+        .contains(&format!(".fenced-{}", super::REPLACE_FENCE_PREFIX))
+        .then_some(())?;
+    let revision = evidence::of_data_dir(&path, Some(&wal))?.revision;
+    let message = format!(
+        "{}: a replacement has left data up to revision {revision} in {}",
+        local.name,
+        path.display()
+    );
+    let remedy = "if that is newer than the source of this plan, give that directory to `rekindle recover --all-members` on its host";
+    (revision > 1).then(|| Obstacle::new(message, &remedy.into(), false))
 }
 
 /// Queries the cluster from this host, because the coordinating host may be cut off from a healthy

@@ -1,10 +1,10 @@
 //! The steps of a cluster recovery that run on one host. Each step is safe to repeat. The
 //! coordinating host runs them on all hosts over the user's ssh.
 
+use super::LocalMember;
+use super::data_dir::{self, DataDirState};
 use super::wal_replay::replay;
-use super::{LocalMember, data_dir};
 use crate::host::{ServiceManager, StartSettings};
-use crate::plan::replace::DataDirState;
 use crate::remedy::Action;
 use clap::ValueEnum;
 use rekindle_datadir::{Disk, Fence, Fenced, Place, RealDisk, SnapshotDigest, fence_at};
@@ -124,6 +124,22 @@ pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
     }
 }
 
+/// Records the backup that the user chose, so that a resume from another host does not use other data.
+pub(super) fn note_choice(
+    local: &LocalMember,
+    id: &str,
+    chosen: Option<&str>,
+) -> Result<(), Failure> {
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
+    // Fails if another operation has fenced this member.
+    fence.state(&RealDisk)?;
+    chosen.map_or(Ok(()), |label| write_marker(&chosen_backup_path(&fence), label))
+}
+
+pub(super) fn chosen_backup_path(fence: &Fence<'_>) -> PathBuf {
+    fence.staged_data_dir().with_added_extension("chosen")
+}
+
 /// Creates empty directories in place of missing ones. Otherwise a rollback would take the restored
 /// data for the original data, and keep it.
 fn create_missing_dirs(local: &LocalMember, fence: &Fence<'_>) -> Result<(), Failure> {
@@ -176,7 +192,7 @@ pub(super) fn was_running_path(fence: &Fence<'_>) -> PathBuf {
 pub(super) const WAS_RUNNING: &str = "it ran";
 
 /// Path of the file that holds the [`StagedSummary`].
-fn summary_path(fence: &Fence<'_>) -> PathBuf {
+pub(super) fn summary_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("proof")
 }
 
@@ -436,7 +452,12 @@ pub fn undo(
         Fenced::Opened => local.stop_then(|| fence.undo(&RealDisk))?,
         Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
     }
-    for path in [source_label_path(&fence), summary_path(&fence), received_db_path(&fence)] {
+    for path in [
+        source_label_path(&fence),
+        summary_path(&fence),
+        received_db_path(&fence),
+        chosen_backup_path(&fence),
+    ] {
         let _ = std::fs::remove_file(path);
     }
     let runs = match (then, ran) {

@@ -5,4 +5,3 @@ pub mod decide;
 pub(crate) mod members;
 pub mod reconfigure;
 pub mod recover;
-pub mod replace;

@@ -4,9 +4,24 @@
 //! same flags, it would form a healthy, empty cluster with the same IDs.
 
 use super::members::share_url;
-use super::replace::ListedMember;
 use crate::remedy::{Action, Host, Remedy};
 use std::collections::BTreeSet;
+
+/// An entry of the cluster's member list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ListedMember {
+    /// The member ID.
+    pub id: u64,
+    /// The member's name. Empty if it was added and has not started.
+    pub name: String,
+    /// Whether the member has started, judged by its client URLs. The name cannot show this,
+    /// because founding members have one from the beginning.
+    pub has_started: bool,
+    /// The member's peer URLs.
+    pub peer_urls: Vec<String>,
+    /// Whether the member is a voter, and not a learner.
+    pub is_voter: bool,
+}
 
 /// The contents of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +104,15 @@ pub(crate) fn keep_data_remedy() -> Remedy {
         "do not replace or start this member. Run ",
         Action::RecoverNewest,
         ". It restores the cluster from the newest data, and keeps the old data of every member"
+    ]
+}
+
+/// The remedy for data with another history than the running cluster's. Revisions cannot select the source.
+pub(crate) fn compare_data_remedy() -> Remedy {
+    remedy![
+        "do not replace or start this member. Run ",
+        Action::Recover,
+        ". It compares the data of all members, and prints the command that keeps these writes"
     ]
 }
 

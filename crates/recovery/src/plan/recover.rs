@@ -1,25 +1,20 @@
 //! Chooses the source for recovering a whole cluster. Pure.
 
+use super::members::{is_quorum, share_url};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The facts about one host of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostFacts {
-    /// Name of the host's member.
-    pub name: String,
     /// The member's data, if any is readable.
     pub data: Option<MemberData>,
-    /// Whether etcd is running on the host.
-    pub is_running: bool,
-    /// The member's peer URLs.
-    pub peer_urls: Vec<String>,
-    /// Whether the member's data lists it at other addresses than these peer URLs.
+    /// Whether the member's data lists it at other addresses than the host has.
     pub has_moved: bool,
 }
 
 /// A voting member in the last known cluster configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Voter {
     /// The member ID.
@@ -49,36 +44,20 @@ impl Voter {
 
     /// Whether one of `urls` is a peer URL of this voter.
     pub(crate) fn has_any_url(&self, urls: &[String]) -> bool {
-        urls.iter().any(|url| self.peer_urls.contains(url))
+        share_url(urls, &self.peer_urls)
     }
 
-    /// Whether `host` is this voter's machine. A name proves nothing, because a standby host may
-    /// have the same one. The voter's data on a stopped host may be a copy, so it counts only if
-    /// nothing listens at the voter's address.
-    fn is_on(&self, host: &HostFacts, is_listening: &impl Fn(&Self) -> bool) -> bool {
-        let has_data = host.data.as_ref().is_some_and(|data| data.member == self.id);
-        self.has_any_url(&host.peer_urls) || has_data && (host.is_running || !is_listening(self))
+    /// Whether a host with these peer URLs, and with the data of the member `data_of`, is this voter's
+    /// machine. A name proves nothing, because a standby host may have the same one. Neither does data
+    /// that `is_duplicate` of a member that still runs.
+    pub(crate) fn is_at(
+        &self,
+        peer_urls: &[String],
+        data_of: Option<u64>,
+        is_duplicate: bool,
+    ) -> bool {
+        self.has_any_url(peer_urls) || (data_of == Some(self.id) && !is_duplicate)
     }
-}
-
-/// The voters that are on none of `hosts`, and that a recovery therefore cannot stop.
-#[must_use]
-pub(crate) fn omitted_voters<'a>(
-    hosts: &[HostFacts],
-    voters: &'a [Voter],
-    is_listening: impl Fn(&Voter) -> bool,
-) -> Vec<&'a Voter> {
-    voters
-        .iter()
-        .filter(|voter| !hosts.iter().any(|host| voter.is_on(host, &is_listening)))
-        .collect()
-}
-
-/// Whether `left_out` members are a quorum of a cluster with `voters` voting members. If so, they
-/// could keep accepting writes next to a restored cluster.
-#[must_use]
-pub(crate) fn can_form_quorum(left_out: usize, voters: usize) -> bool {
-    left_out > voters / 2
 }
 
 /// The facts about a stopped member's data directory.
@@ -116,7 +95,7 @@ pub(crate) struct MemberData {
 impl MemberData {
     /// Whether both members have the same history, possibly of different lengths. IDs cannot show
     /// this, because a member that restarts empty keeps its IDs.
-    fn shares_history(&self, other: &Self) -> bool {
+    pub(crate) fn shares_history(&self, other: &Self) -> bool {
         if self.cluster != other.cluster {
             return false;
         }
@@ -133,9 +112,15 @@ impl MemberData {
         is_new || (self.first_index > 1 && other.first_index > 1)
     }
 
+    /// Whether both members have committed different entries at one index.
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
+        let differs = |(at, print)| other.fingerprints.get(at).is_some_and(|it| it != print);
+        self.cluster == other.cluster && self.fingerprints.iter().any(differs)
+    }
+
     /// Whether this member's cluster began without data. The log of a restored cluster does not begin
     /// at index 1.
-    fn has_started_empty(&self) -> bool {
+    pub(crate) fn has_started_empty(&self) -> bool {
         self.first_index == 1
     }
 
@@ -220,17 +205,25 @@ pub(crate) fn choose_source(
         // A quorum lacks a committed entry only if its disks were set back. It could elect a leader
         // that overwrites the entry.
         let committed = good().map(|(at, data)| (data.committed_index, at)).max();
-        if let Some((committed, at)) = committed
-            && voting().filter(|(_, data)| data.last_entry.1 < committed).count() > voters / 2
-        {
-            return Ok(RecoverySource::Host(at));
+        if let Some((committed, at)) = committed {
+            let behind =
+                || good().map(|(_, data)| data).filter(|data| data.last_entry.1 < committed);
+            // They act on their own member list, which may be older too.
+            let is_own_quorum = |own: &MemberData| {
+                let listed = behind().filter(|data| own.voters.contains(&data.member));
+                own.pending_conf_changes == 0 && is_quorum(listed.count(), own.voters.len())
+            };
+            let listed = behind().filter(|data| best.may_be_voter(data.member));
+            if is_quorum(listed.count(), voters) || behind().any(is_own_quorum) {
+                return Ok(RecoverySource::Host(at));
+            }
         }
         // The only member of a cluster does not use its peer URL.
         let reachable = voting().filter(|(at, _)| voters == 1 || !hosts[*at].has_moved);
-        if reachable.count() > voters / 2 {
+        if is_quorum(reachable.count(), voters) {
             return Ok(RecoverySource::Restart);
         }
-        if voting().count() > voters / 2 {
+        if is_quorum(voting().count(), voters) {
             return Err(NoSource::AddressesChanged(newest));
         }
     }
@@ -293,37 +286,6 @@ pub(crate) fn is_older_than_backup(hosts: &[HostFacts], backup: Option<BackupFac
     most.zip(backup).is_some_and(|(most, backup)| most < backup.revision)
 }
 
-/// What brings a member back into a cluster that is serving requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemberRepair {
-    /// The member is stopped, and can start with its data.
-    Start,
-    /// The member is running with usable data. New data would not help it.
-    Wait,
-    /// The member's data is missing, corrupt, or not the cluster's.
-    Replace,
-}
-
-/// Chooses the repair of a member that does not serve. `listed` has the IDs of the cluster's
-/// members, and `serving` the data of those that serve.
-#[must_use]
-pub(crate) fn choose_repair(
-    data: Option<&MemberData>,
-    is_running: bool,
-    listed: &[u64],
-    serving: &[MemberData],
-) -> MemberRepair {
-    let is_usable = data.is_some_and(|data| {
-        let has_history = serving.is_empty() || serving.iter().any(|it| data.shares_history(it));
-        data.is_intact && listed.contains(&data.member) && has_history
-    });
-    match (is_usable, is_running) {
-        (false, _) => MemberRepair::Replace,
-        (true, false) => MemberRepair::Start,
-        (true, true) => MemberRepair::Wait,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -354,40 +316,18 @@ mod tests {
     fn hosts(data: [Option<MemberData>; 3]) -> Vec<HostFacts> {
         let host = |(number, data): (usize, Option<MemberData>)| {
             let data = data.map(|data| MemberData { member: number as u64, ..data });
-            HostFacts { data, ..host(number) }
+            HostFacts { data, has_moved: false }
         };
         data.into_iter().enumerate().map(host).collect()
     }
 
-    fn host(number: usize) -> HostFacts {
-        let peer_urls = vec![format!("http://h{number}:2380")];
-        HostFacts {
-            name: format!("m{number}"),
-            data: None,
-            is_running: false,
-            peer_urls,
-            has_moved: false,
-        }
-    }
-
-    fn voter(number: usize) -> Voter {
-        let HostFacts { name, peer_urls, .. } = host(number);
-        Voter { id: number as u64, name, peer_urls }
-    }
-
     #[test]
-    fn voters_without_a_host_are_omitted() {
-        let voters: Vec<_> = (0..5).map(voter).collect();
-        let left = |hosts: &[HostFacts]| omitted_voters(hosts, &voters, |_| false).len();
-        assert_eq!(left(&[host(0), host(3)]), 3);
-        // A host is its voter's machine by address or by data, but never by name.
-        let renamed = HostFacts { name: "other".to_owned(), ..host(1) };
-        let standby = HostFacts { peer_urls: vec!["http://h9:2380".to_owned()], ..host(0) };
-        let moved = [HostFacts { data: Some(data()), ..standby.clone() }];
-        assert_eq!((left(&[renamed]), left(&[standby]), left(&moved)), (4, 5, 4));
-        // The data is a copy if the original member still listens.
-        assert_eq!(omitted_voters(&moved, &voters, |_| true).len(), 5);
-        assert_eq!(left(&[]), 5);
+    fn a_host_is_a_voters_machine_by_address_or_by_data() {
+        let [own, other] = ["h0", "h1"].map(|host| vec![format!("http://{host}:2380")]);
+        let voter = Voter { id: 7, name: "m0".to_owned(), peer_urls: own.clone() };
+        assert!(voter.is_at(&own, None, false));
+        assert!(voter.is_at(&other, Some(7), false));
+        assert!(!voter.is_at(&other, Some(7), true) && !voter.is_at(&other, Some(8), false));
     }
 
     #[test]
@@ -435,30 +375,6 @@ mod tests {
         assert_eq!(choose_source(&hosts, None), Ok(RecoverySource::Restart));
         hosts[1].has_moved = true;
         assert!(matches!(choose_source(&hosts, None), Err(NoSource::AddressesChanged(_))));
-    }
-
-    #[test]
-    fn only_a_member_with_the_data_of_the_cluster_is_started() {
-        let repair = |own: Option<MemberData>| choose_repair(own.as_ref(), false, &[0], &[data()]);
-        assert_eq!(repair(Some(data())), MemberRepair::Start);
-        assert_eq!(choose_repair(Some(&data()), true, &[0], &[]), MemberRepair::Wait);
-        let corrupt = MemberData { is_intact: false, ..data() };
-        let removed = MemberData { member: 7, ..data() };
-        let emptied = MemberData { fingerprints: BTreeMap::from([(5, 9)]), ..data() };
-        for own in [None, Some(corrupt), Some(removed), Some(emptied)] {
-            assert_eq!(repair(own), MemberRepair::Replace);
-        }
-    }
-
-    #[test]
-    fn omitted_majority_can_form_a_quorum() {
-        for (left, voters, may) in
-            [(2, 3, true), (1, 3, false), (1, 2, false), (2, 4, false), (3, 5, true)]
-        {
-            assert_eq!(can_form_quorum(left, voters), may, "{left} of {voters}");
-        }
-        assert!(can_form_quorum(1, 1));
-        assert!(!can_form_quorum(0, 0));
     }
 
     #[test]

@@ -12,11 +12,11 @@ use crate::member::restore_source::{exact_point, storage_for_restore};
 use crate::member::steps::create_missing_dir;
 use crate::member::{LocalMember, MemberOptions, data_dir};
 use crate::plan::members::share_url;
+use crate::plan::reconfigure::ListedMember;
 use crate::plan::reconfigure::{
     ArchiveState, ClusterAnswer, LocalData, NoteState, StartDecision, decide_start,
     describe_if_ahead,
 };
-use crate::plan::replace::ListedMember;
 use crate::remedy::{Action, Remedy};
 use clap::Args;
 use rekindle_config::parse_duration;

@@ -1,7 +1,6 @@
 //! `recover --members`: creates a data directory for each host to copy manually, with instructions.
 
-use super::source::RecoveryBackup;
-use super::{RecoverOptions, compaction};
+use crate::engine::{Backup, RecoverOptions};
 use rekindle_etcd::InitialCluster;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -25,11 +24,8 @@ pub(super) fn write_member_dirs(
         Failure::usage(format!("invalid --initial-cluster: {error}"))
             .remedy("list all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
     })?;
-    let backup = RecoveryBackup::open(
-        context,
-        options,
-        options.store.source_path(options.source.as_deref())?,
-    )?;
+    let backup =
+        Backup::open(context, options, options.store.source_path(options.source.as_deref())?)?;
     let (source, source_wal_dir) = match &backup.directory {
         Some(data_dir) => (Some(data_dir.path.clone()), data_dir.wal.clone()),
         None => {
@@ -42,7 +38,7 @@ pub(super) fn write_member_dirs(
         source_wal_dir,
         allow_wal_loss: options.data.allow_wal_loss,
         dry_run: options.dry_run,
-        ..compaction::restore_options(options, &backup)
+        ..backup.restore_options(options)
     };
     restore_options.target.members = Some(directory.to_owned());
     restore_options.target.initial_cluster = Some(initial_cluster.to_owned());

@@ -1,6 +1,7 @@
-use super::{DataOptions, HostOptions, OfflineOptions, RecoverOptions, recover};
+use super::{DataOptions, HostOptions, OfflineOptions, RecoverOptions};
 use crate::member::data_dir;
 use crate::test_host::{TestHost, released};
+use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::SpoolOptions;
 use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
@@ -8,6 +9,10 @@ use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::fs;
+
+fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failure> {
+    super::recover(context, options, false).map(drop)
+}
 
 /// Stands in for ssh and the other host. It logs each step, and fails to restore.
 const FAKE_SSH: &str = r#"
@@ -76,7 +81,7 @@ fn failed_restore_is_rolled_back() {
     let failure = recover(&context, &remote_options(&host)).unwrap_err();
     assert_eq!(failure.code, Code::Failed);
     assert!(failure.message.contains("all hosts were rolled back"), "{failure:?}");
-    assert_eq!(steps(&host), "look compare fence send fence receive stage undo");
+    assert_eq!(steps(&host), "look compare fence send receive stage undo");
 }
 
 #[test]

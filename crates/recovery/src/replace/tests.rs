@@ -10,7 +10,7 @@ fn refused(undo: bool) -> Failure {
     let (ui, context) = RecordingUi::with_context(Answer::Yes);
     let (member, connect) = (host.member(), host.connect());
     let options = ReplaceOptions { member, connect, undo, ..ReplaceOptions::default() };
-    let failure = replace(&context, &options).unwrap_err();
+    let failure = replace(&context, &options, false).unwrap_err();
     assert_eq!(ui.questions(), 0);
     assert!(host.is_untouched());
     failure
@@ -36,7 +36,7 @@ fn the_data_directory_of_a_distribution_is_refused_before_connecting() {
         let (mut member, connect) = (host.member(), host.connect());
         member.data_dir = Some(host.path(directory));
         let options = ReplaceOptions { member, connect, ..ReplaceOptions::default() };
-        let failure = replace(&context, &options).unwrap_err();
+        let failure = replace(&context, &options, false).unwrap_err();
         assert_eq!(failure.code, Code::Refused, "{failure:?}");
         assert!(failure.remedy_text().contains("rekindle runbook"));
         assert!(host.is_untouched());

@@ -244,7 +244,16 @@ impl Hosts {
         self.try_etcdctl_at(&self.endpoints(), words)
     }
 
-    fn try_etcdctl_at(&self, endpoints: &str, words: &[&str]) -> Result<String, String> {
+    /// Runs etcdctl against these endpoints and returns its output.
+    ///
+    /// # Errors
+    ///
+    /// Returns etcdctl's error message if it fails.
+    ///
+    /// # Panics
+    ///
+    /// If etcdctl cannot be started.
+    pub fn try_etcdctl_at(&self, endpoints: &str, words: &[&str]) -> Result<String, String> {
         let mut command = Command::new(self.version.binary("etcdctl"));
         command
             .env_clear()
@@ -303,6 +312,12 @@ impl Hosts {
     #[track_caller]
     pub fn etcdctl_json(&self, words: &[&str]) -> Value {
         serde_json::from_str(&self.etcdctl(&[words, &["-w=json"]].concat())).unwrap()
+    }
+
+    /// The `--initial-cluster` that lists all hosts.
+    #[must_use]
+    pub fn initial_cluster(&self) -> String {
+        self.hosts.iter().map(Host::initial).collect::<Vec<_>>().join(",")
     }
 
     /// The names of the voting members, sorted.
@@ -536,6 +551,28 @@ impl Host {
             assert!(Instant::now() < deadline, "{}", self.log_tail());
             std::thread::park_timeout(Duration::from_millis(20));
         }
+    }
+
+    /// Waits until an unsupervised etcd has exited by itself, and returns the log since the last call.
+    ///
+    /// # Panics
+    ///
+    /// On timeout.
+    #[track_caller]
+    pub fn wait_for_exit(&self) -> String {
+        let deadline = Instant::now() + START_DEADLINE;
+        let has_exited = |pid: &Pid| {
+            let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()));
+            status.map_or(true, |status| status.contains("State:\tZ"))
+        };
+        while !self.pids().first().is_some_and(has_exited) {
+            assert!(poll_again(deadline), "{} did not exit", self.name);
+        }
+        self.end();
+        let path = self.directory.join("log");
+        let log = fs::read_to_string(&path).unwrap();
+        fs::remove_file(path).unwrap();
+        log
     }
 
     /// Simulates the loss of the host's disk: kills etcd and deletes its data directory.

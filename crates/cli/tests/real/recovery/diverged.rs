@@ -31,6 +31,26 @@ fn skip_a_write(hosts: &Hosts) {
     hosts.wait_until_they_serve();
 }
 
+/// Moves the leadership between m1 and m2 until raft's term is 6, whatever the first election took.
+fn raise_term(hosts: &Hosts) {
+    let both = format!("{},{}", hosts.host(1).client_url, hosts.host(2).client_url);
+    let all = format!("{both},{}", hosts.host(0).client_url);
+    loop {
+        let json = hosts.try_etcdctl_at(&both, &["endpoint", "status", "-w=json"]).unwrap();
+        let statuses: Value = serde_json::from_str(&json).unwrap();
+        let status = |at: usize| &statuses[at]["Status"];
+        if (0..2).any(|at| status(at)["raftTerm"].as_u64().unwrap() >= 6) {
+            return;
+        }
+        let leads = |at| status(at)["header"]["member_id"] == status(at)["leader"];
+        let next =
+            format!("{:x}", status(usize::from(leads(0)))["header"]["member_id"].as_u64().unwrap());
+        let endpoints = if hosts.host(0).runs() { &all } else { &both };
+        hosts.try_etcdctl_at(endpoints, &["move-leader", &next]).unwrap();
+        hosts.wait_until_serving(&["m1", "m2"]);
+    }
+}
+
 /// The finding of this kind, from `doctor` with a host's configuration and that host's endpoint.
 #[track_caller]
 fn critical(scene: &Scene, host: usize, kind: &str) -> String {
@@ -84,6 +104,7 @@ fn a_skipped_write_is_critical_and_a_backup_warns() {
 fn the_archive_confirms_the_member_that_an_emptied_majority_contradicts() {
     let scene = Scene::of(Hosts::start(Version::LATEST, Members(3), false), None);
     let hosts = &scene.hosts;
+    raise_term(hosts);
     scene.fill(0, 5);
     scene.save();
     hosts.host(0).end();
@@ -91,7 +112,8 @@ fn the_archive_confirms_the_member_that_an_emptied_majority_contradicts() {
     let all = Vec::from_iter(hosts.iter().map(Host::initial)).join(",");
     hosts.iter().skip(1).for_each(|host| host.begin_as(&all, "new"));
     hosts.wait_until_serving(&["m1", "m2"]);
-    // The leader takes m0's old log for the start of its own, longer one.
+    // In the same term, the leader takes m0's old log for the start of its own, longer one.
+    raise_term(hosts);
     scene.fill(10, 30);
     hosts.host(0).begin();
     hosts.wait_until_they_serve();

@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// The first command in backticks that contains `part`.
 #[track_caller]
-fn suggested<'a>(refusal: &'a str, part: &str) -> &'a str {
+pub(super) fn suggested<'a>(refusal: &'a str, part: &str) -> &'a str {
     let mut commands = refusal.split('`').skip(1).step_by(2);
     commands.find(|command| command.contains(part)).unwrap_or_else(|| panic!("{part}: {refusal}"))
 }

@@ -136,10 +136,10 @@ fn failed_resume_does_not_roll_back_serving_cluster() {
     let first = scene.run(&words);
     assert!(!first.status.success() && !began_rollback(&first), "{}", told(&first));
     scene.hosts.etcdctl(&["put", "/new", "1"]);
-    scene.instead("m2", "fence", "exit 1");
+    scene.instead("m2", "open", "exit 1");
     let second = scene.run(&words);
     assert!(!second.status.success() && !began_rollback(&second), "{}", told(&second));
-    scene.instead("nobody", "fence", "exit 1");
+    scene.instead("nobody", "open", "exit 1");
     done(scene.recover(&words));
     scene.has(6);
     // The archive now holds two clusters, but resuming does not need to open it.
@@ -581,12 +581,10 @@ fn detects_serving_cluster_unreachable_from_this_host() {
         told(&refused)
     );
     scene.has(7);
-    // The recovered cluster serves, so it must not be rolled back although it is unreachable from
-    // here.
-    let words = ["--from=backup", "--allow-healthy-cluster", "--ready-timeout=2s", &archive];
-    let failed = scene.recover_reaching(&nowhere, &words).output().unwrap();
-    assert!(!failed.status.success(), "{}", told(&failed));
-    assert!(!began_rollback(&failed), "{}", told(&failed));
+    // The member's host checks the recovered cluster.
+    let words = ["--from=backup", "--allow-healthy-cluster", &archive];
+    let text = done(scene.recover_reaching(&nowhere, &words));
+    assert!(text.contains("1 of 1 members report this HashKV"), "{text}");
     scene.has(5);
 }
 

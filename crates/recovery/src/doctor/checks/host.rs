@@ -1,9 +1,10 @@
 //! Checks the flags, data directory and disk of a member.
 
+use crate::engine::Replacement;
 use crate::health::{Finding, FindingKind};
 use crate::member::{Corruption, REPLACE_FENCE_PREFIX};
 use crate::plan::auto_recovery;
-use crate::plan::reconfigure::{describe_if_ahead, keep_data_remedy};
+use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
 use crate::remedy::{Action, Host, Remedy, do_not_intervene, recover_cluster};
 use rekindle_client::Status;
 use rekindle_os::text::format_bytes;
@@ -42,8 +43,6 @@ pub(crate) struct DataDirFacts {
     pub foreign_owned_path: Option<String>,
     /// The cluster ID and member ID in the WAL.
     pub wal_ids: Option<(u64, u64)>,
-    /// Revision of the database.
-    pub revision: Option<i64>,
     /// Why the data is corrupt or unreadable, if it is.
     pub corruption: Option<Corruption>,
     /// Whether etcd is running on this directory.
@@ -60,23 +59,18 @@ pub(crate) struct DataDirFacts {
     pub free_bytes: Option<u64>,
     /// The error of a test write on the file system, if it failed.
     pub write_error: Option<String>,
-    /// Whether another member is down or is a learner, so that etcd may refuse a new member.
-    pub has_failed_peer: bool,
+    /// What the planner says about replacing the member.
+    pub replacement: Replacement,
 }
 
 /// Minimum free space in bytes. etcd preallocates its next 64 MB WAL file, and exits if that fails
 /// (`SegmentSizeBytes` in `server/storage/wal/wal.go`).
 const FREE_BYTES_MIN: u64 = 2 * 64 * 1000 * 1000;
 
-/// Returns the findings for a data directory. `listed` has the running cluster's ID and member IDs,
-/// and `serving` has its revision.
+/// Returns the findings for a data directory. `listed` has the running cluster's ID and member IDs.
 #[must_use]
-pub(crate) fn check_data_dir(
-    dir: &DataDirFacts,
-    listed: Option<(u64, &[u64])>,
-    serving: Option<i64>,
-) -> Vec<Finding> {
-    let repair = repair_remedy(dir, listed, serving);
+pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) -> Vec<Finding> {
+    let repair = repair_remedy(dir);
     let mut found = check_startup(dir, &repair);
     let path = &dir.path;
     let mut add =
@@ -132,43 +126,39 @@ pub(crate) fn check_data_dir(
     if let Some(corruption) = dir.corruption.as_ref().filter(|_| !dir.is_running) {
         found.push(corruption.finding(path, repair.clone()));
     }
-    found.extend(check_membership(dir, listed, serving, repair));
+    found.extend(check_membership(dir, listed, repair));
     found
 }
 
 /// The remedy for a member whose data is unusable. It never restores this member alone, because
 /// the others may have a quorum that this host cannot see.
-fn repair_remedy(
-    dir: &DataDirFacts,
-    listed: Option<(u64, &[u64])>,
-    serving: Option<i64>,
-) -> Remedy {
-    // A member serves only if the cluster has a quorum.
-    let can_replace = serving.is_some()
-        && !dir.has_failed_peer
-        && describe_if_ahead(dir.revision, serving).is_none()
-        && dir.wal_ids.zip(listed).is_none_or(|((own, _), (theirs, _))| own == theirs);
-    if !can_replace {
+fn repair_remedy(dir: &DataDirFacts) -> Remedy {
+    if dir.replacement != Replacement::Possible {
         return recover_cluster();
     }
     remedy![
         "run ",
         Action::Replace,
-        " on this host. The other members have a quorum, so no data is lost"
+        " on this host. The other members have a quorum, and the new member copies their data"
     ]
 }
 
 fn check_membership(
     dir: &DataDirFacts,
     listed: Option<(u64, &[u64])>,
-    serving: Option<i64>,
     repair: Remedy,
 ) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &dir.path;
     let mut add =
         |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
-    if let (Some((cluster, member)), Some((theirs, members))) = (dir.wal_ids, listed) {
+    if let Replacement::WouldLose { why, has_other_history } = &dir.replacement {
+        add(
+            FindingKind::KnowsMore,
+            format!("{path}: {why}"),
+            if *has_other_history { compare_data_remedy() } else { keep_data_remedy() },
+        );
+    } else if let (Some((cluster, member)), Some((theirs, members))) = (dir.wal_ids, listed) {
         if cluster != theirs {
             let message = format!(
                 "cluster ID mismatch: the data in {path} belongs to cluster {cluster:x}, but the \
@@ -177,16 +167,8 @@ fn check_membership(
             add(
                 FindingKind::OtherCluster,
                 message,
-                remedy![
-                    "find out which cluster is correct, then run ",
-                    Action::Replace,
-                    " on this host if it is that of the endpoints"
-                ],
+                remedy!["check --endpoints. If they are correct, ", repair],
             );
-        } else if let Some(why) =
-            describe_if_ahead(dir.revision, serving).filter(|_| !dir.is_running)
-        {
-            add(FindingKind::KnowsMore, format!("{path}: {why}"), keep_data_remedy());
         } else if !members.contains(&member) {
             let message = format!(
                 "the data in {path} belongs to member {member:x}, which was removed from the \
@@ -362,7 +344,7 @@ mod tests {
     #[test]
     fn reports_missing_or_full_directory() {
         let found = |dir: &DataDirFacts| {
-            check_data_dir(dir, None, None)
+            check_data_dir(dir, None)
                 .iter()
                 .map(|finding| finding.kind.to_string())
                 .collect::<Vec<_>>()
@@ -390,12 +372,16 @@ mod tests {
     /// A removed member is normally replaced, but not if its data may be the last intact copy.
     #[test]
     fn never_advises_replacing_data_ahead_of_cluster() {
-        let found = |revision| {
-            let dir = DataDirFacts { wal_ids: Some((7, 2)), revision, ..DataDirFacts::default() };
-            let found = check_data_dir(&dir, Some((7, &[1])), Some(11));
+        let found = |replacement| {
+            let dir =
+                DataDirFacts { wal_ids: Some((7, 2)), replacement, ..DataDirFacts::default() };
+            let found = check_data_dir(&dir, Some((7, &[1])));
             found.iter().map(|finding| finding.kind.to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(found(Some(11)), ["Removed"]);
-        assert_eq!(found(Some(41)), ["KnowsMore"]);
+        assert_eq!(found(Replacement::Possible), ["Removed"]);
+        assert_eq!(
+            found(Replacement::WouldLose { why: String::new(), has_other_history: false }),
+            ["KnowsMore"]
+        );
     }
 }

@@ -1,0 +1,139 @@
+//! A backup that a cluster can be restored from, and the options with which the hosts restore it.
+
+use super::RecoverOptions;
+use crate::member::{HostReport, ReplayReport, VotersAt};
+use crate::plan::recover::BackupFacts;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::MemberEvidence;
+use rekindle_etcd::restore::DEFAULT_QUOTA;
+use rekindle_ops::restore::quota::parse_setting;
+use rekindle_ops::restore::{Original, RestoreOptions};
+use rekindle_ops::source::WalFault;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A restore source, with the options that make each host restore it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Backup {
+    /// Hosts store this label, and a resumed recovery compares it, so its format must not change.
+    pub name: String,
+    pub revision: i64,
+    /// The cluster ID. Only an archive has one.
+    pub cluster: Option<u64>,
+    /// The highest revision known to the source's archive, or the source's own revision.
+    pub highest_revision: i64,
+    /// Whether the user selected this exact source, so that it takes precedence over the hosts'
+    /// data.
+    pub is_explicit: bool,
+    /// Whether the backup was made from a member's corrupt data.
+    pub is_salvaged: bool,
+    /// Time of the restore point. Only an archive has one.
+    pub time: Option<Moment>,
+    /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
+    /// an archive.
+    pub later_changes: Vec<String>,
+    /// The compact revision that the change log has recorded for the restore point, if it is above
+    /// that of the base backup.
+    pub compact_revision: Option<i64>,
+    /// The options that select this backup. They have no source if `file` is sent to the hosts.
+    pub restore: RestoreOptions,
+    /// The voters at the restore point, and at the archive's newest base backup.
+    pub voters: Vec<VotersAt>,
+    /// The original, if a copy is restored. Its members are then not among `voters`.
+    pub original: Option<Original>,
+    /// A local file that must be sent to the other hosts.
+    pub file: Option<PathBuf>,
+    /// The data directory that contains `file`, if the source is a data directory.
+    pub directory: Option<SourceDataDir>,
+    /// Keeps `file` readable. It has no other path if it was unpacked, downloaded or fetched.
+    pub _open_file: Option<Arc<File>>,
+}
+
+/// A stopped member's data directory, such as one that a fence moved aside.
+#[derive(Clone, Debug)]
+pub(crate) struct SourceDataDir {
+    pub path: PathBuf,
+    pub wal: Option<PathBuf>,
+    /// Number of WAL entries that are not in the database.
+    pub unapplied_entries: u64,
+    /// What a replay without etcd achieves on them.
+    pub replay: Option<ReplayReport>,
+    /// The fault of the WAL, if it may have destroyed writes that the database lacks.
+    pub wal_loss: Option<WalFault>,
+    pub evidence: MemberEvidence,
+    /// The etcd binary in this host's PATH.
+    pub etcd: Option<PathBuf>,
+}
+
+impl Backup {
+    pub(crate) fn new(name: String, revision: i64) -> Self {
+        Self { name, revision, highest_revision: revision, ..Self::default() }
+    }
+
+    pub(crate) fn is_archive(&self) -> bool {
+        self.file.is_none()
+    }
+
+    pub(crate) fn facts(&self) -> BackupFacts {
+        let Self { revision, cluster, is_explicit, .. } = *self;
+        BackupFacts { revision, cluster, is_explicit }
+    }
+
+    /// Makes `options` name exactly this backup, whatever reaches its archive later. Unless the user
+    /// chose it, newer data on a host still takes precedence.
+    pub(super) fn pin(&self, options: &mut RecoverOptions) {
+        if self.is_explicit {
+            options.data.from = Some("backup".to_owned());
+        }
+        options.data.unless_newer = options.data.from.is_none();
+        if self.is_archive() {
+            options.source.clone_from(&self.restore.source);
+            options.point = self.restore.point.clone();
+            options.store = self.restore.store.clone();
+        }
+    }
+
+    /// The options that restore this backup with the compaction and the quota that the user asked for.
+    pub(crate) fn restore_options(&self, options: &RecoverOptions) -> RestoreOptions {
+        let mut restore = self.restore.clone();
+        restore.copy = options.copy;
+        restore.revisions.compact = options.compact;
+        restore.revisions.bump_revision = options.bump_revision;
+        restore.revisions.mark_compacted = options.mark_compacted;
+        restore.checks.quota_backend_bytes = options.quota_backend_bytes;
+        restore
+    }
+
+    /// The options for each host's restore. The recorded compaction applies only if all hosts support
+    /// it, because all hosts must end up with the same HashKV.
+    pub(super) fn host_options<'a>(
+        &self,
+        options: &RecoverOptions,
+        mut hosts: impl Iterator<Item = &'a HostReport> + Clone,
+    ) -> RestoreOptions {
+        let mut restore = self.restore_options(options);
+        restore.revisions.compact_revision =
+            self.compact_revision.filter(|_| hosts.clone().all(|host| host.compacts));
+        restore.copy &= hosts.all(|host| host.copies);
+        restore
+    }
+
+    /// The options that read the archive once for all hosts, within the smallest of their quotas.
+    pub(super) fn transfer_options<'a>(
+        &self,
+        options: &RecoverOptions,
+        hosts: impl Iterator<Item = &'a HostReport>,
+    ) -> RestoreOptions {
+        let mut restore = self.restore_options(options);
+        let given = restore.checks.quota_backend_bytes;
+        let quota = |report: &HostReport| {
+            let Some(flags) = &report.flags else { return given };
+            let own = flags.get("quota-backend-bytes").and_then(|text| parse_setting(text));
+            own.or(given).or(Some(DEFAULT_QUOTA))
+        };
+        restore.checks.quota_backend_bytes = hosts.filter_map(quota).min();
+        restore.spool = options.spool.clone();
+        restore
+    }
+}

@@ -1,0 +1,446 @@
+//! Executes an approved plan. This is the only code that changes a host or the membership.
+//!
+//! The executor decides nothing. Before a destructive step it surveys again, asks the planner again, and
+//! stops unless the approved plan covers what the planner then says.
+
+mod accept;
+mod history;
+mod members;
+mod restore;
+
+use super::goal::{Goal, Intent};
+use super::plan::{Expected, Kind, Outcome, Plan, Source, Step};
+use super::survey::Survey;
+use super::world::{HostChange, Note, World, for_each};
+use super::{Backup, RecoveryReport, decide};
+use crate::member::{HostStep, StagedSummary, StateAfterUndo};
+use crate::remedy::{Action, Host, Remedy};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_os::advice::Advice;
+use rekindle_os::text::escape_controls_in_lines;
+use rekindle_protocol::exit::Code;
+use std::path::Path;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// An older survey is taken again before the first step.
+const SURVEY_LIFETIME: Duration = Duration::from_secs(5);
+
+/// The permission to change a host or the membership.
+#[derive(Debug)]
+pub(crate) struct Permit(());
+
+/// How far a run has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// There is nothing to resume or roll back.
+    Unchanged,
+    /// Hosts may be fenced. All of them still have only their old data.
+    Fenced,
+    /// Restored data may be in place, so clients may have written to it.
+    Activated,
+}
+
+/// One run of a recovery, on the coordinating host.
+struct Executor<'a> {
+    world: &'a dyn World,
+    ui: &'a Context,
+    goal: Goal,
+    survey: Survey,
+    phase: Phase,
+    /// The last step that this run completed on all hosts, or started on one.
+    last_step: Option<String>,
+    /// The file that is sent to the hosts, and its label.
+    transfer: Option<Backup>,
+    staged: Option<StagedSummary>,
+    /// The IDs of the members that were removed with their data.
+    discarded: Vec<u64>,
+}
+
+pub(super) fn run(
+    world: &dyn World,
+    ui: &Context,
+    mut goal: Goal,
+    survey: Survey,
+) -> Result<RecoveryReport, Failure> {
+    let has_begun = survey.reports().any(|report| report.was_running.is_some());
+    goal.was_serving = (has_begun && goal.was_serving)
+        || (!survey.is_activated() && matches!(survey.serving(), Ok(Some(_))));
+    let (last_step, transfer, staged, discarded) = Default::default();
+    let mut executor = Executor {
+        world,
+        ui,
+        goal,
+        survey,
+        phase: Phase::Unchanged,
+        last_step,
+        transfer,
+        staged,
+        discarded,
+    };
+    executor.run().map_err(|failure| executor.with_way_out(failure))
+}
+
+impl Executor<'_> {
+    fn run(&mut self) -> Result<RecoveryReport, Failure> {
+        let plan = self.approved_plan().map_err(|failure| self.restart_inspected(failure))?;
+        let is_reversible = matches!(plan.kind, Kind::Restore(_) | Kind::Resume | Kind::Rollback);
+        let mut report = RecoveryReport {
+            id: is_reversible.then(|| self.goal.id.clone()),
+            dry_run: self.goal.options.dry_run,
+            plan: Some(plan.report(&self.survey, &self.goal)),
+            outcome: None,
+        };
+        if !report.dry_run {
+            report.outcome = Some(self.execute(&plan).map_err(|failure| {
+                match plan.kind {
+                    Kind::Rollback => failure
+                        .with_progress("the rollback has not finished. Run the same command again"),
+                    Kind::Replace => failure,
+                    _ => Failure { unchanged: false, ..failure },
+                }
+            })?);
+        }
+        Ok(report)
+    }
+
+    /// Shows the plan, and asks for confirmation. If it has two parts, the first is executed.
+    fn approved_plan(&mut self) -> Result<Plan, Failure> {
+        let mut plan = self.plan(&self.goal.clone(), true)?;
+        if let Kind::Inspect = plan.kind {
+            let running: Vec<_> =
+                self.survey.reports().filter(|it| it.is_running).map(|it| &*it.name).collect();
+            self.confirm(&format!(
+                "etcd is running on {}. It will be stopped so that its data can be inspected.",
+                running.join(", ")
+            ))?;
+            self.ensure_still_valid(&plan)?;
+            self.note_begun(None);
+            self.fence()?;
+            self.survey.refresh(self.world, &self.goal)?;
+            plan = self.plan(&self.goal.clone(), true)?;
+        }
+        self.print(&plan.text(&self.survey, &self.goal))?;
+        if self.goal.options.dry_run {
+            return Ok(plan);
+        }
+        self.confirm(match plan.kind {
+            Kind::Inspect => {
+                return Err(Failure::new(
+                    Code::Failed,
+                    "etcd is running again, although it was stopped",
+                ));
+            }
+            Kind::Start | Kind::Restore(_) => "The cluster will be recovered as shown above.",
+            Kind::Resume => "The recovery will be resumed.",
+            Kind::Repair => "The members will be recovered as shown above.",
+            Kind::Replace if !plan.steps.iter().any(Step::is_for_one_member) => return Ok(plan),
+            Kind::Replace => "The member will be replaced.",
+            Kind::Rollback => "The recovery will be rolled back as shown above.",
+            Kind::RollbackReplace => "The replacement will be rolled back.",
+        })?;
+        if let Kind::Restore(source) = &plan.kind {
+            // A corrupt object in the archive costs no downtime.
+            self.read_archive(source)?;
+        }
+        self.ensure_still_valid(&plan)?;
+        Ok(plan)
+    }
+
+    /// Plans from the present survey. With `shows_draft`, a refusal follows the draft that it is about.
+    fn plan(&mut self, goal: &Goal, shows_draft: bool) -> Result<Plan, Failure> {
+        decide(self.world, &mut self.survey, goal)?.or_else(|refusal| {
+            refusal.text.iter().filter(|_| shows_draft).try_for_each(|text| self.print(text))?;
+            Err(refusal.into_failure(|remedy| self.advise(remedy)))
+        })
+    }
+
+    /// Refuses if the user has taken so long that the plan is another one by now.
+    fn ensure_still_valid(&mut self, approved: &Plan) -> Result<(), Failure> {
+        if self.world.elapsed().saturating_sub(self.survey.observed_at) < SURVEY_LIFETIME {
+            return Ok(());
+        }
+        self.survey.refresh(self.world, &self.goal)?;
+        let plan = self.plan(&self.goal.clone(), false)?;
+        if approved.is_same(&plan) { Ok(()) } else { Err(state_changed("the plan")) }
+    }
+
+    fn execute(&mut self, plan: &Plan) -> Result<Outcome, Failure> {
+        let began = self.world.elapsed();
+        let mut expected = plan.expected.clone();
+        let before = self.survey.clone();
+        match &plan.kind {
+            Kind::Restore(Source::Backup(backup)) if !backup.is_salvaged => {
+                self.note_begun(Some(backup));
+            }
+            Kind::Restore(_) => self.note_begun(None),
+            Kind::Resume if self.goal.is_recalled => self.note_begun(None),
+            _ => {}
+        }
+        let mut unverified = Vec::new();
+        // A replacement starts the clients last. A quorum does not wait for its other members.
+        let (first, last): (Vec<_>, Vec<_>) = plan.steps.iter().partition(|step| {
+            !step.is_for_one_member()
+                && !matches!((step, &plan.kind), (Step::StartClients(_), Kind::Replace))
+        });
+        for step in first {
+            let done = self.run_step(plan, step, &mut expected, &mut unverified);
+            done.map_err(|failure| match (step, &plan.kind) {
+                (_, Kind::Restore(_))
+                    if failure.code != Code::BadData || self.phase < Phase::Activated =>
+                {
+                    self.roll_back(failure)
+                }
+                _ => failure,
+            })?;
+        }
+        self.record_history(plan, &before, &expected);
+        if let Kind::Resume = plan.kind {
+            // The member list in a stopped member's database may have been outdated.
+            expected.serving = (0..self.survey.hosts.len())
+                .filter(|at| expected.serving.contains(at) || self.survey.member_of(*at).is_some())
+                .collect();
+        }
+        let completes = match plan.kind {
+            Kind::Start => self.goal.all_members(),
+            Kind::Resume | Kind::Repair | Kind::Replace => true,
+            _ => false,
+        };
+        if completes
+            && (self.survey.cluster.id.is_some() || last.iter().any(|it| it.is_for_one_member()))
+        {
+            self.complete_membership(plan, &expected)?;
+        }
+        for step in last.into_iter().filter(|step| !step.is_for_one_member()) {
+            self.run_step(plan, step, &mut expected, &mut unverified)?;
+        }
+        self.accept(plan, &expected, began, unverified)
+    }
+
+    /// Runs a step that concerns the whole cluster, or that is the only one for its member.
+    fn run_step(
+        &mut self,
+        plan: &Plan,
+        step: &Step,
+        expected: &mut Expected,
+        unverified: &mut Vec<String>,
+    ) -> Result<(), Failure> {
+        match step {
+            Step::Fence if self.phase == Phase::Fenced => Ok(()),
+            Step::Fence => self.fence(),
+            Step::Stage => self.stage(plan),
+            Step::Activate(hosts) => self.activate(hosts, expected),
+            Step::Release(hosts) => self.release(hosts),
+            Step::StartClients(hosts) => {
+                match plan.kind {
+                    Kind::Restore(_) => {
+                        self.wait_for(expected)?;
+                        *unverified = self.verify_hashes()?;
+                    }
+                    Kind::Start if !self.goal.all_members() => _ = self.wait_for(expected)?,
+                    Kind::Start | Kind::Resume => _ = self.wait_for(&expected.quorum())?,
+                    _ => {}
+                }
+                self.run_on(hosts, None, |_| HostStep::Finish { id: self.goal.id.clone() })?;
+                self.phase = Phase::Unchanged;
+                Ok(())
+            }
+            one_member => self.run_member_step(one_member),
+        }
+    }
+
+    fn fence(&mut self) -> Result<(), Failure> {
+        self.phase = Phase::Fenced;
+        let can_note =
+            self.survey.is_backup_chosen(&self.goal) && self.survey.reports().all(|it| it.relays);
+        let chosen = self.survey.backup().filter(|_| can_note).map(|backup| backup.name.clone());
+        let step = HostStep::Fence { id: self.goal.id.clone(), chosen };
+        self.run_on_all("stopped etcd and fenced its data directory", &step, None).map(drop)
+    }
+
+    fn release(&mut self, hosts: &[(usize, StateAfterUndo)]) -> Result<(), Failure> {
+        let released = for_each(self.world, hosts, |(at, then)| {
+            let host = &self.survey.hosts[*at].host;
+            let step = HostStep::Undo { id: self.goal.id.clone(), then: *then };
+            self.world.change_host(&Permit(()), host, HostChange::Step(step, None))?;
+            let done = match then {
+                // The start is asynchronous, and may still fail.
+                StateAfterUndo::Started => "starting etcd",
+                StateAfterUndo::Stopped => "stopped",
+                StateAfterUndo::AsBefore => "rolled back",
+            };
+            self.ui.info(format!("{}: {done}", host.name()));
+            Ok(())
+        });
+        released.into_iter().collect::<Result<(), _>>()?;
+        for (at, then) in hosts {
+            let host = &mut self.survey.hosts[*at];
+            host.report.was_running = None;
+            host.was_started = *then == StateAfterUndo::Stopped;
+        }
+        Ok(())
+    }
+
+    /// Runs a step on these hosts at the same time. Waits for all, then returns the first failure.
+    fn run_on(
+        &self,
+        hosts: &[usize],
+        report: Option<(&str, Option<&Path>)>,
+        step: impl Fn(usize) -> HostStep + Sync,
+    ) -> Result<Vec<Vec<u8>>, Failure> {
+        let replies = for_each(self.world, hosts, |at| {
+            let host = &self.survey.hosts[*at].host;
+            let change = HostChange::Step(step(*at), report.and_then(|(_, input)| input));
+            let reply = self.world.change_host(&Permit(()), host, change)?;
+            report.inspect(|(done, _)| self.ui.info(format!("{}: {done}", host.name())));
+            Ok(reply)
+        });
+        replies.into_iter().collect()
+    }
+
+    /// Runs a step on all hosts, and prints `done` for each that succeeds.
+    fn run_on_all(
+        &mut self,
+        done: &str,
+        step: &HostStep,
+        input: Option<&Path>,
+    ) -> Result<Vec<Vec<u8>>, Failure> {
+        let replies =
+            self.run_on(&self.survey.select(|_| true), Some((done, input)), |_| step.clone())?;
+        self.last_step = Some(format!("last step completed on all hosts: {done}"));
+        Ok(replies)
+    }
+
+    /// Restarts the members that were stopped for a plan that is not executed.
+    fn restart_inspected(&mut self, failure: Failure) -> Failure {
+        if self.phase == Phase::Unchanged {
+            return failure;
+        }
+        match self.return_to_previous(Intent::Abandon) {
+            Ok(()) => failure
+                .with_progress("the members that were stopped for inspection are running again"),
+            Err(undo) => failure.with_progress(&format!(
+                "restarting the members that were stopped for inspection failed: {}",
+                undo.message
+            )),
+        }
+    }
+
+    /// Rolls back after `failure`, if the planner finds that this loses nothing.
+    fn roll_back(&mut self, failure: Failure) -> Failure {
+        let mut intent = Intent::Abandon;
+        if self.phase == Phase::Activated {
+            intent = Intent::Rollback;
+            if failure.code == Code::Interrupted {
+                return failure;
+            }
+            let goal = self.rollback_goal(intent);
+            if let Err(refusal) =
+                self.survey.refresh(self.world, &goal).and_then(|()| self.plan(&goal, false))
+            {
+                let why = refusal.message.lines().next().unwrap_or_default();
+                return failure.append(&format!("the recovery was not rolled back: {why}"));
+            }
+        }
+        self.ui.info(&failure.message);
+        self.ui.info("rolling back all hosts");
+        let outcome = match self.return_to_previous(intent) {
+            Ok(()) => "all hosts were rolled back".to_owned(),
+            Err(down) if self.phase == Phase::Unchanged => {
+                format!("all hosts were rolled back: {}", down.message)
+            }
+            Err(undo) => format!("the rollback also failed: {}", undo.message),
+        };
+        failure.with_progress(&outcome)
+    }
+
+    /// The user agreed to give up the old cluster's writes, but not yet those of the restored one.
+    fn rollback_goal(&self, intent: Intent) -> Goal {
+        let mut goal = self.goal.with_intent(intent);
+        (goal.options.allow_healthy_cluster, goal.options.data.accept_loss) = (false, false);
+        goal
+    }
+
+    fn return_to_previous(&mut self, intent: Intent) -> Result<(), Failure> {
+        let plan = self.plan(&self.rollback_goal(intent), false)?;
+        let before = self.survey.clone();
+        for step in &plan.steps {
+            self.run_step(&plan, step, &mut plan.expected.clone(), &mut Vec::new())?;
+        }
+        self.phase = Phase::Unchanged;
+        self.record_history(&plan, &before, &plan.expected);
+        self.wait_for_previous(&plan.expected).map(drop)
+    }
+
+    /// Adds to a failure how far the run has come, and how to resume it or roll it back.
+    fn with_way_out(&self, failure: Failure) -> Failure {
+        let last_step = self.last_step.as_deref();
+        if let (Intent::Replace, Code::Interrupted, Some(step)) =
+            (self.goal.intent, failure.code, last_step)
+        {
+            let remedy = remedy![
+                "run ",
+                Action::Replace,
+                " to resume. While the cluster still lists the old member, add --rollback to restart it \
+                 with its old data",
+                Action::ReplaceRollback.described(Host::Here)
+            ];
+            return failure.with_progress(step).remedy(self.advise(&remedy));
+        }
+        if self.phase == Phase::Unchanged {
+            return failure;
+        }
+        let id = &self.goal.id;
+        let done = last_step.map(|done| format!("{done}\n")).unwrap_or_default();
+        let command =
+            if self.goal.is_recalled { "`rekindle recover` with" } else { "the same command with" };
+        let remedy =
+            failure.remedy.clone().unwrap_or_else(|| "resume the recovery, or roll it back".into());
+        failure.remedy(remedy.describing(self.goal.resume_or_rollback(id))).with_progress(&format!(
+            "{done}To continue, run {command} `--resume {id}`. To roll back, use `--resume {id} --rollback`."
+        ))
+    }
+
+    /// Stores the goal, so that the ID alone resumes it. `chosen` is the backup that will be restored.
+    fn note_begun(&mut self, chosen: Option<&Backup>) {
+        let mut goal = self.with_present_hosts();
+        if let Some(backup) = chosen {
+            backup.pin(&mut goal.options);
+            goal.options.interrupted.source_label = Some(backup.name.clone());
+        }
+        self.goal.is_recalled = self.world.note(Note::Begun(&goal));
+    }
+
+    /// The goal, for exactly the hosts that take part now.
+    fn with_present_hosts(&self) -> Goal {
+        let mut goal = self.goal.clone();
+        goal.options.hosts.targets =
+            self.survey.hosts.iter().map(|host| host.host.target.clone()).collect();
+        goal
+    }
+
+    fn advise(&self, remedy: &Remedy) -> Advice {
+        self.world.advise(remedy, &self.survey.cluster)
+    }
+
+    fn confirm(&self, question: &str) -> Result<(), Failure> {
+        if self.goal.options.yes { Ok(()) } else { self.ui.confirm(question) }
+    }
+
+    fn print(&self, text: &str) -> Result<(), Failure> {
+        if !self.goal.prints_report {
+            return self.ui.print(text);
+        }
+        self.ui.show(&escape_controls_in_lines(text));
+        Ok(())
+    }
+}
+
+/// The refusal to continue, because `what` is no longer what the user approved.
+fn state_changed(what: &str) -> Failure {
+    Failure::refused(format!(
+        "the cluster has changed since the plan was shown, and {what} is no longer right"
+    ))
+    .remedy("run the command again, and read the new plan")
+}

@@ -1,0 +1,112 @@
+//! The recovery engine: one survey, one planner and one executor for `recover`, `replace`, resume and
+//! rollback. `doctor` and `check` advise from the same planner.
+//!
+//! The [`survey`] collects facts through a [`World`]. The [`plan`]ner is a pure function of that survey
+//! and the user's [`Goal`]. Only the executor can change a host or the membership, and it succeeds only if
+//! a last survey matches the outcome that the plan expects.
+
+mod backup;
+mod execute;
+mod goal;
+mod options;
+mod plan;
+mod real;
+#[cfg(test)]
+mod simulator;
+mod survey;
+mod world;
+
+use crate::etcd_calls::ClusterView;
+pub(crate) use backup::Backup;
+pub(crate) use goal::{Goal, Intent};
+pub use options::{
+    DataOptions, HostOptions, InterruptedOptions, LostMemberOptions, OfflineOptions, RecoverOptions,
+};
+use plan::{NoPlan, Outcome, Plan, PlanReport, Refusal};
+pub(crate) use real::{RealWorld, probe_hosts, recall, with_other_members};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::{Field, Report};
+use serde::Serialize;
+use survey::Survey;
+use world::World;
+
+/// The result of `recover` or `replace`. People have read it as the command went on.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryReport {
+    /// The ID of a recovery that can be rolled back.
+    id: Option<String>,
+    dry_run: bool,
+    plan: Option<PlanReport>,
+    /// `None` in a dry run.
+    outcome: Option<Outcome>,
+}
+
+impl Report for RecoveryReport {
+    const FIELDS: &'static [Field] =
+        &[("id", "ID"), ("dryRun", "DryRun"), ("plan", "Plan"), ("outcome", "Outcome")];
+    const COLUMNS: &'static [&'static str] = &["id", "dryRun"];
+
+    fn json(&self) -> impl Serialize {
+        self
+    }
+
+    fn text(&self) -> String {
+        String::new()
+    }
+}
+
+/// What the planner says about replacing this host's member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Replacement {
+    /// `replace` would succeed, and lose nothing.
+    Possible,
+    /// The member has writes that the cluster lacks, as `why` says.
+    WouldLose { why: String, has_other_history: bool },
+    /// `replace` would refuse for another reason.
+    #[default]
+    Refused,
+}
+
+/// Surveys, plans, asks for confirmation, and executes.
+fn run(world: &dyn World, ui: &Context, mut goal: Goal) -> Result<RecoveryReport, Failure> {
+    let survey = Survey::take(world, ui, &mut goal)?;
+    execute::run(world, ui, goal, survey)
+}
+
+/// Plans the replacement of this host's member in `cluster`, and changes nothing. The host's settings and
+/// permissions are left out, because `doctor` has findings of its own for them.
+fn preview_replacement(world: &dyn World, goal: &Goal, cluster: ClusterView) -> Replacement {
+    let planned = Survey::of_this_host(world, goal, cluster).and_then(|mut survey| {
+        survey.assume_hosts_are_fit();
+        decide(world, &mut survey, goal)
+    });
+    match planned {
+        Ok(Ok(_)) => Replacement::Possible,
+        Ok(Err(refusal)) => {
+            let loss =
+                refusal.objections.into_iter().find_map(|it| Some((it.lead?, it.failure.message)));
+            loss.map_or(Replacement::Refused, |(lead, why)| Replacement::WouldLose {
+                why,
+                has_other_history: lead == plan::Lead::History,
+            })
+        }
+        Err(_) => Replacement::Refused,
+    }
+}
+
+/// Runs the planner, and adds to the survey each fact that it asks for.
+fn decide(
+    world: &dyn World,
+    survey: &mut Survey,
+    goal: &Goal,
+) -> Result<Result<Plan, Box<Refusal>>, Failure> {
+    loop {
+        match plan::plan(survey, goal) {
+            Ok(plan) => return Ok(Ok(plan)),
+            Err(NoPlan::Refused(refusal)) => return Ok(Err(refusal)),
+            Err(NoPlan::Ask(question)) => survey.ask(world, goal, question)?,
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! A plan and its outcome for programs. The field names are a released interface.
+
+use super::{Draft, Kind, Planner, Source, Step, member_source_label};
+use crate::engine::survey::Survey;
+use serde::Serialize;
+
+/// A plan in the output of `-w json`.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PlanReport {
+    action: &'static str,
+    /// The data that all members are restored from.
+    source: Option<String>,
+    steps: Vec<StepReport>,
+    expected: ExpectedReport,
+    warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct StepReport {
+    step: &'static str,
+    members: Vec<String>,
+    description: String,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExpectedReport {
+    cluster_id: Option<String>,
+    /// The members that will be available.
+    members: Vec<String>,
+    /// The revision that the cluster will have at least.
+    revision: i64,
+}
+
+/// The cluster according to the last survey.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Outcome {
+    /// In hexadecimal. `None` if no member list was obtained.
+    cluster_id: Option<String>,
+    revision: Option<i64>,
+    members: Vec<MemberReport>,
+    /// What could not be checked, and why.
+    unverified: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct MemberReport {
+    name: String,
+    id: String,
+    is_voter: bool,
+    is_serving: bool,
+}
+
+impl Outcome {
+    pub(crate) fn of(survey: &Survey, unverified: Vec<String>) -> Self {
+        let cluster = &survey.cluster;
+        let members = cluster.members.iter().map(|member| MemberReport {
+            name: member.identity.label(),
+            id: format!("{:x}", member.identity.id),
+            is_voter: member.is_voter,
+            is_serving: member.is_serving(),
+        });
+        let cluster_id = cluster.id.map(|id| format!("{id:x}"));
+        Self { cluster_id, revision: cluster.revision, members: members.collect(), unverified }
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn report(&self, draft: &Draft) -> PlanReport {
+        let hosts = &self.survey.hosts;
+        let names = |at: &[usize]| at.iter().map(|at| hosts[*at].name.clone()).collect::<Vec<_>>();
+        let all = || names(&self.survey.select(|_| true));
+        let step = |step: &Step| {
+            let (name, members) = match step {
+                Step::Fence => ("fence", all()),
+                Step::Stage => ("stage", all()),
+                Step::Activate(at) => ("activate", names(at)),
+                Step::Release(at) => {
+                    ("release", at.iter().map(|it| hosts[it.0].name.clone()).collect())
+                }
+                Step::StartClients(at) => ("startClients", names(at)),
+                Step::Start(at) => ("start", names(&[*at])),
+                Step::UpdatePeerUrls(at) => ("updatePeerUrls", names(&[*at])),
+                Step::Remove(member) => ("remove", vec![member.label()]),
+                Step::Promote(member) => ("promote", vec![member.label()]),
+                Step::Replace(at) => ("replace", names(&[*at])),
+                Step::SetAside => ("fence", all()),
+                Step::AddLearner => ("addLearner", all()),
+                Step::Join { .. } => ("join", all()),
+                Step::PutBack(_) => ("release", all()),
+            };
+            StepReport { step: name, members, description: self.describe(step) }
+        };
+        PlanReport {
+            action: match draft.kind {
+                Kind::Inspect => "inspect",
+                Kind::Start => "start",
+                Kind::Restore(_) => "restore",
+                Kind::Resume => "resume",
+                Kind::Repair => "repair",
+                Kind::Replace => "replace",
+                Kind::Rollback | Kind::RollbackReplace => "rollback",
+            },
+            source: draft.source().map(|source| match source {
+                Source::Host(at) => member_source_label(&hosts[*at].name),
+                Source::Backup(backup) => backup.name.clone(),
+            }),
+            steps: draft.steps.iter().map(step).collect(),
+            expected: ExpectedReport {
+                cluster_id: draft.expected.cluster.map(|id| format!("{id:x}")),
+                members: names(&draft.expected.serving),
+                revision: draft.expected.revision,
+            },
+            warnings: self.warnings(),
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Drafts the changes to single members of an available cluster. Nothing is restored.
+//!
+//! Each draft follows from the member list and the hosts' data, so an interrupted one continues with
+//! a new survey. A member ID that has started is never started again on an empty directory.
+
+use super::{Draft, Expected, Kind, Objection, Planner, Step, Stop, still_down};
+use crate::engine::goal::Intent;
+use crate::engine::survey::{Question, SurveyedHost};
+use crate::etcd_calls::{MemberView, Query};
+use crate::host::is_plain_value;
+use crate::member::data_dir::DataDirState;
+use crate::member::{REPLACE_FENCE_PREFIX, StateAfterUndo};
+use crate::plan::recover::Voter;
+use crate::remedy::Action;
+use rekindle_ops::error::Failure;
+use rekindle_protocol::exit::Code;
+
+impl Planner<'_> {
+    /// The repair of an available cluster that lacks members, unless the user wants other data.
+    pub(super) fn repair_if_serving(&self) -> Result<Option<Draft>, Stop> {
+        let Self { survey, goal } = *self;
+        if !goal.all_members()
+            || goal.options.allow_healthy_cluster
+            || goal.chosen_source().is_some()
+            || survey.is_backup_chosen(goal)
+            || survey.cluster.revision.is_none()
+            || survey.cluster.id.is_none()
+        {
+            return Ok(None);
+        }
+        if self.missing().is_empty() && self.excluded_members().is_empty() {
+            return still_down(survey, goal).map_or(Ok(None), |objection| Err(objection.into()));
+        }
+        self.ask(Question::LiveData)?;
+        self.repair().map(Some)
+    }
+
+    /// Starts or replaces the hosts' members that the cluster lacks, and removes the excluded ones.
+    pub(super) fn repair(&self) -> Result<Draft, Stop> {
+        let survey = self.survey;
+        self.ensure_members_are_listed()?;
+        let (mut kept, mut lost) = (Vec::new(), Vec::new());
+        for at in self.missing() {
+            if self.can_keep_data(at)? { kept.push(at) } else { lost.push(at) }
+        }
+        let mut steps = Vec::new();
+        // An interrupted recovery may have stopped some members, which a quorum has done without.
+        let held = survey.select(|host| host.is_held() && !survey.is_activated());
+        if !held.is_empty() {
+            let state = |at| {
+                if lost.contains(&at) { StateAfterUndo::Stopped } else { StateAfterUndo::Started }
+            };
+            steps.push(Step::Release(held.iter().map(|at| (*at, state(*at))).collect()));
+        }
+        let moved = kept.iter().filter(|at| survey.member_of(**at).is_none());
+        steps.extend(moved.copied().map(Step::UpdatePeerUrls));
+        steps.extend(kept.iter().copied().map(Step::Start));
+        let mut removed = self.excluded_members();
+        // `replace` removes only a member that is down, and then adds one at once. etcd refuses that while
+        // too many others are down, and allows only one learner.
+        let listed: Vec<_> = lost.iter().filter_map(|at| survey.member_of(*at)).collect();
+        if lost.len() > 1 || listed.iter().any(|member| member.is_serving()) {
+            removed.extend(&listed);
+        }
+        removed.sort_by_key(|member| member.is_serving());
+        steps.extend(removed.iter().map(|member| Step::Remove(member.identity.clone())));
+        let stays = |member: &&MemberView| !removed.contains(member) && !listed.contains(member);
+        let learners = survey
+            .cluster
+            .members
+            .iter()
+            .filter(stays)
+            .filter(|it| !it.is_voter && !lost.is_empty());
+        steps.extend(learners.map(|member| Step::Promote(member.identity.clone())));
+        steps.extend(lost.iter().copied().map(Step::Replace));
+        let expected = self.expect_cluster(&survey.select(|_| true), &steps);
+        Ok(Draft { kind: Kind::Repair, steps, expected })
+    }
+
+    /// The hosts whose members are not in the cluster, are down, or are named by the CORRUPT alarm.
+    fn missing(&self) -> Vec<usize> {
+        let is_whole = |at| {
+            self.survey.member_of(at).is_some_and(|it| it.is_available() && !it.is_named_corrupt)
+        };
+        let is_pending = |at| self.goal.intent != Intent::Repair || self.goal.pending.contains(&at);
+        (0..self.survey.hosts.len()).filter(|at| is_pending(*at) && !is_whole(*at)).collect()
+    }
+
+    /// The members that the user has excluded, and that are down and on none of the hosts.
+    fn excluded_members(&self) -> Vec<&MemberView> {
+        let is_gone = |member: &&MemberView| {
+            self.goal.is_excluded(&member.identity)
+                && !member.is_available()
+                && !self.survey.reports().any(|host| member.identity.has_any_url(&host.peer_urls))
+        };
+        self.survey.cluster.members.iter().filter(is_gone).collect()
+    }
+
+    /// Whether the host's member can return with its data. etcd exits if its disk was set back, because
+    /// the leader knows which entries it has acknowledged.
+    fn can_keep_data(&self, at: usize) -> Result<bool, Stop> {
+        let (host, cluster) = (&self.survey.hosts[at], &self.survey.cluster);
+
+        if host.has_exited()
+            || host.is_left_out
+            || self.survey.member_of(at).is_some_and(|member| member.is_named_corrupt)
+        {
+            return Ok(false);
+        }
+        // The report of such a host describes the old data.
+        if host.is_activated {
+            return Ok(self.has_restored_data(host) && self.survey.member_of(at).is_some());
+        }
+        let serving = self.serving_data();
+        let is_usable = host.facts().is_some_and(|data| {
+            data.is_intact
+                && Some(data.cluster) == cluster.id
+                && cluster.members.iter().any(|member| member.identity.id == data.member)
+                && (self.survey.member_of(at).is_none_or(|it| it.identity.id == data.member))
+                && (serving.is_empty() || serving.iter().any(|other| data.shares_history(other)))
+        });
+        Ok(is_usable && !host.is_duplicate && self.lead_over_cluster(at)?.is_none())
+    }
+
+    /// Replaces this host's member, which is the survey's only one.
+    pub(super) fn replace(&self) -> Result<Draft, Stop> {
+        self.ensure_members_are_listed()?;
+        let (host, listed) = (&self.survey.hosts[0], self.survey.member_of(0));
+        let new = Voter { id: 0, name: host.name.clone(), peer_urls: host.peer_urls.clone() };
+        let mut steps =
+            Vec::from_iter((host.contents != Some(DataDirState::Fenced)).then_some(Step::SetAside));
+        let join = |member: &Voter, has_data| {
+            [Step::Join { id: member.id, has_data }, Step::Promote(member.clone())]
+        };
+        match listed {
+            Some(member) if member.is_voter && member.is_serving() => steps.clear(),
+            Some(MemberView { is_voter: false, identity, .. }) if has_data_of(host, identity) => {
+                steps = join(identity, true)[usize::from(host.is_running)..].to_vec();
+            }
+            Some(MemberView { is_voter: false, identity, client_urls, .. })
+                if client_urls.is_empty() =>
+            {
+                steps.extend(join(identity, false));
+            }
+            // A learner that has lost entries which it acknowledged cannot keep its ID either.
+            other => {
+                steps.extend(other.map(|member| Step::Remove(member.identity.clone())));
+                steps.push(Step::AddLearner);
+                steps.extend(join(&new, false));
+            }
+        }
+        if steps.is_empty() && !host.has_stopped_clients && !host.was_started {
+            let message =
+                format!("member {} is healthy and does not need to be replaced", host.name);
+            let remedy = "stop etcd on this host first if you want to replace the member anyway";
+            return Err(Failure::refused(message).remedy(remedy).into());
+        }
+        steps.push(Step::StartClients(vec![0]));
+        let expected = Expected { are_voters: true, ..self.expect_cluster(&[0], &steps) };
+        Ok(Draft { kind: Kind::Replace, steps, expected })
+    }
+
+    /// Puts back the data that a replacement has set aside. This is impossible after the member was
+    /// removed, because the cluster rejects a removed member ID forever.
+    pub(super) fn rollback_replace(&self) -> Result<Draft, Stop> {
+        let host = &self.survey.hosts[0];
+        let is_own = |id: &str| id.contains(&format!(".fenced-{REPLACE_FENCE_PREFIX}"));
+        if host.contents != Some(DataDirState::Fenced)
+            || host.fenced_by.is_some()
+            || !is_own(&host.set_aside.to_string_lossy())
+        {
+            let message =
+                format!("{}: no unfinished replacement was found on this host", host.name);
+            let remedy = remedy!["run ", Action::Check, " to see the state of the member"];
+            return Err(Objection::advising(Failure::new(Code::NotFound, message), remedy).into());
+        }
+        self.ensure_members_are_listed()?;
+        let members = &self.survey.cluster.members;
+        let own =
+            host.evidence().filter(|own| members.iter().any(|it| it.identity.id == own.member));
+        let Some(own) = own else {
+            let message = format!(
+                "{}: cannot roll back, because {} has no data of a member that the cluster still lists",
+                host.name,
+                host.set_aside.display()
+            );
+            let remedy = remedy![
+                "run ",
+                Action::Replace,
+                " to finish the replacement. The new member copies all data from the other members"
+            ];
+            return Err(Objection::advising(Failure::refused(message), remedy).into());
+        };
+        let steps = vec![Step::PutBack(own.member), Step::StartClients(vec![0])];
+        // The member was not healthy before the replacement, so it need not be healthy afterwards.
+        Ok(Draft { kind: Kind::RollbackReplace, steps, expected: Expected::default() })
+    }
+
+    fn ensure_members_are_listed(&self) -> Result<(), Stop> {
+        if self.survey.cluster.id.is_some() {
+            return Ok(());
+        }
+        // No other member can answer later if there is none, or if a recovery has stopped them all.
+        let is_final = |host: &SurveyedHost| {
+            host.fenced_by.as_ref().is_some_and(|id| !id.starts_with(REPLACE_FENCE_PREFIX))
+                || host.data.as_ref().is_some_and(|it| it.members.len() == 1)
+        };
+        let why = self.survey.cluster.problem.as_deref().unwrap_or_default();
+        let failure = match self.answer(Question::Etcd(Vec::new(), Query::Reach))? {
+            Err(failure) if failure.code != Code::Transient => return Err(failure.clone().into()),
+            Err(failure) => failure.clone(),
+            Ok(_) => Failure::new(Code::Transient, format!("cannot get the member list: {why}")),
+        };
+        let failure = if self.survey.hosts.iter().all(is_final) {
+            Failure::refused(failure.message)
+        } else {
+            failure
+        };
+        let remedy = remedy![
+            "run ",
+            Action::Check,
+            " to see whether the cluster has a quorum. A member cannot be replaced without a quorum"
+        ];
+        Err(Objection::advising(failure, remedy).into())
+    }
+
+    /// The available cluster, after `steps`, with the members of `hosts` available.
+    fn expect_cluster(&self, hosts: &[usize], steps: &[Step]) -> Expected {
+        let cluster = &self.survey.cluster;
+        let is_on_host = |member: &Voter| hosts.iter().any(|at| self.survey.hosts[*at].has(member));
+        let stays =
+            |member: &Voter| !is_on_host(member) && !steps.contains(&Step::Remove(member.clone()));
+        Expected {
+            cluster: cluster.id,
+            serving: hosts.to_vec(),
+            listed: cluster.voters().map(|member| member.identity.clone()).filter(stays).collect(),
+            revision: cluster.healthy().filter_map(|it| it.revision).min().unwrap_or(1),
+            ..Expected::default()
+        }
+    }
+
+    /// The `--initial-cluster` with which the host at index `at` joins the cluster.
+    pub(super) fn join_settings(&self, at: usize) -> String {
+        let host = &self.survey.hosts[at];
+        let listed = self.survey.cluster.members.iter().map(|member| &member.identity);
+        if listed.len() == 0 {
+            return self.survey.initial_cluster();
+        }
+        let others =
+            listed.filter(|member| !member.has_any_url(&host.peer_urls)).flat_map(|member| {
+                // etcd ignores the other members' names, and a member that has never started has none.
+                let is_usable = !member.name.is_empty() && is_plain_value(&member.name);
+                let name =
+                    if is_usable { member.name.clone() } else { format!("m{:x}", member.id) };
+                member.peer_urls.iter().map(move |url| format!("{name}={url}"))
+            });
+        let own = host.peer_urls.iter().map(|url| format!("{}={url}", host.name));
+        others.chain(own).collect::<Vec<_>>().join(",")
+    }
+}
+
+/// Whether the host has the data of `learner`, and etcd runs or can start with it.
+fn has_data_of(host: &SurveyedHost, learner: &Voter) -> bool {
+    host.contents == Some(DataDirState::Member(learner.id))
+        && (host.is_running || (host.fault.is_none() && !host.has_exited() && !host.is_left_out))
+}

@@ -1,0 +1,195 @@
+//! The reasons why there is no plan, and the command that answers all of them.
+
+use super::Planner;
+use crate::advice::flags::flag;
+use crate::engine::goal::{Goal, Intent, Statement};
+use crate::engine::survey::{Survey, UnreachedHost};
+use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
+use crate::plan::recover::Voter;
+use crate::remedy::{Action, Remedy};
+use rekindle_ops::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::{ShellCommand, quote_for_display};
+use rekindle_protocol::exit::Code;
+
+/// One reason against a draft.
+#[derive(Clone, Debug)]
+pub(crate) struct Objection {
+    pub failure: Failure,
+    /// The advice, if its commands are not complete yet. It replaces that of `failure`.
+    pub remedy: Option<Remedy>,
+    /// What the user can state to get past this objection.
+    pub statement: Option<Statement>,
+    /// How a member is ahead of the cluster, if that is the reason.
+    pub lead: Option<super::Lead>,
+}
+
+/// All reasons against a goal.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    /// There is at least one. Each later one remains after the statements of the earlier ones.
+    pub objections: Vec<Objection>,
+    /// The goal with all of these statements.
+    pub(super) stated: Goal,
+    /// The draft that was refused, for people.
+    pub text: Option<String>,
+}
+
+impl From<Failure> for Objection {
+    fn from(failure: Failure) -> Self {
+        Self { failure, remedy: None, statement: None, lead: None }
+    }
+}
+
+impl Objection {
+    pub(super) fn advising(failure: Failure, remedy: Remedy) -> Self {
+        Self { remedy: Some(remedy), ..failure.into() }
+    }
+
+    pub(super) fn unless(self, statement: Statement) -> Self {
+        Self { statement: Some(statement), ..self }
+    }
+}
+
+impl Refusal {
+    /// The failure with which the command ends. `advise` completes a remedy.
+    pub(crate) fn into_failure(self, advise: impl Fn(&Remedy) -> Advice) -> Failure {
+        let mut failures = self.objections.into_iter().map(|objection| match &objection.remedy {
+            Some(remedy) => objection.failure.remedy(advise(remedy)),
+            None => objection.failure,
+        });
+        let mut first = failures.next().unwrap_or_else(|| Failure::refused("no plan"));
+        let mut remedy = first.remedy.clone().unwrap_or_default();
+        let mut is_combined = false;
+        for failure in failures {
+            first = first.append(&failure.message);
+            remedy = advice!(remedy, ". Also: ", failure.remedy.unwrap_or_default());
+            is_combined = true;
+        }
+        if !is_combined {
+            return first;
+        }
+        if matches!(self.stated.intent, Intent::Recover | Intent::Rollback) {
+            let command =
+                self.stated.same_command().purpose("continue with all of these statements");
+            remedy =
+                advice!("if all of the following is intended, run ", command, ". First: ", remedy);
+        }
+        first.remedy(remedy)
+    }
+}
+
+/// The failure if a member whose host could not be asked is not serving requests.
+pub(crate) fn still_down(survey: &Survey, goal: &Goal) -> Option<Objection> {
+    let (mut names, reasons): (Vec<_>, Vec<_>) =
+        survey.absent_down(goal).into_iter().map(|(member, why)| (member.label(), why)).unzip();
+    names.sort_unstable();
+    let message = format!(
+        "the cluster is serving requests, but a member is still down: {}",
+        reasons.join("\n")
+    );
+    let reach =
+        "run this command again when the hosts are reachable with ssh, or give their destinations";
+    let failure = Failure::new(Code::Failed, message);
+    (!names.is_empty()).then(|| Planner { survey, goal }.without_hosts(failure, reach, names))
+}
+
+/// The sorted labels of the hosts' members.
+fn labels(hosts: &[&UnreachedHost]) -> Vec<String> {
+    let mut names: Vec<_> = hosts.iter().flat_map(|host| &host.member).map(Voter::label).collect();
+    names.sort_unstable();
+    names
+}
+
+impl Planner<'_> {
+    /// Adds the choices for the members `names`, whose hosts take no part. `reach` begins the advice.
+    pub(super) fn without_hosts(
+        &self,
+        failure: Failure,
+        reach: &str,
+        names: Vec<String>,
+    ) -> Objection {
+        let goal = self.goal;
+        let flags =
+            names.iter().map(|name| format!("--exclude-member {}", quote_for_display(name)));
+        let all = if goal.all_members() { "--all-members " } else { "" };
+        let text = format!(
+            "{reach} with --host. If those hosts are permanently switched off, add {all}{}",
+            flags.collect::<Vec<_>>().join(" ")
+        );
+        let without = goal.same_command().args(names.iter().map(|it| flag("exclude-member", it)));
+        let named = goal.options.hosts.targets.is_empty().then(|| goal.with_named_hosts());
+        let advice = Advice::from(text)
+            .describing(named)
+            .describing([without.purpose("recover without these members")]);
+        Objection::from(failure.remedy(advice)).unless(Statement::Exclude(names))
+    }
+
+    /// The command that rolls back the recovery `id`. It names the hosts, because it opens no backup to find them.
+    pub(super) fn rollback_command(&self, id: &str) -> rekindle_protocol::suggestion::Suggestion {
+        let mut goal = self.goal.clone();
+        goal.options.hosts.targets =
+            self.survey.hosts.iter().map(|it| it.host.target.clone()).collect();
+        let [_, rollback] = goal.resume_or_rollback(id);
+        rollback
+    }
+
+    /// The objection to continuing without the hosts that could not be asked.
+    pub(super) fn unreached_objection(&self) -> Objection {
+        let hosts = self.survey.unreached(self.goal);
+        let reasons: Vec<_> = hosts.iter().map(|host| host.describe()).collect();
+        let failure = Failure::refused(format!(
+            "risk of two clusters: members that are not stopped may keep accepting writes, or have \
+             newer data\n{}",
+            reasons.join("\n")
+        ));
+        let reach = "make these hosts reachable with ssh, or give their destinations";
+        self.without_hosts(failure, reach, labels(&hosts))
+    }
+
+    /// The objection to keeping a cluster at `revision`, because `source` has the higher one `newer`.
+    pub(super) fn outdated_cluster(&self, revision: i64, source: &str, newer: i64) -> Objection {
+        let failure = Failure::refused(format!(
+            "the cluster is serving requests at revision {revision}, but {source} has revision \
+             {newer}. The cluster was started empty or from older data"
+        ));
+        self.keep_or_discard(failure, source, None)
+    }
+
+    /// Adds the choice between restoring the cluster from `source`, which is the data of `member` if that
+    /// must be named, and continuing without it.
+    pub(super) fn keep_or_discard(
+        &self,
+        failure: Failure,
+        source: &str,
+        member: Option<&str>,
+    ) -> Objection {
+        const DISCARD: &str = ". To continue without those writes, add --accept-loss";
+        let goal = self.goal;
+        let discard =
+            ShellCommand::again().arg("--accept-loss").purpose("continue without those writes");
+        if goal.intent == Intent::Replace {
+            let remedy = remedy![
+                if member.is_some() { compare_data_remedy() } else { keep_data_remedy() },
+                Advice::from(DISCARD).describing([discard])
+            ];
+            return Objection::advising(failure, remedy).unless(Statement::AcceptLoss);
+        }
+        let mut flags =
+            Vec::from_iter(member.map(|name| format!("--from {}", quote_for_display(name))));
+        let mut restore = goal.same_source().args(member.map(|name| flag("from", name)));
+        if !goal.options.allow_healthy_cluster && !matches!(self.survey.serving(), Ok(None)) {
+            flags.push("--allow-healthy-cluster".to_owned());
+            restore = restore.arg("--allow-healthy-cluster");
+        }
+        let text = format!("add {} to restore the cluster from {source}{DISCARD}", flags.join(" "));
+        let advice = Advice::from(text)
+            .describing([restore.purpose(Action::RecoverNewest.purpose()), discard]);
+        let objection = Objection::from(failure.remedy(advice));
+        Objection {
+            statement: member.is_none().then_some(Statement::AllowHealthyCluster),
+            ..objection
+        }
+    }
+}

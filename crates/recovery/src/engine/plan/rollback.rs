@@ -1,0 +1,110 @@
+//! Drafts the return to the state before a recovery.
+
+use super::{Draft, Expected, Kind, Planner, Step, Stop};
+use crate::engine::survey::SurveyedHost;
+use crate::member::StateAfterUndo;
+use crate::plan::members::is_quorum;
+use rekindle_ops::error::Failure;
+use rekindle_protocol::exit::Code;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+impl Planner<'_> {
+    /// Stops the restored cluster, including the members that joined it later, and moves the old data back.
+    pub(super) fn rollback(&self) -> Result<Draft, Stop> {
+        let Self { survey, goal } = *self;
+        if survey.reports().all(|report| report.was_running.is_none()) {
+            if let Some(named) = survey.unreached(goal).iter().find(|host| host.member.is_none()) {
+                return Err(named.failure.clone().into());
+            }
+            let message = format!("recovery {} was not found on these hosts", goal.id);
+            let remedy = "check the ID. It is in the output of the recovery, and in the names of the \
+                          old data directories (*.fenced-ID)";
+            return Err(Failure::new(Code::NotFound, message).remedy(remedy).into());
+        }
+        let voters = survey.restored_voters();
+        let is_member =
+            |host: &SurveyedHost| voters.iter().any(|it| it.has_any_url(&host.peer_urls));
+        let returns =
+            |host: &SurveyedHost| host.was_running.is_some() && !self.lacks_old_data(host);
+        // In this order, no old cluster gets a quorum while the restored one has one: the members of the
+        // restored cluster first, and among them those whose old cluster is the largest.
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (at, host) in survey.hosts.iter().enumerate() {
+            if self.stays_stopped(host) {
+                groups.entry(None).or_default().push((at, StateAfterUndo::Stopped));
+            } else if returns(host) {
+                let order = (
+                    !is_member(host),
+                    Reverse(host.data.as_ref().map_or(usize::MAX, |it| it.members.len())),
+                );
+                groups.entry(Some(order)).or_default().push((at, self.state_after_undo(host)));
+            }
+        }
+        Ok(Draft {
+            kind: Kind::Rollback,
+            steps: groups.into_values().map(Step::Release).collect(),
+            expected: self.expect_previous(),
+        })
+    }
+
+    /// Moves the old data back on every host. No restored data is in place, so nothing can be lost.
+    pub(super) fn abandon(&self) -> Draft {
+        let hosts = self.survey.hosts.iter().map(|host| self.state_after_undo(host)).enumerate();
+        Draft {
+            kind: Kind::Rollback,
+            steps: vec![Step::Release(hosts.collect())],
+            expected: self.expect_previous(),
+        }
+    }
+
+    /// A member that has left the others by starting empty stays stopped if they have a quorum, or return with one.
+    pub(super) fn state_after_undo(&self, host: &SurveyedHost) -> StateAfterUndo {
+        let returning =
+            self.survey.reports().filter(|it| it.was_running == Some(true) && it.name != host.name);
+        let lists: Vec<_> = returning
+            .flat_map(|it| &it.data)
+            .map(|data| &data.members)
+            .filter(|list| list.iter().any(|it| host.has(it)))
+            .collect();
+        let cluster = &self.survey.cluster;
+        let is_missed = cluster.members.len() > 1 && cluster.member_at(&host.peer_urls).is_some();
+        let has_quorum = lists.iter().any(|list| is_quorum(lists.len(), list.len()))
+            || (is_missed && cluster.has_quorum() && !host.is_activated);
+        if host.is_founded_alone && has_quorum {
+            StateAfterUndo::Stopped
+        } else {
+            StateAfterUndo::AsBefore
+        }
+    }
+
+    fn expect_previous(&self) -> Expected {
+        Expected {
+            gone: self.survey.restored_cluster(),
+            revision: i64::from(self.goal.was_serving),
+            ..Expected::default()
+        }
+    }
+
+    /// Whether the host has a member of the restored cluster, and no old data to return to.
+    pub(super) fn stays_stopped(&self, host: &SurveyedHost) -> bool {
+        let cluster = self.survey.restored_cluster();
+        let is_member = cluster.is_some()
+            && host.evidence().map_or_else(
+                || self.survey.restored_voters().iter().any(|it| it.has_any_url(&host.peer_urls)),
+                |own| Some(own.cluster) == cluster,
+            );
+        self.lacks_old_data(host)
+            || (host.was_running.is_none() && host.fenced_by.is_none() && is_member)
+    }
+
+    /// Whether the data that the recovery moved aside on this host has been deleted.
+    pub(super) fn lacks_old_data(&self, host: &SurveyedHost) -> bool {
+        // A released host then reports the data in place as the old data.
+        let shows_restored = || {
+            host.data.as_ref().is_some_and(|it| Some(it.cluster) == self.survey.restored_cluster())
+        };
+        host.is_activated
+            && host.restored.as_ref().map_or_else(shows_restored, |it| it.lacks_old_data)
+    }
+}

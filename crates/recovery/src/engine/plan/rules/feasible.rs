@@ -1,0 +1,338 @@
+//! Feasible to the end: each step will work in the state that the earlier ones leave, and the data that the
+//! plan relies on exists. A plan that would fail at its fourth step is refused before its first.
+
+use super::super::{Draft, Kind, Objection, Planner, Source, Step, Stop, still_down};
+use crate::engine::goal::Intent;
+use crate::engine::survey::Question;
+use crate::etcd_calls::{ClusterView, MemberState, MemberView};
+use crate::member::Obstacle;
+use crate::plan::members::{is_quorum, quorum};
+use crate::plan::recover::Voter;
+use crate::remedy::Action;
+use rekindle_ops::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::command::{Input, quote_for_display};
+use rekindle_protocol::suggestion::Suggestion;
+
+pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    match &draft.kind {
+        Kind::Inspect => {
+            let is_running = survey.reports().any(|host| host.is_running);
+            let moves_data = planner.restores(draft) || is_running;
+            Obstacle::ensure_none_blocks(
+                survey.reports().flat_map(|host| host.obstacles_if(moves_data)),
+            )?;
+            if let Some(why) = planner.cannot_compact().filter(|_| goal.options.compact) {
+                return Err(Failure::refused(why)
+                    .remedy("upgrade rekindle on those hosts, or remove --compact")
+                    .into());
+            }
+            // Each host checks that it could start on restored data, before any is stopped.
+            if is_running && goal.chosen_source() != Some("start") {
+                planner.ask(planner.restored_settings())?;
+            }
+        }
+        Kind::Start if goal.options.compact => return Err(compact_without_restore(planner).into()),
+        Kind::Restore(source) => {
+            Obstacle::ensure_none_blocks(survey.reports().flat_map(|host| &host.obstacles))?;
+            planner.ask(planner.restored_settings())?;
+            if matches!(source, Source::Backup(backup) if backup.is_archive()) {
+                planner.ask(Question::Restorable)?;
+            }
+        }
+        Kind::Resume => restored_data_is_a_quorum(planner, draft)?,
+        Kind::Repair | Kind::Replace => etcd_accepts_the_changes(planner, draft)?,
+        Kind::Rollback if goal.intent == Intent::Rollback => old_data_can_return(planner)?,
+        Kind::Start | Kind::Rollback | Kind::RollbackReplace => {}
+    }
+    for step in &draft.steps {
+        let (at, joins) = match step {
+            Step::Start(at) => (*at, None),
+            Step::Replace(at) => (*at, Some(true)),
+            Step::Join { has_data, .. } => (0, Some(!has_data)),
+            _ => continue,
+        };
+        Obstacle::ensure_none_blocks(survey.hosts[at].obstacles_if(joins.is_some()))?;
+        joins.map(|joins| planner.ask(planner.joining_settings(at, joins))).transpose()?;
+    }
+    Ok(())
+}
+
+/// Applies the steps to a copy of the member list, with etcd's own rules for each change.
+fn etcd_accepts_the_changes(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let survey = planner.survey;
+    let mut cluster = survey.cluster.clone();
+    let is_on = |member: &MemberView, at: usize| survey.hosts[at].has(&member.identity);
+    for step in &draft.steps {
+        match step {
+            Step::Start(at) => {
+                let started = cluster.members.iter_mut().filter(|member| is_on(member, *at));
+                started.for_each(|member| member.state = MemberState::Serving);
+            }
+            Step::Remove(member) => remove(planner, &mut cluster, |it| it.identity == *member)?,
+            Step::Promote(learner) => {
+                for member in
+                    cluster.members.iter_mut().filter(|member| member.identity == *learner)
+                {
+                    if matches!(draft.kind, Kind::Repair) && !member.is_available() {
+                        return Err(cannot_add(planner, &survey.cluster, learner).into());
+                    }
+                    (member.is_voter, member.state) = (true, MemberState::Serving);
+                }
+            }
+            Step::Replace(at) => {
+                let urls = &survey.hosts[*at].peer_urls;
+                remove(planner, &mut cluster, |member| member.identity.has_any_url(urls))?;
+                add(planner, &mut cluster, *at)?;
+            }
+            Step::AddLearner => add(planner, &mut cluster, 0)?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn remove(
+    planner: Planner<'_>,
+    cluster: &mut ClusterView,
+    is_it: impl Fn(&MemberView) -> bool,
+) -> Result<(), Stop> {
+    let Some(at) = cluster.members.iter().position(is_it) else { return Ok(()) };
+    let voters = cluster.voters().count();
+    let removed = cluster.members.remove(at);
+    let others = connected(cluster);
+    // A member that is down cannot help to commit its own removal.
+    let needed = if removed.is_serving() && removed.is_voter { voters - 1 } else { voters };
+    if is_quorum(others, needed) {
+        return Ok(());
+    }
+    if !removed.is_serving() {
+        return Err(no_quorum(others, voters).into());
+    }
+    let failure = Failure::refused("no quorum would remain after the removal of a running member")
+        .remedy("start the members that are down, and run this command again");
+    Err(still_down(planner.survey, planner.goal).unwrap_or_else(|| failure.into()).into())
+}
+
+/// Adds the member of the host at index `at`, first as a learner and then as a voter.
+fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(), Stop> {
+    let host = &planner.survey.hosts[at];
+    let (voters, up) = (cluster.voters().count(), connected(cluster));
+    if !is_quorum(up, voters) {
+        return Err(no_quorum(up, voters).into());
+    }
+    // A new member counts as down, except as the second one.
+    let needed = if cluster.needs_all_voters || voters == 1 { voters } else { quorum(voters + 1) };
+    if let Some(down) = cluster.voters().find(|member| up < needed && !member.is_available()) {
+        return Err(cannot_add(planner, cluster, &down.identity).into());
+    }
+    let learners = cluster.members.len() - voters;
+    let learners_max =
+        host.flags.as_ref().and_then(|flags| flags.get("max-learners")?.parse().ok());
+    if learners >= learners_max.unwrap_or(1) {
+        let failure = Failure::refused(format!(
+            "cannot replace {}: the cluster already has a learner, and etcd allows no other",
+            host.name
+        ));
+        let remedy = remedy![
+            "promote or remove the other learner, and run this command again. ",
+            Action::Recover,
+            " promotes it, and then replaces this member"
+        ];
+        return Err(Objection::advising(failure, remedy).into());
+    }
+    // A member at a new address keeps serving, but etcd counts it as down.
+    let is_elsewhere = |it: &&MemberView| {
+        it.is_serving() && !planner.survey.hosts.iter().any(|host| host.has(&it.identity))
+    };
+    for member in cluster.voters().filter(is_elsewhere).filter(|_| cluster.needs_all_voters) {
+        if !planner.is_true(Question::Listening(member.identity.peer_urls.clone()))? {
+            let failure = Failure::refused(format!(
+                "cannot add a member: {} is not reachable at its peer URL, and etcd before 3.5.30 and \
+                 3.6.11 then adds no member",
+                member.identity.label()
+            ));
+            let remedy = remedy!["check the network. If that host has a new address, run "];
+            let command = match planner.goal.intent {
+                Intent::Replace => Action::Recover.into(),
+                _ => remedy![advice!(planner.goal.with_named_hosts())],
+            };
+            return Err(Objection::advising(failure, remedy.then(command)).into());
+        }
+    }
+    let identity = Voter { id: 0, name: host.name.clone(), peer_urls: host.peer_urls.clone() };
+    cluster.members.push(MemberView {
+        identity,
+        is_voter: true,
+        state: MemberState::Serving,
+        ..MemberView::default()
+    });
+    Ok(())
+}
+
+/// The number of available voters. If any is available, those that cannot be checked from here count too.
+fn connected(cluster: &ClusterView) -> usize {
+    cluster.voters().filter(|member| cluster.is_serving && member.is_available()).count()
+}
+
+fn no_quorum(serving: usize, voters: usize) -> Objection {
+    let failure = Failure::refused(format!(
+        "no quorum: cannot replace a member, because {serving} of the other members are available, and {} are needed",
+        quorum(voters)
+    ));
+    let remedy = remedy![
+        "restart the crashed members that have intact data first. If that is not possible, run ",
+        Action::Recover
+    ];
+    Objection::advising(failure, remedy)
+}
+
+/// The objection to a new member while the member `down` is listed.
+fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Objection {
+    if let Some(mut objection) = still_down(planner.survey, planner.goal) {
+        objection.failure =
+            objection.failure.append("etcd adds no member until that one is running or removed");
+        return objection;
+    }
+    let rule = if cluster.needs_all_voters {
+        "etcd before 3.5.30 and 3.6.11 adds no member while a voting member is down"
+    } else {
+        "etcd adds no member unless the running ones would be a quorum of the larger cluster"
+    };
+    Failure::refused(format!(
+        "cannot add a member: member {:x} ({}) is down too, and {rule}",
+        down.id,
+        down.label()
+    ))
+    .remedy(advice!(
+        "start that member. If its host or its data is lost, remove it with ",
+        planner.remove_command(down),
+        ", then run this command again"
+    ))
+    .into()
+}
+
+/// The members that have the restored data must be able to serve, so that the others can join them.
+fn restored_data_is_a_quorum(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let Some(Step::Activate(hosts)) = draft.steps.first() else { return Ok(()) };
+    let later =
+        (0..survey.hosts.len()).filter(|at| !hosts.contains(at) && planner.serves_restored(*at));
+    let known = survey.restored_voters().len();
+    let voters =
+        if known > 0 { known } else { survey.hosts.len() + goal.options.lost.excluded.len() };
+    // A host that takes no part may have started its member already.
+    let absent = voters.saturating_sub(
+        survey.hosts.len() + survey.unreached(goal).len() + goal.options.lost.excluded.len(),
+    );
+    let serves = survey.cluster.has_quorum() && survey.cluster.id == survey.restored_cluster();
+    if serves || is_quorum(hosts.len() + later.count() + absent, voters) {
+        return Ok(());
+    }
+    if !survey.unreached(goal).is_empty() {
+        return Err(planner.unreached_objection().into());
+    }
+    let failure = Failure::refused(format!(
+        "cannot resume {}: only {} of {voters} members still have the restored data",
+        goal.id,
+        hosts.len()
+    ));
+    let [_, rollback] = goal.resume_or_rollback(&goal.id);
+    let remedy = if survey.hosts.iter().any(crate::engine::survey::SurveyedHost::is_held) {
+        advice!("roll it back with ", rollback, ", and then recover again")
+    } else {
+        advice!("start a new recovery with ", goal.same_hosts().purpose(Action::Recover.purpose()))
+    };
+    Err(failure.remedy(remedy).into())
+}
+
+fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
+    const OLD_DATA: Input = Input::new(
+        "OLD-DATA-DIR",
+        "the path of a member's old data directory (*.fenced-ID) on this host",
+    );
+    let Planner { survey, goal } = planner;
+    let id = &goal.id;
+    let (lacking, intact): (Vec<_>, Vec<_>) = survey
+        .hosts
+        .iter()
+        .filter(|host| host.was_running.is_some())
+        .partition(|host| planner.lacks_old_data(host));
+    if !lacking.is_empty() && !is_quorum(intact.len(), intact.len() + lacking.len()) {
+        let names: Vec<_> = lacking.iter().map(|host| &*host.name).collect();
+        let message = format!(
+            "cannot roll back {id}: the old data (*.fenced-{id}) of {} was deleted",
+            names.join(", ")
+        );
+        let remedy = remedy![
+            "keep the recovered cluster, or return it to an earlier time with ",
+            Action::RecoverPoint
+        ];
+        return Err(Objection::advising(Failure::refused(message), remedy).into());
+    }
+    for old in
+        survey.reports().filter_map(|host| host.data.as_ref()).filter(|_| survey.is_activated())
+    {
+        if planner.is_true(Question::Superseded(old.cluster))? {
+            let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
+            let failure = Failure::refused(format!(
+                "cannot roll back {id}: automatic recovery has registered the recovered cluster, so the \
+                 agents would stop the old one"
+            ));
+            return Err(failure
+                .remedy(advice!(
+                    format!("restore the old data (*.fenced-{id}) as a new cluster with "),
+                    recover.purpose("recover the cluster from its old data")
+                ))
+                .into());
+        }
+    }
+    Ok(())
+}
+
+fn compact_without_restore(planner: Planner<'_>) -> Failure {
+    let intact = planner.survey.reports().filter(|host| host.fault.is_none());
+    let newest = intact.max_by_key(|host| host.data.as_ref().map(|data| data.revision));
+    Failure::refused(
+        "--compact has no effect: a quorum of members has intact data, so they would be restarted, not restored",
+    )
+    .remedy(format!(
+        "add --from={} to restore all members from that member's data, or remove --compact",
+        quote_for_display(newest.map_or("backup", |host| &host.name))
+    ))
+}
+
+impl Planner<'_> {
+    /// The question whether all hosts can start as the members of a restored cluster.
+    pub(in super::super) fn restored_settings(&self) -> Question {
+        let hosts = self.survey.select(|_| true);
+        Question::Settings { hosts, initial_cluster: self.survey.initial_cluster(), joins: false }
+    }
+
+    /// The question whether a host can start as a learner. With `joins`, it has no data.
+    pub(in super::super) fn joining_settings(&self, at: usize, joins: bool) -> Question {
+        Question::Settings { hosts: vec![at], initial_cluster: self.join_settings(at), joins }
+    }
+
+    /// A sentence if a host runs a release that cannot compact.
+    pub(in super::super) fn cannot_compact(&self) -> Option<String> {
+        let old: Vec<_> =
+            self.survey.reports().filter(|host| !host.compacts).map(|host| &*host.name).collect();
+        let names = old.join(", ");
+        (!old.is_empty()).then(|| {
+            format!("the rekindle version on the host of {names} is too old to support --compact")
+        })
+    }
+
+    /// The command that removes a member that is gone.
+    pub(super) fn remove_command(&self, member: &Voter) -> Suggestion {
+        let command = match &self.goal.etcdctl {
+            Some(etcdctl) => {
+                etcdctl.clone().args(["member", "remove", &format!("{:x}", member.id)])
+            }
+            None => self.goal.same_command().flag("--exclude-member", member.label()),
+        };
+        command.purpose(Action::MemberRemove.purpose())
+    }
+}

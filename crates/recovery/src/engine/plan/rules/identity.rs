@@ -1,0 +1,168 @@
+//! Identity: a member joins only the cluster that its settings, its data and the command's endpoints
+//! agree on. A source that says nothing is no contradiction.
+
+use super::super::{Draft, Kind, Objection, Planner, Source, Stop};
+use crate::engine::goal::{Intent, Statement};
+use crate::member::data_dir::DataDirState;
+use crate::plan::members::share_url;
+use crate::remedy::Action;
+
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::Original;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+
+pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    if goal.intent == Intent::Abandon {
+        return Ok(());
+    }
+    same_recovery(planner, draft)?;
+    if let Some(original) = survey.backup().and_then(|backup| backup.original.as_ref()) {
+        copy_is_apart(planner, original)?;
+    }
+    let mismatches: Vec<_> =
+        survey.reports().filter_map(|host| host.settings_mismatch.as_deref()).collect();
+    if !mismatches.is_empty() && !matches!(draft.kind, Kind::Rollback | Kind::RollbackReplace) {
+        let remedy = "change `member` in that host's configuration, or the command's flags, to match \
+                      etcd's own settings";
+        return Err(Failure::refused(mismatches.join("\n")).remedy(remedy).into());
+    }
+    if matches!(draft.kind, Kind::Repair | Kind::Replace) {
+        draft.replaced().into_iter().try_for_each(|at| belongs_to_cluster(planner, draft, at))?;
+    }
+    Ok(())
+}
+
+/// A resume and a rollback concern the data that their recovery has restored, and no other.
+fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    if let Some(later) =
+        survey.reports().find_map(|host| host.restored.as_ref()?.later_recovery.as_ref())
+    {
+        let message = format!(
+            "recovery {} is over: the later recovery {later} has replaced its cluster",
+            goal.id
+        );
+        let remedy = Advice::from(format!("use --resume {later} instead"));
+        return Err(Failure::refused(message).remedy(remedy).into());
+    }
+    // The stored restore point was the newest one only at that time.
+    let has_begun = survey.reports().any(|host| host.was_running.is_some());
+    if goal.intent == Intent::Recover
+        && goal.options.interrupted.source_label.is_some()
+        && !has_begun
+    {
+        let again = goal.same_hosts().purpose(Action::Recover.purpose());
+        let failure = Failure::refused(format!(
+            "cannot resume recovery {}: none of the hosts has a trace of it",
+            goal.id
+        ));
+        return Err(failure.remedy(advice!("start a new recovery, as in ", again)).into());
+    }
+    let is_unchosen = goal.intent == Intent::Recover
+        && !survey.is_activated()
+        && !survey.is_backup_chosen(goal)
+        && goal.chosen_source().is_none();
+    if let Some(chosen) =
+        survey.reports().find_map(|host| host.chosen_backup.as_ref()).filter(|_| is_unchosen)
+    {
+        let rollback = planner.rollback_command(&goal.id);
+        let failure = Failure::refused(format!(
+            "recovery {} restores {chosen}, but this command does not select that backup",
+            goal.id
+        ));
+        return Err(failure.remedy(advice!("resume it on the host that started it, or add its backup and restore point to this command. To roll it back, run ", rollback)).into());
+    }
+    let given = match &draft.kind {
+        Kind::Resume => survey.backup(),
+        Kind::Restore(Source::Backup(backup)) => Some(&**backup),
+        _ => None,
+    };
+    match (given.filter(|backup| backup.is_explicit && !backup.is_salvaged), survey.restored_from()) {
+        (Some(backup), Some(before)) if backup.name != before => Err(Failure::refused(format!(
+            "cannot resume with a different source: this recovery was started from {before}"
+        ))
+        .remedy(
+            "give the same source again, or add --rollback. If the restored data is already in place on \
+             a host, omit the restore point",
+        )
+        .into()),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a copy whose hosts or endpoints belong to its original.
+fn copy_is_apart(planner: Planner<'_>, original: &Original) -> Result<(), Failure> {
+    for host in planner.survey.reports() {
+        original.ensure_other_urls(&host.name, &host.peer_urls)?;
+        if let Some(data) = host.evidence() {
+            original.ensure_other_data(&host.name, data.cluster, data.member)?;
+        }
+    }
+    let mut responders = planner.survey.first_cluster.responders.iter();
+    responders
+        .try_for_each(|it| original.ensure_other_endpoint(&it.endpoint, it.cluster, it.member))
+}
+
+/// Checks a host that will join the cluster, which does not list it.
+fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let (host, cluster) = (&survey.hosts[at], &survey.cluster);
+    if survey.member_of(at).is_some() {
+        return Ok(());
+    }
+    let mut down =
+        cluster.members.iter().filter(|it| !it.is_serving() && !goal.is_excluded(&it.identity));
+    if let Some(old) = down
+        .find(|it| it.identity.name == host.name)
+        .filter(|_| matches!(draft.kind, Kind::Replace))
+    {
+        let failure = Failure::refused(format!(
+            "cannot replace {}: the cluster lists member {:x} with this name at another address",
+            host.name, old.identity.id
+        ));
+        let remove = planner.remove_command(&old.identity);
+        return Err(failure
+            .remedy(advice!(
+                "if this host replaces that one, remove it with ",
+                remove,
+                ", then run this command again"
+            ))
+            .into());
+    }
+    // A replacement that has begun has passed this check, and has removed the old member since.
+    let own = host.evidence();
+    if goal.accepts_loss()
+        || goal.intent == Intent::Repair
+        || host.contents == Some(DataDirState::Fenced)
+        || own.as_ref().is_some_and(|own| Some(own.cluster) == cluster.id)
+    {
+        return Ok(());
+    }
+    let lists_any =
+        |urls: &[String]| cluster.members.iter().any(|it| share_url(&it.identity.peer_urls, urls));
+    // The cluster may be a successor on some of the same hosts.
+    let mut recorded = host.data.iter().flat_map(|data| &data.members);
+    if lists_any(&host.initial_peers) || recorded.any(|member| lists_any(&member.peer_urls)) {
+        return Ok(());
+    }
+    let contradiction = match own.filter(|own| own.revision > 1) {
+        Some(own) => format!("its data belongs to cluster {:x}", own.cluster),
+        None if host.initial_peers.is_empty() => return Ok(()),
+        None => {
+            format!("its --initial-cluster names other members ({})", host.initial_peers.join(","))
+        }
+    };
+    let failure = Failure::refused(format!(
+        "{} does not belong to cluster {:x}, which the endpoints reach: that cluster does not list it, and \
+         {contradiction}",
+        host.name,
+        cluster.id.unwrap_or_default()
+    ))
+    .remedy(
+        "give the endpoints of this member's cluster with --endpoints. If the host is meant to leave its \
+         cluster and join that one, add --accept-loss",
+    );
+    Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
+}

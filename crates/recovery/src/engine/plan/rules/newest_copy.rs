@@ -1,0 +1,340 @@
+//! The newest copy: no step sets aside a copy that is ahead of the cluster that remains, unless the user
+//! chose the source or accepted that loss. The archive is such a copy.
+
+use super::super::lead::Lead;
+use super::super::{Draft, Kind, Objection, Planner, Source, Step, Stop, member_source_label};
+use crate::advice::flags::flag;
+use crate::engine::goal::{Intent, Statement};
+use crate::engine::survey::{Answer, Question, SurveyedHost};
+use crate::etcd_calls::Responder;
+use crate::member::StateAfterUndo;
+use crate::plan::members::is_quorum;
+use crate::remedy::{Action, Host, recover_cluster};
+use rekindle_ops::arguments::ToArgs;
+use rekindle_ops::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
+
+pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    match &draft.kind {
+        Kind::Inspect => cluster_does_not_serve(planner, draft),
+        Kind::Start => started_history_is_the_only_one(planner, draft),
+        Kind::Restore(source) => {
+            no_source_may_be_newer(planner, source)?;
+            restored_history_is_the_real_one(planner, source)?;
+            if !goal.accepts_loss()
+                && goal.chosen_source().is_none()
+                && !survey.is_backup_chosen(goal)
+            {
+                no_server_is_left_out(planner, |_, revision| revision > draft.expected.revision)?;
+            }
+            planner.wal_loss(source).map_or(Ok(()), |objection| Err(objection.into()))
+        }
+        Kind::Repair | Kind::Replace | Kind::RollbackReplace => {
+            cluster_is_not_behind(planner, draft)
+        }
+        Kind::Rollback => restored_cluster_has_no_writes(planner),
+        // The hosts' own data was given up when the source was chosen.
+        Kind::Resume => Ok(()),
+    }
+}
+
+/// The data of an available cluster is the newest, unless the user says otherwise.
+fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    if goal.options.allow_healthy_cluster {
+        return Ok(());
+    }
+    let Some(revision) = survey.serving()? else { return Ok(()) };
+    if let Some(backup) = survey.backup().filter(|it| !goal.options.copy && it.revision > revision)
+    {
+        return Err(planner.outdated_cluster(revision, "the backup", backup.revision).into());
+    }
+    let failure =
+        Failure::refused(format!("the cluster is serving requests (revision {revision})"));
+    // Only a user who chose the source wants to replace a healthy cluster.
+    if planner.restores(draft) || goal.chosen_source().is_some() {
+        let failure = failure
+            .remedy("add --allow-healthy-cluster to replace its data anyway")
+            .or_again_with(["--allow-healthy-cluster"], "replace the cluster's data");
+        return Err(Objection::from(failure).unless(Statement::AllowHealthyCluster).into());
+    }
+    let remedy = if goal.all_members() {
+        remedy!["run ", Action::Doctor, " to see whether a problem remains. "]
+    } else {
+        remedy![
+            "run ",
+            Action::ReplaceOther.on(Host::OfMember),
+            " if only one member is lost. A replacement loses no data. "
+        ]
+    };
+    Err(Objection::advising(
+        failure,
+        remedy.then("To restore from a backup anyway, add --allow-healthy-cluster"),
+    )
+    .into())
+}
+
+/// Neither a host nor the archive may have writes that the members who stay lack.
+fn cluster_is_not_behind(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let is_rollback = matches!(draft.kind, Kind::RollbackReplace);
+    // Without a quorum, another rule objects.
+    if goal.accepts_loss() || survey.cluster.healthy().count() == 0 || is_rollback {
+        return Ok(());
+    }
+    let mut leads = Vec::new();
+    for at in draft.replaced() {
+        leads.extend(planner.lead_over_cluster(at)?.map(|lead| (&survey.hosts[at], lead)));
+    }
+    if let Some((host, lead)) =
+        leads.into_iter().max_by_key(|(host, _)| host.evidence().map(|it| it.revision))
+    {
+        return Err(is_ahead(planner, host, lead).into());
+    }
+    if goal.intent == Intent::Repair
+        || (goal.intent == Intent::Replace && draft.replaced().is_empty())
+    {
+        return Ok(());
+    }
+    let cluster = &survey.cluster;
+    // A removed member exits. One that keeps running has not heard of this cluster, which has only its ID.
+    no_server_is_left_out(planner, |server, revision| match cluster.id {
+        Some(id) if id == server.cluster => {
+            revision > 1 && cluster.members.iter().all(|it| it.identity.id != server.member)
+        }
+        _ => !cluster.is_restored && Some(revision) > cluster.revision,
+    })?;
+    let archived = match survey.backup() {
+        Some(backup) => backup.revision,
+        None => match planner.ask(Question::Archived)? {
+            Answer::Revision(revision) => *revision,
+            _ => 0,
+        },
+    };
+    match planner.cluster_revision_below(archived)? {
+        Some(revision) => Err(planner.outdated_cluster(revision, "the backup", archived).into()),
+        None => Ok(()),
+    }
+}
+
+/// A quorum of disks may have been emptied, and may have accepted more writes than the real cluster had.
+fn started_history_is_the_only_one(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let Some(Step::Release(hosts)) = draft.steps.first() else { return Ok(()) };
+    let with_state =
+        |wanted| hosts.iter().filter(move |(_, state)| *state == wanted).map(|(at, _)| *at);
+    let kept = with_state(StateAfterUndo::Started).filter_map(|at| survey.hosts[at].facts());
+    let Some(kept) = kept.max_by_key(|data| data.revision) else { return Ok(()) };
+    if goal.accepts_loss() || (goal.chosen_source().is_some() && !goal.all_members()) {
+        return Ok(());
+    }
+    if kept.voters.len() == 1
+        && with_state(StateAfterUndo::Started).all(|at| survey.hosts[at].is_left_out)
+    {
+        let failure = Failure::refused("acknowledged writes could be lost: an earlier recovery has left out the member that would be started, and kept other data")
+.remedy(advice!("name the hosts of all members, as in ", goal.with_named_hosts(), ". To start this member anyway, add --accept-loss"));
+        return Err(Objection::from(failure).unless(Statement::AcceptLoss).into());
+    }
+    let mut leads = with_state(StateAfterUndo::Stopped)
+        .filter_map(|at| Some((at, planner.lead_over_data(at, &kept)?)));
+    leads.next().map_or(Ok(()), |(at, lead)| Err(is_ahead(planner, &survey.hosts[at], lead).into()))
+}
+
+/// Of two histories with the same IDs, the one with the higher revision is the real one only if the other is
+/// that of a quorum, which was then emptied or set back.
+fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let Source::Host(at) = source else { return Ok(()) };
+    let Some(kept) = survey.hosts[*at]
+        .facts()
+        .filter(|_| goal.chosen_source().is_none() && !goal.accepts_loss())
+    else {
+        return Ok(());
+    };
+    let is_rival = |other: &usize| {
+        survey.hosts[*other].facts().is_some_and(|it| it.cluster == kept.cluster)
+            && planner.lead_over_data(*other, &kept).is_some()
+    };
+    let rivals: Vec<_> = (0..survey.hosts.len()).filter(is_rival).collect();
+    let Some(rival) =
+        rivals.iter().max_by_key(|it| survey.hosts[**it].facts().map(|data| data.revision))
+    else {
+        return Ok(());
+    };
+    let [mut own, mut other] = [at, rival].map(|at| &survey.hosts[*at]);
+    if kept.voters.len() == 1 && kept.has_started_empty() {
+        // A member that starts empty and alone needs no quorum to accept writes.
+        (own, other) = (other, own);
+    } else if other.facts().is_some_and(|data| {
+        is_quorum(
+            rivals
+                .iter()
+                .filter(|it| {
+                    survey.hosts[**it].facts().is_some_and(|own| data.voters.contains(&own.member))
+                })
+                .count(),
+            data.voters.len(),
+        )
+    }) {
+        return Ok(());
+    }
+    let choose = |host: &SurveyedHost| {
+        goal.stating(&Statement::From(host.name.clone()))
+            .same_command()
+            .purpose(Action::RecoverMember.purpose())
+    };
+    let failure = Failure::refused(format!(
+        "cannot tell which data is correct: {} and {} have committed different writes. One of them was started empty or from older data",
+        own.name, other.name
+    ));
+    let remedy = advice!(
+        "compare the two with `rekindle diff`. Then run ",
+        choose(own),
+        ", or ",
+        choose(other)
+    );
+    Err(failure.remedy(remedy).into())
+}
+
+fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection {
+    let source = member_source_label(&host.name);
+    let objection = match lead {
+        Lead::Revision { own, cluster } => planner.outdated_cluster(cluster, &source, own),
+        Lead::History => {
+            let failure = Failure::refused(format!(
+                "{source} has committed writes that the other members lack. They may have been started \
+                 empty or from older data"
+            ));
+            planner.keep_or_discard(failure, &source, Some(&host.name))
+        }
+    };
+    Objection { lead: Some(lead), ..objection }
+}
+
+/// A restore loses what only an unread source has, so the user must then choose the source exactly.
+fn no_source_may_be_newer(planner: Planner<'_>, source: &Source) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let mut reasons: Vec<_> = survey.unread.iter().map(|failure| failure.message.clone()).collect();
+
+    let command = goal.same_hosts().args(goal.options.policy_flags());
+    let command = command.args(goal.options.interrupted.id.iter().map(|id| flag("resume", id)));
+    let (is_chosen, command, statement) = match source {
+        Source::Host(at) => {
+            let best = &survey.hosts[*at];
+            reasons.extend(
+                survey
+                    .hosts
+                    .iter()
+                    .filter(|_| goal.all_members())
+                    .filter_map(|it| newer_corrupt_data(it, best)),
+            );
+            (
+                goal.chosen_source().is_some(),
+                command.arg(flag("from", &best.name)),
+                Some(Statement::From(best.name.clone())),
+            )
+        }
+        Source::Backup(backup) if backup.is_salvaged => (
+            goal.accepts_loss(),
+            goal.same_command().arg("--accept-loss"),
+            Some(Statement::AcceptLoss),
+        ),
+        Source::Backup(backup) => {
+            let sources = backup.restore.source.iter().map(|source| source.display());
+            let command = sources
+                .fold(command, ShellCommand::location)
+                .args(backup.restore.point.suggested_flags());
+            (goal.selects_point, command, None)
+        }
+    };
+    if reasons.is_empty() || is_chosen {
+        return Ok(());
+    }
+    let fix = survey.unread.iter().find_map(|failure| failure.remedy.clone());
+    let failure = Failure::refused(format!(
+        "acknowledged writes could be lost, because another source may be newer\n{}",
+        reasons.join("\n")
+    ))
+    .remedy(advice!(
+        fix.unwrap_or_else(|| "recover that data first".into()),
+        ". To restore without it, run ",
+        command.purpose("recover the cluster from the source in the plan")
+    ));
+    Err(Objection { statement, ..failure.into() }.into())
+}
+
+/// No endpoint may lead to a member that is on none of the hosts, and that `is_ahead`.
+fn no_server_is_left_out(
+    planner: Planner<'_>,
+    is_ahead: impl Fn(&Responder, i64) -> bool,
+) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let own: Vec<_> = survey.reports().filter_map(crate::member::HostReport::evidence).collect();
+    for server in &survey.cluster.responders {
+        let is_on_host =
+            own.iter().any(|it| (it.cluster, it.member) == (server.cluster, server.member));
+        let Some(revision) = server.revision.filter(|it| !is_on_host && is_ahead(server, *it))
+        else {
+            continue;
+        };
+        let failure = Failure::refused(format!(
+            "acknowledged writes could be lost: the member at {} has data up to revision {revision}, and is \
+             not part of the plan",
+            server.endpoint
+        ));
+        let remedy = match goal.intent {
+            Intent::Replace => recover_cluster(),
+            _ => advice!("name its host, as in ", goal.with_named_hosts()).into(),
+        };
+        let remedy =
+            remedy.then(". To continue without its data, stop that member, or add --accept-loss");
+        return Err(Objection::advising(failure, remedy).unless(Statement::AcceptLoss).into());
+    }
+    Ok(())
+}
+
+/// A sentence if the corrupt data of `host` is ahead of the data of `source`.
+fn newer_corrupt_data(host: &SurveyedHost, source: &SurveyedHost) -> Option<String> {
+    let (own, best) = host.data.as_ref().zip(source.data.as_ref())?;
+    (host.fault.is_some() && own.cluster == best.cluster && own.revision > best.replayed_revision())
+        .then(|| {
+            format!(
+                "the corrupt data of {} reaches revision {}, and a salvage of it may lose less",
+                host.name, own.revision
+            )
+        })
+}
+
+/// A rollback sets aside all writes since the recovery, even if the restored cluster is down now.
+fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    if !survey.is_activated() || goal.options.allow_healthy_cluster {
+        return Ok(());
+    }
+    let (state, flag, statement) = match survey.serving()? {
+        Some(revision) => (
+            format!("the cluster is serving requests (revision {revision})"),
+            "--allow-healthy-cluster",
+            Statement::AllowHealthyCluster,
+        ),
+        None if !goal.accepts_loss()
+            && survey.reports().flat_map(|it| &it.restored).any(|it| it.has_writes) =>
+        {
+            (
+                "the recovered cluster has accepted writes".to_owned(),
+                "--accept-loss",
+                Statement::AcceptLoss,
+            )
+        }
+        None => return Ok(()),
+    };
+    let failure = Failure::refused(format!(
+        "{state}: a rollback would remove all writes since the recovery from the cluster. The current \
+         data would be moved aside"
+    ))
+    .remedy(format!("add {flag} to roll back anyway"))
+    .or_again_with([flag], Action::RecoverRollback.purpose());
+    Err(Objection::from(failure).unless(statement).into())
+}

@@ -1,0 +1,214 @@
+//! No second cluster: before anything starts, every process that could found or continue another cluster
+//! is stopped, or is stated to be gone. While a quorum serves, this covers only the hosts that are started.
+
+use super::super::{Draft, Kind, Planner, Source, Step, Stop};
+use crate::engine::goal::Intent;
+use crate::engine::survey::{Question, SurveyedHost};
+use crate::member::{MemberDataReport, StateAfterUndo, VoterSets, VotersAt};
+use crate::plan::members::is_quorum;
+use crate::plan::recover::{Voter, startable_hosts};
+use rekindle_ops::error::Failure;
+use std::collections::BTreeSet;
+
+pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    // Each host refuses such a start itself, so that the others still return.
+    if goal.intent == Intent::Abandon {
+        return Ok(());
+    }
+    let unreached = survey.unreached(goal).len();
+    match &draft.kind {
+        // A restore would drop the member of such a host. A start needs a quorum without it.
+        Kind::Inspect | Kind::Start | Kind::Restore(_)
+            if unreached > 0 && (planner.restores(draft) || unreached >= survey.hosts.len()) =>
+        {
+            return Err(planner.unreached_objection().into());
+        }
+        Kind::Inspect
+            if goal.options.allow_healthy_cluster || survey.reports().any(|it| it.is_running) =>
+        {
+            let listed = survey.first_cluster.voters().map(|member| member.identity.clone());
+            no_quorum_is_left_out(planner, &[listed.collect()])?;
+        }
+        Kind::Restore(source) => {
+            no_quorum_is_left_out(planner, &planner.voter_sets(source))?;
+            no_member_is_left_out(planner)?;
+        }
+        Kind::Rollback if survey.restored_from().is_some() => {
+            // A host that was not asked may have moved the restored data into place.
+            let restored = Some(survey.restored_voters()).filter(|voters| !voters.is_empty());
+            no_quorum_is_left_out(
+                planner,
+                &[restored.unwrap_or_else(|| survey.roster(goal).voters)],
+            )?;
+        }
+        _ => {}
+    }
+    started_hosts(planner, draft).into_iter().try_for_each(|at| forces_no_new_cluster(planner, at))
+}
+
+/// The hosts that the draft starts, or stops and may start again, as members of several.
+fn started_hosts(planner: Planner<'_>, draft: &Draft) -> Vec<usize> {
+    let survey = planner.survey;
+    let was_one_of_several = |host: &SurveyedHost| {
+        let recorded = host.data.as_ref().map(|data| data.members.len() + data.learners.len());
+        recorded.or(host.evidence().map(|own| own.voters)).is_some_and(|members| members > 1)
+    };
+    let mut hosts = draft.replaced();
+    for step in &draft.steps {
+        match step {
+            Step::Fence => {
+                hosts.extend(survey.select(|host| host.is_running && was_one_of_several(host)));
+            }
+            Step::Activate(all) if survey.hosts.len() > 1 => hosts.extend(all),
+            Step::Release(all) => {
+                let starts = |(at, state): &&(usize, StateAfterUndo)| match state {
+                    StateAfterUndo::Started => true,
+                    StateAfterUndo::AsBefore => survey.hosts[*at].was_running == Some(true),
+                    StateAfterUndo::Stopped => false,
+                };
+                let started = all.iter().filter(starts).map(|(at, _)| *at);
+                hosts.extend(started.filter(|at| was_one_of_several(&survey.hosts[*at])));
+            }
+            Step::Start(at) => hosts.push(*at),
+            Step::Join { .. } | Step::PutBack(_) => hosts.push(0),
+            _ => {}
+        }
+    }
+    hosts
+}
+
+fn forces_no_new_cluster(planner: Planner<'_>, at: usize) -> Result<(), Stop> {
+    let host = &planner.survey.hosts[at];
+    if let Some(place) = &host.forces_new_cluster {
+        let message = format!(
+            "{}: etcd has --force-new-cluster in {place}, so it would drop all other members when it starts",
+            host.name
+        );
+        return Err(Failure::refused(message)
+            .remedy("remove that flag, and run this command again")
+            .into());
+    }
+    if host.relays {
+        return Ok(());
+    }
+    // A released host tells of the flag only by refusing a list of several members.
+    let initial_cluster =
+        format!("{},other=http://other.invalid:2380", planner.survey.initial_cluster());
+    match planner.answer(Question::Settings { hosts: vec![at], initial_cluster, joins: false })? {
+        Err(failure) if failure.message.contains("--force-new-cluster") => {
+            Err(failure.clone().into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The data of members that were stopped for inspection may list hosts that the survey did not know.
+fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let roster = survey.roster(goal).voters;
+    let absent = survey
+        .absent(&roster)
+        .into_iter()
+        .filter(|voter| goal.all_members() && !goal.is_excluded(voter));
+    let names: Vec<_> = absent.map(Voter::label).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let failure = Failure::refused(format!(
+        "the hosts of these members were not found: {}",
+        names.join(", ")
+    ));
+    Err(planner.without_hosts(failure, "add the hosts of these members", names).into())
+}
+
+/// In each possible set of voters, those on other hosts must be fewer than a quorum.
+fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    for voters in sets {
+        let mut absent = survey.absent(voters);
+        absent.retain(|voter| !goal.is_excluded(voter));
+        if !is_quorum(absent.len(), voters.len()) {
+            continue;
+        }
+        let mut names: Vec<_> = absent.iter().map(|voter| voter.label()).collect();
+        names.sort_unstable();
+        let mut failure = Failure::refused(format!(
+            "risk of two clusters: {} of {} voting members ({}) are not on the given hosts. If they are \
+             running or start again, they have a quorum and keep accepting writes",
+            absent.len(),
+            voters.len(),
+            names.join(", ")
+        ));
+        let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
+        if sets.iter().any(|other| ids(other) != ids(voters)) {
+            failure = failure.append(
+                "the member list is uncertain: the data directories and the backup indicate several \
+                 possible lists. The recovery must be safe for all of them",
+            );
+        }
+        if !goal.options.lost.excluded.is_empty()
+            && absent.iter().any(|voter| voter.name.is_empty())
+        {
+            failure = failure.append(
+                "the database does not have the names of these members, so --exclude-member needs \
+                 their peer URLs or IDs",
+            );
+        }
+        let mut objection = planner.without_hosts(failure, "add the hosts of these members", names);
+        let options = &goal.options;
+        let may_be_copy = !options.copy
+            && !goal.all_members()
+            && !options.data.unless_newer
+            && options.source.is_some();
+        if may_be_copy && goal.intent == Intent::Recover && absent.len() == voters.len() {
+            let copy = goal.same_source().arg("--copy").purpose("restore a copy of the cluster");
+            let or_copy = |advice: rekindle_os::advice::Advice| {
+                advice
+                    .then(". To restore a copy that runs beside them, add --copy")
+                    .describing([copy])
+            };
+            objection.failure.remedy = objection.failure.remedy.map(or_copy);
+        }
+        return Err(objection.into());
+    }
+    Ok(())
+}
+
+impl Planner<'_> {
+    /// Every set of voters that the hosts' data and the backup allow.
+    pub(in super::super) fn voter_sets(&self, source: &Source) -> Vec<Vec<Voter>> {
+        let survey = self.survey;
+        let startable = startable_hosts(&survey.host_facts());
+        let good = startable.iter().filter_map(|at| survey.hosts[*at].data.as_ref());
+        let last = good
+            .filter(|data| !data.members.is_empty())
+            .max_by_key(|it| (it.last_term, it.last_index));
+        // The best data directory overrules only what is not newer: its host may have been emptied, or down for a long time.
+        let overrules_until = last.filter(|data| data.alternatives.is_some()).map(|it| it.revision);
+        let backup = match source {
+            Source::Backup(backup) => Some(&**backup),
+            Source::Host(_) => survey.backup(),
+        };
+        let of_hosts = survey.reports().filter_map(|host| host.data.as_ref()).map(voters_of);
+        let of_backup = backup.into_iter().flat_map(|backup| backup.voters.iter().cloned());
+        let newer = of_hosts.chain(of_backup).filter(|at| Some(at.revision) > overrules_until);
+        let evidence: Vec<_> = last.map(voters_of).into_iter().chain(newer).collect();
+        // A database may lack a name that the running cluster has listed.
+        let named = |voter: &Voter| {
+            let mut listed = survey.first_cluster.voters().map(|member| &member.identity);
+            listed.find(|it| it.id == voter.id && voter.name.is_empty()).unwrap_or(voter).clone()
+        };
+        evidence
+            .iter()
+            .flat_map(|at| at.voters.sets())
+            .map(|it| it.iter().map(named).collect())
+            .collect()
+    }
+}
+
+fn voters_of(data: &MemberDataReport) -> VotersAt {
+    let alternatives = data.alternatives.clone().unwrap_or_default();
+    let voters = VoterSets { likely: data.members.clone(), alternatives, learners: Vec::new() };
+    VotersAt { revision: data.revision, voters }
+}

@@ -1,0 +1,96 @@
+//! A way out: from every interrupted state there is a plan, if the user's statements are true.
+//!
+//! Operations therefore never interleave, and a host that has died can be excluded at any time.
+
+use super::super::{Draft, Kind, Objection, Planner, Stop};
+use crate::advice::flags::flag;
+use crate::engine::goal::{Intent, Statement};
+use crate::engine::survey::SurveyedHost;
+use crate::member::REPLACE_FENCE_PREFIX;
+use crate::member::join::can_take_over;
+use crate::plan::auto_recovery;
+use crate::plan::members::is_quorum;
+use crate::plan::recover::Voter;
+use crate::remedy::{Action, do_not_intervene};
+use rekindle_ops::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+
+pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    if goal.intent == Intent::Abandon {
+        return Ok(());
+    }
+    named_hosts_answer(planner, draft)?;
+    let replaced = draft.replaced();
+    for (at, host) in survey.hosts.iter().enumerate() {
+        let Some(id) = &host.fenced_by else { continue };
+        // A replacement continues its own fence, and a rollback leaves other operations' hosts alone.
+        let is_continued =
+            replaced.contains(&at) && !matches!(draft.kind, Kind::Start) && can_take_over(id);
+        if !(is_continued || matches!(draft.kind, Kind::Rollback) && host.was_running.is_none()) {
+            return Err(foreign_fence(planner, host, id).into());
+        }
+    }
+    Ok(())
+}
+
+/// A host that the user named must answer, or be stated to be gone. A rollback must not keep the others
+/// fenced because of a minority.
+fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let mut named = survey.unreached(goal);
+    named.retain(|host| host.member.is_none());
+    let Some(first) = named.first() else { return Ok(()) };
+    if matches!(draft.kind, Kind::Rollback)
+        && !is_quorum(named.len(), named.len() + survey.hosts.len())
+    {
+        return Ok(());
+    }
+    let roster = survey.roster(goal).voters;
+    let absent = survey.absent(&roster).into_iter().filter(|voter| !goal.is_excluded(voter));
+    let names: Vec<_> = absent.map(Voter::label).collect();
+    let failure = first.failure.clone();
+    if names.is_empty() {
+        return Err(failure.into());
+    }
+    let without = goal.same_command().args(names.iter().map(|name| flag("exclude-member", name)));
+    let remedy = advice!(
+        failure.remedy.clone().unwrap_or_default(),
+        ". If the host is permanently switched off, run ",
+        without.purpose("recover without these members")
+    );
+    Err(Objection::from(failure.remedy(remedy)).unless(Statement::Exclude(names)).into())
+}
+
+/// The data that another operation has moved aside would count as lost.
+fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objection {
+    let failure = Failure::refused(format!(
+        "{} is fenced by another operation that has not finished ({id})",
+        host.name
+    ));
+    if id.starts_with(auto_recovery::FENCE_PREFIX) {
+        return Objection::advising(failure, do_not_intervene());
+    }
+    let mut hosts = planner.survey.hosts.iter();
+    let is_interleaved =
+        hosts.any(|it| it.is_held() || it.fenced_by.as_ref().is_some_and(|other| other != id));
+    let remedy = if id.starts_with(REPLACE_FENCE_PREFIX) {
+        advice!(
+            "finish the replacement first: run ",
+            host.host.suggest("replace", Action::Replace),
+            " on that member's host"
+        )
+    } else if is_interleaved {
+        // Neither recovery can be resumed while the other has a fence.
+        let rollback = planner.rollback_command(id);
+        advice!("roll that recovery back first: ", rollback)
+    } else {
+        let text = format!(
+            "run `rekindle recover` with `--resume {id}` to continue that recovery, or with `--resume {id} \
+             --rollback` to roll it back"
+        );
+        Advice::from(text).describing(planner.goal.resume_or_rollback(id))
+    };
+    failure.remedy(remedy).into()
+}

@@ -1,0 +1,250 @@
+//! Drafts the recovery of a cluster that has no quorum, or whose data the user wants to replace.
+
+use super::{Draft, Expected, Kind, Objection, Planner, Source, Step, Stop};
+use crate::advice::flags::flag;
+use crate::engine::backup::Backup;
+use crate::engine::goal::Statement;
+use crate::engine::survey::Question;
+use crate::member::StateAfterUndo;
+use crate::plan::recover::{NoSource, RecoverySource, choose_source, startable_hosts};
+use crate::remedy::{Action, input};
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::source::salvage_command;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::{ShellCommand, quote_for_display};
+
+const REMOVE_FROM: &str = "remove --from to use the source that loses the least data";
+
+impl Planner<'_> {
+    /// Stops etcd, so that the members' data can be compared.
+    pub(super) fn inspection(&self) -> Draft {
+        Draft { kind: Kind::Inspect, steps: vec![Step::Fence], expected: Expected::default() }
+    }
+
+    /// Whether the choice of the source depends on the data of members that are running.
+    pub(super) fn must_stop_to_inspect(&self) -> Result<bool, Stop> {
+        if !self.survey.reports().any(|report| report.is_running) {
+            return Ok(false);
+        }
+        // If the backup is chosen, the live data is read only to report what will be lost.
+        if self.survey.is_backup_chosen(self.goal) || self.goal.options.dry_run {
+            self.ask(Question::LiveData)?;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Uses the source that the user chose, or else the one that loses the least.
+    pub(super) fn start_or_restore(&self) -> Result<Draft, Stop> {
+        let survey = self.survey;
+        let salvaged = self.salvage_if_best()?;
+        if let (Err(failure), Some("backup")) = (&survey.backup, self.goal.chosen_source()) {
+            return Err(failure.clone().into());
+        }
+        let backup = salvaged.or(survey.backup());
+        let (source, revision) = match (self.choose(backup)?, backup) {
+            (RecoverySource::Restart, _) => return Ok(self.start()),
+            (RecoverySource::Host(at), _) => {
+                (Source::Host(at), survey.hosts[at].data.as_ref().map_or(1, |data| data.revision))
+            }
+            (RecoverySource::BackupFacts, Some(backup)) => {
+                (Source::Backup(Box::new(backup.clone())), backup.revision)
+            }
+            (RecoverySource::BackupFacts, None) => {
+                let remedy = advice!("give a backup: ", self.goal.with_backup());
+                return Err(Failure::usage("no backup was given to recover from")
+                    .remedy(remedy)
+                    .into());
+            }
+        };
+        let all = survey.select(|_| true);
+        let steps = vec![
+            Step::Fence,
+            Step::Stage,
+            Step::Activate(all.clone()),
+            Step::StartClients(all.clone()),
+        ];
+        let expected = Expected { serving: all, are_voters: true, revision, ..Expected::default() };
+        Ok(Draft { kind: Kind::Restore(source), steps, expected })
+    }
+
+    /// Starts only the members that share one history. Another member would add a conflicting history,
+    /// or would have forgotten writes that it acknowledged.
+    fn start(&self) -> Draft {
+        let Self { survey, goal } = *self;
+        let started = startable_hosts(&survey.host_facts());
+        let all = survey.select(|_| true);
+        let state = |at| {
+            if started.contains(&at) { StateAfterUndo::Started } else { StateAfterUndo::Stopped }
+        };
+        let mut steps = vec![
+            Step::Release(all.iter().map(|at| (*at, state(*at))).collect()),
+            Step::StartClients(started.clone()),
+        ];
+        let data = started.iter().filter_map(|at| survey.hosts[*at].data.as_ref());
+        let newest = data.clone().max_by_key(|data| (data.last_term, data.last_index));
+        let voters = newest.map_or(&[][..], |data| &data.members);
+        let mut serving = started.clone();
+        if goal.all_members() {
+            let members = voters.iter().chain(newest.iter().flat_map(|data| &data.learners));
+            let is_gone =
+                |it: &&_| goal.is_excluded(it) && !survey.hosts.iter().any(|host| host.has(it));
+            steps.extend(members.filter(is_gone).cloned().map(Step::Remove));
+            steps.extend(all.iter().filter(|at| !started.contains(at)).copied().map(Step::Replace));
+            serving = all;
+        } else {
+            // The others do not find a member at a new address, and reject one that they have removed.
+            serving.retain(|at| {
+                let host = &survey.hosts[*at];
+                !host.has_moved && (voters.is_empty() || voters.iter().any(|voter| host.has(voter)))
+            });
+        }
+        let is_certain =
+            newest.is_some_and(|it| it.changes == 0 && it.alternatives.as_deref() == Some(&[]));
+        let mut listed = survey.absent(voters);
+        listed.retain(|voter| is_certain && !goal.is_excluded(voter));
+        let expected = Expected {
+            cluster: newest.map(|data| data.cluster),
+            serving,
+            listed: listed.into_iter().cloned().collect(),
+            revision: data.map(|data| data.revision).max().unwrap_or(1),
+            ..Expected::default()
+        };
+        Draft { kind: Kind::Start, steps, expected }
+    }
+
+    fn choose(&self, backup: Option<&Backup>) -> Result<RecoverySource, Stop> {
+        let hosts = &self.survey.hosts;
+        let facts = self.survey.host_facts();
+        let name = match self.goal.chosen_source() {
+            None => {
+                return choose_source(&facts, backup.map(Backup::facts))
+                    .map_err(|it| self.no_source(it).into());
+            }
+            Some("backup") => return Ok(RecoverySource::BackupFacts),
+            Some("start") => {
+                return match choose_source(&facts, None) {
+                    Ok(RecoverySource::Restart) | Err(NoSource::AddressesChanged(_)) => {
+                        Ok(RecoverySource::Restart)
+                    }
+                    Err(several @ NoSource::SeveralClusters) => Err(self.no_source(several).into()),
+                    // The data of running members is known only after they are stopped.
+                    _ if hosts.iter().any(|host| host.is_running) => Ok(RecoverySource::Restart),
+                    _ => Err(Failure::refused(
+                        "cannot use --from start: the members with intact and current data do not \
+                         form a quorum",
+                    )
+                    .remedy(REMOVE_FROM)
+                    .into()),
+                };
+            }
+            Some(name) => name,
+        };
+        let Some(at) = hosts.iter().position(|host| host.name == name) else {
+            let message =
+                format!("invalid --from {name}: none of the hosts has a member with that name");
+            return Err(Failure::usage(message).into());
+        };
+        let host = &hosts[at];
+        if host.is_running || (host.data.is_some() && host.fault.is_none()) {
+            return Ok(RecoverySource::Host(at));
+        }
+        let why = host.fault.as_deref().unwrap_or("the member has no data");
+        let message =
+            format!("cannot use --from {name}, because the member's data is not intact: {why}");
+        Err(Failure::refused(message).remedy(REMOVE_FROM).into())
+    }
+
+    fn no_source(&self, reason: NoSource) -> Objection {
+        let Self { survey, goal } = *self;
+        let from = |source: &str| goal.same_source().arg(flag("from", source));
+        match reason {
+            NoSource::SeveralClusters => {
+                let found = survey.hosts.iter().filter_map(|host| {
+                    let data = host.facts()?;
+                    Some(format!(
+                        "{} has data of cluster {:x} up to revision {}",
+                        host.name, data.cluster, data.revision
+                    ))
+                });
+                let found = found.collect::<Vec<_>>().join(", ");
+                let choose = goal.same_source().input_flag("--from", input::MEMBER);
+                let remedy = advice!(
+                    "select the member with the correct data with --from NAME, or omit the hosts of \
+                     the other clusters"
+                );
+                Failure::refused(format!("the hosts have data from different clusters: {found}"))
+                    .remedy(remedy.describing([choose.purpose(Action::RecoverMember.purpose())]))
+                    .into()
+            }
+            NoSource::WalMayBeNewer(at) => {
+                let name = &survey.hosts[at].name;
+                let entries = survey.hosts[at].data.as_ref().map_or(0, |data| data.beyond);
+                let text = format!(
+                    "add `--from {}` to restore that member's data including its WAL, or `--from \
+                     backup` to restore the backup",
+                    quote_for_display(name)
+                );
+                let choices = [
+                    from(name).purpose(Action::RecoverMember.purpose()),
+                    from("backup").purpose("recover the cluster from the backup"),
+                ];
+                Failure::refused(format!(
+                    "cannot determine the newest source: the backup is newer than the database of \
+                     {name}, but that member's write-ahead log (WAL) has {entries} more entries, \
+                     which may be newer than the backup"
+                ))
+                .remedy(Advice::from(text).describing(choices))
+                .into()
+            }
+            NoSource::AddressesChanged(at) => {
+                let moved: Vec<_> =
+                    survey.reports().filter(|it| it.has_moved).map(|it| &*it.name).collect();
+                let name = &survey.hosts[at].name;
+                let failure = Failure::refused(format!(
+                    "the peer URLs of {} differ from those in the members' data, so the members \
+                     would not find each other",
+                    moved.join(", ")
+                ))
+                .remedy(advice!(
+                    "restore the newest data at the new addresses with ",
+                    from(name).purpose(Action::RecoverMember.purpose()),
+                    ". If the old addresses still reach these hosts, run ",
+                    from("start").purpose("start the members with their data")
+                ));
+                Objection::from(failure).unless(Statement::From(name.clone()))
+            }
+            NoSource::NoData if !survey.unreached(goal).is_empty() => self.unreached_objection(),
+            NoSource::NoData => Failure::refused(
+                "nothing to recover from: no host has intact data, and no backup was given",
+            )
+            .of_kind(FailureKind::NothingToRecover)
+            .remedy(self.no_data_remedy())
+            .into(),
+        }
+    }
+
+    fn no_data_remedy(&self) -> Advice {
+        let remedy = advice!("give an archive or a snapshot file: ", self.goal.with_backup());
+        let with_fault =
+            |kind| self.survey.hosts.iter().find(|host| host.fault_kind() == Some(kind));
+        if let Some(host) = with_fault(FailureKind::CorruptWal) {
+            let doctor =
+                ShellCommand::rekindle("doctor").flag("--data-dir", host.data_dir.display());
+            return advice!(
+                remedy,
+                format!(". Only the WAL of {} may be corrupt: ", host.name),
+                host.host.locate(doctor.purpose(Action::Doctor.purpose())),
+                " on its host shows what is damaged"
+            );
+        }
+        let Some(host) = with_fault(FailureKind::CorruptDatabase) else { return remedy };
+        advice!(
+            remedy,
+            ". Without a backup, run ",
+            host.host.locate(salvage_command(&host.data_dir).purpose(Action::Salvage.purpose())),
+            format!(" on the host of {}, and recover from that file", host.name)
+        )
+    }
+}

@@ -1,0 +1,496 @@
+//! Describes a plan for people.
+
+use super::{Draft, Kind, Planner, Source, Step};
+use crate::engine::backup::Backup;
+use crate::engine::survey::{Answer, Question, SurveyedHost};
+use crate::member::{HostReport, NewerKeyCounts, Obstacle, StateAfterUndo};
+use crate::plan::recover::{Voter, is_older_than_backup};
+use rekindle_ops::text::group_digits;
+use rekindle_os::text::escape_controls;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+/// Maximum number of Kubernetes kinds to list.
+const KINDS_SHOWN: usize = 6;
+const IF_REJECTED: &str = ", and will be replaced only if etcd exits";
+const OWN_WRITES: &str = "Writes that only this member has will remain in its old data directory";
+
+/// The source label of a member's data. Hosts store it, so it must not change.
+pub(crate) fn member_source_label(name: &str) -> String {
+    format!("the data of {name}")
+}
+
+impl Planner<'_> {
+    pub(super) fn text(&self, draft: &Draft) -> String {
+        let id = &self.goal.id;
+        match &draft.kind {
+            Kind::Inspect => String::new(),
+            Kind::Start => self.hosts_text(None) + &self.start_text(draft),
+            Kind::Restore(source) => self.restore_text(source),
+            Kind::Resume => {
+                let steps = draft.steps.iter().filter(|step| step.is_for_one_member());
+                let state = if self.survey.reports().all(|it| it.is_activated) {
+                    "every host"
+                } else {
+                    "some hosts"
+                };
+                format!(
+                    "Will resume {id}: the restored data is already in place on {state}. etcd will be \
+                     started on the hosts where it is not running.\n"
+                ) + &steps
+                    .map(|step| format!("  then: {}\n", self.describe(step)))
+                    .collect::<String>()
+                    + &self.warnings_text()
+            }
+            Kind::Repair => self.repair_text(draft) + &self.warnings_text(),
+            Kind::Replace => self.replace_text(draft),
+            Kind::Rollback => self.rollback_text(),
+            Kind::RollbackReplace => {
+                let host = &self.survey.hosts[0];
+                format!(
+                    "Will move {} back into place and restart {} with that data.\n",
+                    host.set_aside.display(),
+                    host.name
+                )
+            }
+        }
+    }
+
+    pub(super) fn describe(&self, step: &Step) -> String {
+        let hosts = &self.survey.hosts;
+        let name = |at: &usize| escape_controls(&hosts[*at].name).into_owned();
+        let names = |at: &[usize]| at.iter().map(name).collect::<Vec<_>>().join(", ");
+        let label = |member: &Voter| escape_controls(&member.label()).into_owned();
+        match step {
+            Step::Fence => "stop etcd on every host, and move its data aside".to_owned(),
+            Step::Stage => "restore the data on every host".to_owned(),
+            Step::Activate(at) => format!("start {} with the restored data", names(at)),
+            Step::Release(released) => {
+                let states =
+                    released.iter().map(|(at, state)| format!("{} {}", name(at), state.as_str()));
+                format!(
+                    "leave the members with their own data: {}",
+                    states.collect::<Vec<_>>().join(", ")
+                )
+            }
+            Step::StartClients(_) => {
+                "start the components that were stopped together with etcd".to_owned()
+            }
+            Step::Start(at) => format!("start {} with its data", name(at)),
+            Step::UpdatePeerUrls(at) => format!("update the peer URLs of {}", name(at)),
+            Step::Remove(member) if member.name.is_empty() => {
+                format!("remove member {:x} from the cluster", member.id)
+            }
+            Step::Remove(member) => {
+                format!("remove member {:x} ({}) from the cluster", member.id, label(member))
+            }
+            Step::Promote(_) => {
+                "wait for the learner to catch up, then promote it to a voting member".to_owned()
+            }
+            Step::Replace(at) => format!("replace member {}", name(at)),
+            Step::SetAside => format!(
+                "stop etcd ({}) and move its data to {}",
+                hosts[0].stops,
+                hosts[0].set_aside.display()
+            ),
+            Step::AddLearner => format!("add {} as a learner", hosts[0].peer_urls.join(",")),
+            Step::Join { has_data: false, .. } => format!(
+                "start etcd with an empty data directory ({}) and --initial-cluster-state=existing",
+                hosts[0].starts
+            ),
+            Step::Join { has_data: true, .. } | Step::PutBack(_) => {
+                format!("restart etcd ({})", hosts[0].starts)
+            }
+        }
+    }
+
+    /// What the survey could not find out, and what the user may not expect.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let Self { survey, goal } = *self;
+        let mut warnings: Vec<_> =
+            survey.unreached(goal).iter().map(|host| host.describe()).collect();
+        warnings.extend(survey.learners.iter().filter(|it| !goal.is_excluded(it)).map(|learner| {
+            format!(
+                "{} is a learner. It will become a voting member if any member is restored or replaced",
+                escape_controls(&learner.label())
+            )
+        }));
+        warnings.extend(survey.reports().filter(|it| it.has_moved && goal.all_members()).map(
+            |it| {
+                format!(
+                    "{} has a new address, which will become its peer URL",
+                    escape_controls(&it.name)
+                )
+            },
+        ));
+        warnings.extend(survey.unread.iter().map(|failure| failure.message.clone()));
+        if survey.backup().is_some_and(|backup| backup.compact_revision.is_some()) {
+            let old = self.cannot_compact();
+            warnings.extend(
+                old.map(|why| format!("{why}. All history since the base backup will be restored")),
+            );
+        }
+        warnings.extend(self.salvage_warnings());
+        warnings
+    }
+
+    fn warnings_text(&self) -> String {
+        self.warnings().iter().map(|warning| format!("  warning: {warning}\n")).collect()
+    }
+
+    /// The lines that will change in the settings of the host at position `number` of `question`.
+    fn changed_lines(&self, question: &Question, number: usize, indent: &str) -> String {
+        let Some(Ok(Answer::Lines(lines))) = self.survey.answer(question) else {
+            return String::new();
+        };
+        lines.get(number).into_iter().flatten().map(|line| format!("{indent}{line}\n")).collect()
+    }
+
+    /// The state of each host and of the backup.
+    fn hosts_text(&self, salvaged: Option<&Backup>) -> String {
+        let Self { survey, goal } = *self;
+        let mut text = format!("Recovery plan ({}):\n", goal.id);
+        for host in &survey.hosts {
+            let _ = writeln!(text, "  {}: {}", format_host(host), format_host_state(host));
+        }
+        let running: Vec<_> =
+            survey.reports().filter(|it| it.is_running).map(|it| &*it.name).collect();
+        if goal.options.dry_run && !running.is_empty() {
+            let _ = writeln!(
+                text,
+                "  etcd is running on {}. It will be stopped first, and its data inspected again",
+                running.join(", ")
+            );
+        }
+        if let Some(Backup { name, revision, time, .. }) =
+            survey.backup().filter(|_| salvaged.is_none())
+        {
+            let age = time
+                .map(|time| format!(", {} ago", format_age(survey.time.0.saturating_sub(time.0))));
+            let _ =
+                writeln!(text, "  backup ({name}): revision {revision}{}", age.unwrap_or_default());
+        }
+        for (flag, values) in differing_flags(&survey.hosts) {
+            let _ = writeln!(text, "  warning: --{flag} differs between the hosts: {values}");
+        }
+        text.extend(survey.reports().flat_map(|it| &it.obstacles).map(Obstacle::warning));
+        text + &self.warnings_text()
+    }
+
+    /// Whether a draft that restores nothing sets intact data aside.
+    fn may_lose(&self, draft: &Draft) -> bool {
+        let has_writes = |at: &usize| {
+            self.survey.hosts[*at].facts().is_some_and(|it| it.is_intact && it.revision > 1)
+        };
+        self.goal.accepts_loss() || draft.replaced().iter().any(has_writes)
+    }
+
+    fn start_text(&self, draft: &Draft) -> String {
+        let mut text =
+            "The members with intact data form a quorum and will be started. No restore is needed"
+                .to_owned();
+        text += if self.may_lose(draft) { ".\n" } else { ", and no data will be lost.\n" };
+        for step in &draft.steps {
+            if let Step::Remove(_) = step {
+                let _ = writeln!(text, "  then: {}", self.describe(step));
+            }
+            let Step::Release(hosts) = step else { continue };
+            for (at, _) in hosts.iter().filter(|(_, state)| *state == StateAfterUndo::Stopped) {
+                let HostReport { name, data, fault, .. } = &self.survey.hosts[*at].report;
+                if data.is_some() && fault.is_none() {
+                    let _ = writeln!(
+                        text,
+                        "  {name} will not be started: its data has a different history, because it was \
+                         started empty or from older data. {OWN_WRITES}"
+                    );
+                }
+                let _ = if self.goal.all_members() {
+                    writeln!(
+                        text,
+                        "  {name} will then be replaced, and copy the data from the others"
+                    )
+                } else {
+                    writeln!(text, "  afterwards, run `rekindle replace` on the host of {name}")
+                };
+            }
+        }
+        text
+    }
+
+    fn restore_text(&self, source: &Source) -> String {
+        let Self { survey, goal } = *self;
+        let wal = self.unapplied_wal(source).map(|wal| wal.text()).unwrap_or_default();
+        let mut text = match source {
+            Source::Host(at) => self.hosts_text(None) + &self.host_loss(*at, &wal),
+            Source::Backup(backup) if backup.is_salvaged => format!(
+                "{}All members will be restored from {}.\n  the report above lists what is lost or uncertain\n",
+                self.hosts_text(Some(backup)),
+                backup.name
+            ),
+            Source::Backup(backup) => format!(
+                "{}All members will be restored from the backup.\n{wal}{}",
+                self.hosts_text(None),
+                self.backup_loss(backup)
+            ),
+        };
+        if goal.options.bump_revision.is_none() {
+            text += "  only the revision of Kubernetes data is bumped. With other data, \
+                     clients that watch keys (such as APISIX or Patroni) can miss changes. Restart \
+                     them afterwards, or add --bump-revision 1000000000 --mark-compacted\n";
+        }
+        let sets = self.voter_sets(source);
+        let omitted: BTreeSet<_> =
+            sets.iter().flat_map(|it| survey.absent(it)).map(Voter::label).collect();
+        if !omitted.is_empty() {
+            let _ = writeln!(
+                text,
+                "  excluded members: {}. Their data was not inspected, and etcd must never start \
+                 with that data again",
+                Vec::from_iter(omitted).join(", ")
+            );
+        }
+        for (at, host) in survey.hosts.iter().enumerate() {
+            let _ = writeln!(
+                text,
+                "  {}: will stop etcd ({}), move the data directory aside, restore, and start etcd ({})",
+                host.name, host.stops, host.starts
+            );
+            text += &self.changed_lines(&self.restored_settings(), at, "    ");
+        }
+        text
+    }
+
+    fn host_loss(&self, at: usize, wal: &str) -> String {
+        let host = &self.survey.hosts[at];
+        let mut text = format!(
+            "All members will be restored from {}.\n{wal}  any writes that the cluster committed but this \
+             member did not receive will be lost\n",
+            member_source_label(&host.name)
+        );
+        if let Some((backup, own)) = self.survey.backup().zip(host.data.as_ref()) {
+            let lost = own.replayed_revision() - backup.revision;
+            let _ = writeln!(
+                text,
+                "  restoring the backup instead would lose {lost} more revisions{}",
+                format_newer_keys(host)
+            );
+        }
+        text
+    }
+
+    /// Describes the known data loss of restoring the backup.
+    fn backup_loss(&self, backup: &Backup) -> String {
+        let survey = self.survey;
+        let is_running = survey.reports().any(|it| it.is_running);
+        let revisions = survey.hosts.iter().filter_map(|host| Some((host, host.facts()?.revision)));
+        let newest = revisions.max_by_key(|(_, revision)| *revision);
+        if self.goal.options.copy {
+            let own =
+                "  none of the hosts' own data is kept in the cluster. It will be moved aside\n";
+            return format!(
+                "{}  the restored cluster is a copy. The original cluster will not be changed\n",
+                if is_running || newest.is_some() { own } else { "" }
+            );
+        }
+        let mut text = match newest {
+            _ if is_older_than_backup(&survey.host_facts(), Some(backup.facts())) => {
+                "  the hosts' data is older than the backup, so they were started empty or restored \
+                 from older data. Their data will be moved aside\n"
+                    .to_owned()
+            }
+            None if is_running => "  any writes after this backup will be lost. etcd is running, and its \
+                 data will be moved aside without inspection\n"
+                .to_owned(),
+            None => "  any writes after this backup will be lost. Their number is unknown, because no \
+                 member has data left\n"
+                .to_owned(),
+            Some((host, revision)) if revision > backup.revision => {
+                let lost = revision - backup.revision;
+                format!("  {lost} revisions on {} will be lost{}\n", host.name, format_newer_keys(host))
+            }
+            Some(_) => String::new(),
+        };
+        text.extend(backup.later_changes.iter().map(|line| format!("  {line}\n")));
+        text
+    }
+
+    fn repair_text(&self, draft: &Draft) -> String {
+        let survey = self.survey;
+        let loss = if self.may_lose(draft) { "" } else { ", and no data will be lost" };
+        let mut text = format!(
+            "Recovery plan:\nThe cluster is serving requests (revision {}). No restore is needed{loss}.\n",
+            survey.cluster.revision.unwrap_or_default()
+        );
+        for step in &draft.steps {
+            let (at, action) = match step {
+                Step::Start(at) if survey.hosts[*at].is_running => (at, format!("is running with intact data{IF_REJECTED}")),
+                Step::Start(at) => (at, format!("will be started with its data{IF_REJECTED}")),
+                Step::Replace(at) if survey.member_of(*at).is_some_and(|it| it.is_named_corrupt) => {
+                    (at, "will be replaced, because etcd's CORRUPT alarm names it".to_owned())
+                }
+                Step::Replace(at) => (at, survey.hosts[*at].fault.as_ref().map_or_else(
+                    || format!("will be replaced, because its data does not belong to the cluster. {OWN_WRITES}"),
+                    |fault| format!("will be replaced ({fault})"),
+                )),
+                Step::Remove(member) if !survey.hosts.iter().any(|host| host.has(member)) => {
+                    let _ = writeln!(
+                        text,
+                        "  {}: will be removed from the cluster. Afterwards, remove its host from each configuration",
+                        escape_controls(&member.label())
+                    );
+                    continue;
+                }
+                _ => continue,
+            };
+            let _ = writeln!(text, "  {}: {action}", format_host(&survey.hosts[*at]));
+            text += &self.changed_lines(&self.joining_settings(*at, true), 0, "    ");
+        }
+        text
+    }
+
+    fn replace_text(&self, draft: &Draft) -> String {
+        let host = &self.survey.hosts[0];
+        let steps: Vec<_> = draft.steps.iter().filter(|step| step.is_for_one_member()).collect();
+        if steps.is_empty() {
+            return "The member is healthy. Components that were stopped together with etcd will be started again.\n".to_owned();
+        }
+        let mut text = format!(
+            "Will replace member {} ({}) in these steps:\n",
+            host.name,
+            host.data_dir.display()
+        );
+        for (number, step) in steps.into_iter().enumerate() {
+            let _ = writeln!(text, "  {}. {}", number + 1, self.describe(step));
+            if let Step::Join { has_data, .. } = step {
+                text += &self.changed_lines(&self.joining_settings(0, !has_data), 0, "       ");
+            }
+        }
+        if host.evidence().is_some_and(|own| own.revision > 1) {
+            let _ = writeln!(text, "  {OWN_WRITES}");
+        }
+        text.extend(host.obstacles.iter().map(Obstacle::warning));
+        text
+    }
+
+    fn rollback_text(&self) -> String {
+        let mut text = format!("Rollback plan ({}):\n", self.goal.id);
+        for host in &self.survey.hosts {
+            let first = if host.is_activated {
+                "will stop etcd and move the restored data aside, then "
+            } else {
+                ""
+            };
+            let action = match host.was_running {
+                _ if self.stays_stopped(host) => {
+                    "has no old data. etcd will be stopped, and must not start \
+                     again with its data. Replace the member afterwards"
+                        .to_owned()
+                }
+                None => "nothing to roll back on this host".to_owned(),
+                Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
+                    "{first}will move the old data back. etcd will stay stopped, because that data is a cluster of its own"
+                ),
+                Some(true) => format!(
+                    "{first}will move the old data back and start etcd with its earlier settings"
+                ),
+                Some(false) => format!(
+                    "{first}will move the old data back. etcd was not running before, and will stay stopped"
+                ),
+            };
+            let _ = writeln!(text, "  {} ({}): {action}", host.name, host.data_dir.display());
+        }
+        text.extend(
+            self.survey
+                .unreached(self.goal)
+                .iter()
+                .map(|host| format!("  warning: {}\n", host.describe())),
+        );
+        text
+    }
+}
+
+fn format_host(host: &SurveyedHost) -> String {
+    format!("{} ({}, {})", escape_controls(&host.name), host.host.name(), host.data_dir.display())
+}
+
+/// Summarises the key changes that a host's data has and the backup lacks.
+fn format_newer_keys(report: &HostReport) -> String {
+    let newer = report.data.as_ref().and_then(|data| data.newer.as_ref());
+    let Some(NewerKeyCounts { created, deleted, written, kinds }) = newer else {
+        return String::new();
+    };
+    let counts = [(created, "created"), (deleted, "deleted"), (written, "modified")];
+    let counts = counts.into_iter().filter(|(count, _)| **count > 0);
+    let counts: Vec<_> =
+        counts.map(|(count, word)| format!("{} {word}", group_digits(*count))).collect();
+    let kinds = top_kinds(kinds);
+    match (counts.is_empty(), kinds.is_empty()) {
+        (true, _) => String::new(),
+        (false, true) => format!(" (keys: {})", counts.join(", ")),
+        (false, false) => {
+            format!(
+                " (keys: {}; Kubernetes objects created or deleted: {kinds})",
+                counts.join(", ")
+            )
+        }
+    }
+}
+
+/// Lists the kinds that have the most objects.
+fn top_kinds(kinds: &BTreeMap<String, u64>) -> String {
+    let mut most: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
+    most.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+    let shown = most
+        .iter()
+        .take(KINDS_SHOWN)
+        .map(|(kind, count)| format!("{} {kind}", group_digits(**count)));
+    let mut shown = shown.collect::<Vec<_>>().join(", ");
+    if most.len() > KINDS_SHOWN {
+        let _ = write!(shown, " and {} more kinds", most.len() - KINDS_SHOWN);
+    }
+    shown
+}
+
+fn format_age(milliseconds: i64) -> String {
+    let seconds = milliseconds / 1000;
+    match seconds {
+        ..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86400),
+    }
+}
+
+/// The flags that differ between hosts, each with the value on every host.
+fn differing_flags(reports: &[SurveyedHost]) -> Vec<(&str, String)> {
+    let known: Vec<_> =
+        reports.iter().filter_map(|it| Some((it.flags.as_ref()?, &it.name))).collect();
+    let flags: BTreeSet<_> = known.iter().flat_map(|(flags, _)| flags.keys()).collect();
+    let mut found = Vec::new();
+    for flag in flags {
+        let values: Vec<_> = known.iter().map(|(flags, name)| (flags.get(flag), *name)).collect();
+        let differ = values.iter().any(|(value, _)| *value != values[0].0);
+        let by_host = values.iter().map(|(value, name)| {
+            format!("{name} {}", value.map_or("etcd's default", String::as_str))
+        });
+        if differ {
+            found.push((&**flag, by_host.collect::<Vec<_>>().join(", ")));
+        }
+    }
+    found
+}
+
+fn format_host_state(report: &HostReport) -> String {
+    let fault = report.fault.clone().unwrap_or_default();
+    match &report.data {
+        Some(data) if report.fault.is_none() => {
+            let facts = data.to_facts();
+            format!(
+                "intact data of cluster {:x} up to revision {}, WAL up to index {}",
+                facts.cluster, facts.revision, facts.last_entry.1
+            )
+        }
+        Some(data) => format!("data up to revision {}, but {fault}", data.revision),
+        None => fault,
+    }
+}

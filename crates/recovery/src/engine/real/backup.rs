@@ -1,0 +1,246 @@
+//! Opens the backup that a cluster can be recovered from.
+
+use crate::engine::RecoverOptions;
+use crate::engine::backup::{Backup, SourceDataDir};
+use crate::etcd_calls::ClusterView;
+use crate::member::restore_source::{exact_point, storage_for_restore};
+use crate::member::{ReplayReport, VotersAt, evidence};
+use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, MemberEvidence, Selector};
+use rekindle_etcd::{ClusterId, Revision};
+use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::PointOptions;
+use rekindle_ops::restore::{KeepHistory, Original, RestoreOptions, later_changes};
+use rekindle_ops::source::point::{parse_source, selector_from_options};
+use rekindle_ops::source::{
+    ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
+};
+use rekindle_ops::time::{format_time, now};
+use rekindle_os::exec::find_in_path;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
+use tempfile::TempPath;
+
+/// Whether the options select a restore point other than the latest.
+pub(super) fn selects_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
+    if options.source.is_none() && options.store.storage_provider.is_none() {
+        return Ok(false);
+    }
+    let point = selector_from_options(&options.point, now())?;
+    let location = options.store.source_path(options.source.as_deref())?.display().to_string();
+    let named =
+        || Ok::<_, Failure>(parse_source(context, &location, &options.store)?.map(|it| it.1));
+    let point = point.map_or_else(named, |point| Ok(Some(point)))?;
+    Ok(point.is_some_and(|point| point != Selector::default()))
+}
+
+/// Whether the user named a restore point, which may be the latest.
+pub(super) fn names_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
+    let source = options.source.as_ref().filter(|source| !source.exists());
+    let names_latest = source.is_some_and(|source| source.to_string_lossy().ends_with("@latest"));
+    Ok(names_latest || options.point.moment.latest || selects_point(context, options)?)
+}
+
+/// The options that restore the same point of the archive at `location` on every host.
+fn archive_restore_options(
+    options: &RecoverOptions,
+    location: &str,
+    base: &ArchivePoint,
+) -> RestoreOptions {
+    let (source, point) = match &base.pinned_spec {
+        Some(spec) => (format!("{location}@{spec}"), PointOptions::default()),
+        None => (
+            location.to_owned(),
+            exact_point(base.revision().get(), base.entry.header.facts.timeline),
+        ),
+    };
+    RestoreOptions {
+        source: Some(source.into()),
+        point,
+        accept_auth_from: options.accept_auth_from,
+        skip_hash_check: options.data.skip_hash_check,
+        store: storage_for_restore(&options.store),
+        keys: options.keys.clone(),
+        ..RestoreOptions::default()
+    }
+}
+
+impl Backup {
+    /// Opens the backup at `path`.
+    pub(crate) fn open(
+        context: &Context,
+        options: &RecoverOptions,
+        path: PathBuf,
+    ) -> Result<Self, Failure> {
+        let mut backup = Self::open_path(context, options, path)?;
+        backup.is_explicit &= !options.data.unless_newer;
+        if let Some(label) = &options.interrupted.source_label {
+            backup.name.clone_from(label);
+        }
+        Ok(backup)
+    }
+
+    fn open_path(
+        context: &Context,
+        options: &RecoverOptions,
+        path: PathBuf,
+    ) -> Result<Self, Failure> {
+        let access = SourceOptions {
+            store: &options.store,
+            spool: options.spool.directory(),
+            keys: &options.keys,
+            point: Some(&options.point),
+            auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
+        };
+        let wal = options.data.source_wal_dir.clone();
+        let source = Source::open_any(context, &path, wal.as_deref(), &access)?;
+        if !options.data.skip_hash_check {
+            source.require_hash()?;
+        }
+        let facts = source.backend()?.facts().map_err(Failure::from)?;
+        let original = options.copy.then(|| Original::of(&source)).transpose()?;
+        let voters = if options.copy { Vec::new() } else { VotersAt::from_source(&source)? };
+        if let Some(warning) = rekindle_ops::at_rest::restore_warning(context, &source) {
+            context.warn(warning);
+        }
+        let name = path.display().to_string();
+        if let SourceKind::Base(base) = &source.kind {
+            let location = name.rsplit_once('@').map_or(&*name, |it| it.0);
+            let (revision, time) = (base.revision().get(), base.time());
+            return Ok(Self {
+                name: format!("{location}@{revision} of {}", format_time(time)),
+                revision,
+                cluster: Some(base.entry.cluster().0),
+                highest_revision: base.archive.highest_revision()?.get(),
+                is_explicit: names_point(context, options)?,
+                is_salvaged: false,
+                time: Some(time),
+                later_changes: later_changes::describe(context, base),
+                compact_revision: KeepHistory::AsInCluster
+                    .compact_revision(&source, &facts)?
+                    .map(Revision::get),
+                restore: archive_restore_options(options, location, base),
+                voters,
+                original,
+                file: None,
+                directory: None,
+                _open_file: None,
+            });
+        }
+        let revision = facts.revision().get();
+        let skip_hash_check = !matches!(source.kind, SourceKind::Snapshot(_));
+        let restore = RestoreOptions { skip_hash_check, ..RestoreOptions::default() };
+        let SourceKind::DataDir(log) = &source.kind else {
+            let opened = source.file().map(File::try_clone).transpose();
+            let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
+            // With this flag, the user wants the snapshot instead of the data of the cluster.
+            let is_explicit = options.allow_healthy_cluster;
+            let backup =
+                Self { is_explicit, restore, voters, original, ..Self::new(name, revision) };
+            // The open file is a plain snapshot, however the source was packed.
+            return Ok(opened.into_iter().fold(backup, Self::with_file));
+        };
+        if log.segments == 0 {
+            let message =
+                format!("no WAL found for {name}: writes that are only in the WAL would be lost");
+            return Err(Failure::refused(message).remedy(
+                "add --source-wal-dir DIR. If the WAL is lost, restore only the database: \
+                 DIR/member/snap/db --skip-hash-check",
+            ));
+        }
+        let applied = facts.consistent_index.unwrap_or_default();
+        let file = Some(find_database(&path)?);
+        let replay = ReplayReport::of(&source)?;
+        let revision = replay.as_ref().map_or(revision, |replay| replay.revision);
+        let unapplied_entries = log.state.beyond(applied);
+        let wal_loss = log.loss(applied);
+        let evidence = evidence::of_data_dir(&path, wal.as_deref()).unwrap_or_default();
+        let etcd = find_in_path("etcd".as_ref());
+        let directory =
+            Some(SourceDataDir { path, wal, unapplied_entries, replay, wal_loss, evidence, etcd });
+        // Giving a data directory always means that exactly this data should be restored.
+        Ok(Self {
+            is_explicit: true,
+            restore,
+            voters,
+            original,
+            file,
+            directory,
+            ..Self::new(name, revision)
+        })
+    }
+
+    /// A backup that is the file at `path`. The file stays readable after it is removed.
+    pub(super) fn from_file(name: String, path: &Path) -> Result<Self, Failure> {
+        let file = File::open(path).map_err(|error| Failure::io("opening", path, &error))?;
+        Ok(Self::new(name, 0).with_file(file))
+    }
+
+    fn with_file(self, file: File) -> Self {
+        let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        Self { file: Some(path), _open_file: Some(Arc::new(file)), ..self }
+    }
+
+    /// Completes a backup that a salvage has written to `path`.
+    pub(super) fn salvaged(self, path: &Path) -> Result<Self, Failure> {
+        let source = Source::open(path, None)?;
+        let revision = source.backend()?.facts()?.revision().get();
+        let voters = VotersAt::from_source(&source)?;
+        Ok(Self {
+            revision,
+            highest_revision: revision,
+            is_explicit: true,
+            is_salvaged: true,
+            voters,
+            ..self
+        })
+    }
+}
+
+/// A private file with an unpredictable name, because its directory may be shared.
+pub(super) fn temporary_file(options: &RecoverOptions) -> Result<TempPath, Failure> {
+    let directory = options.spool.directory().map_or_else(std::env::temp_dir, Path::to_owned);
+    let file = tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&directory);
+    let file = file.map_err(|error| Failure::io("creating a file in", &directory, &error))?;
+    Ok(file.into_temp_path())
+}
+
+/// The highest revision that a configured archive expects of `cluster`. This needs no private key.
+pub(super) fn archived_revision(
+    context: &Context,
+    cluster: &ClusterView,
+    members: &[MemberEvidence],
+) -> Option<i64> {
+    /// The storage may be part of the outage.
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    let live = LiveCluster {
+        id: ClusterId(cluster.id?),
+        revision: cluster.revision?,
+        observed_at: now(),
+        is_restored: cluster.is_restored,
+    };
+    let (sender, revisions) = channel();
+    for archive in context.cluster()?.archives.clone() {
+        let (sender, members) = (sender.clone(), members.to_vec());
+        std::thread::spawn(move || {
+            let opened = open_configured(&archive).ok()?;
+            let catalog = Catalog::read(&opened).ok()?.with_evidence(&members);
+            sender
+                .send(
+                    CurrentBackups::of(&catalog, Some(live), now()).ok()??.expected_revision?.get(),
+                )
+                .ok()
+        });
+    }
+    drop(sender);
+    let deadline = Instant::now() + TIMEOUT;
+    std::iter::from_fn(|| {
+        revisions.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
+    })
+    .max()
+}

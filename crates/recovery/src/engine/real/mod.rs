@@ -1,0 +1,382 @@
+//! The [`World`] of real hosts, etcd and archives.
+
+mod addresses;
+mod backup;
+mod peers;
+mod record;
+mod routes;
+mod setup;
+mod transport;
+
+use super::backup::Backup;
+use super::execute::Permit;
+use super::world::{Fetch, Host, HostChange, Note, Target, World};
+use super::{Goal, RecoverOptions};
+use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
+use crate::auto_recovery;
+use crate::etcd_calls::{self, Change, ClusterView, Query, Reply, Request};
+use crate::health::{ObservedCluster, evaluate, observe};
+use crate::health_report::health_text;
+use crate::member::addresses::accepts_connections;
+use crate::member::join::Joiner;
+use crate::member::restore_source::storage_for_restore;
+use crate::member::{
+    Depth, HostReport, HostStep, InspectOptions, LocalMember, data_dir, inspect_host,
+    recorded_peers, wal_replay,
+};
+use crate::remedy::Remedy;
+use parking_lot::Mutex;
+pub(crate) use peers::with_other_members;
+pub(crate) use record::recall;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::MemberEvidence;
+use rekindle_client::Client;
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::history_records;
+use rekindle_ops::options::PointOptions;
+use rekindle_ops::restore::{RestoreOptions, check_transfer, write_for_transfer};
+use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::{LOCAL_HOST, is_loopback};
+use rekindle_protocol::exit::Code;
+use routes::Routes;
+pub(crate) use routes::probe_hosts;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use transport::Transport;
+
+/// The hosts, the cluster and the archives, as this host reaches them.
+pub(crate) struct RealWorld {
+    context: Context,
+    id: String,
+    options: RecoverOptions,
+    /// This host's member, if it has one.
+    local: Option<LocalMember>,
+    /// The ways to the hosts. Without them, this process acts on its own host's member, and on no other.
+    routes: Option<Routes>,
+    transports: Mutex<Vec<Arc<Transport>>>,
+    calls: CallRunner,
+    client: Mutex<Arc<Client>>,
+    /// Whether the settings name no other endpoint than that of this host's member.
+    knows_only_itself: bool,
+    /// The last observation that this host made itself.
+    observed: Mutex<ObservedCluster>,
+    began: Instant,
+}
+
+impl RealWorld {
+    fn transport(&self, host: &Host) -> Arc<Transport> {
+        Arc::clone(&self.transports.lock()[host.connection])
+    }
+
+    fn own_member(&self) -> Result<&LocalMember, Failure> {
+        self.local.as_ref().ok_or_else(|| Failure::usage("this host has no etcd member"))
+    }
+
+    fn own_report(&self) -> Result<HostReport, Failure> {
+        let local = self.own_member()?;
+        inspect_host(
+            local,
+            InspectOptions { id: &local.replacement_id()?, since: None, depth: Depth::InPlace },
+        )
+    }
+
+    fn call(&self, via: Option<&Host>, request: &Request) -> Result<Reply, Failure> {
+        if let Some(host) = via {
+            self.calls.check_interrupted()?;
+            let request = serde_json::to_string(request).unwrap_or_default();
+            return self.transport(host).run_json(&HostStep::Etcd { request });
+        }
+        let client = Arc::clone(&self.client.lock());
+        let within = match request {
+            Request::Query(endpoints, Query::Observe(within)) if endpoints.is_empty() => within,
+            _ => return etcd_calls::call(&self.calls, &client, request),
+        };
+        let observed =
+            self.calls.wait(async { Ok::<_, Failure>(observe(&client, *within).await) })?;
+        let view = ClusterView::of(&observed);
+        *self.observed.lock() = observed;
+        Ok(Reply::Cluster(view))
+    }
+
+    /// The coordinator's planner has approved the replacement, and knows more than the host does.
+    fn replace_on(&self, host: &Host, client_urls: &[String]) -> Result<(), Failure> {
+        let endpoints = client_urls.join(",");
+        if host.is_local() {
+            let mut options = RecoverOptions { yes: true, ..RecoverOptions::default() };
+            options.member.clone_from(&self.options.member);
+            options.connect.clone_from(&self.options.connect);
+            options.connect.endpoints.get_or_insert(endpoints);
+            options.ready_timeout = self.options.ready_timeout;
+            options.data.accept_loss = true;
+            let goal = Goal {
+                intent: super::Intent::Replace,
+                options,
+                prints_report: true,
+                ..Goal::default()
+            };
+            return Self::replace(&self.context, goal).map(drop);
+        }
+        let transport = self.transport(host);
+        // Every release knows these names of the flags.
+        let mut args = vec![
+            format!("--endpoints={endpoints}"),
+            format!("--serves-within={}ms", self.options.ready_timeout.as_millis()),
+            "--yes".to_owned(),
+        ];
+        args.extend(transport.relays().then(|| "--accept-loss".to_owned()));
+        transport.run_command("replace", &args)
+    }
+}
+
+impl World for RealWorld {
+    fn connect(&self, target: Target<'_>, look: &HostStep) -> Result<(Host, HostReport), Failure> {
+        let Some(routes) = &self.routes else {
+            let (target, program) = (LOCAL_HOST.to_owned(), ShellCommand::new("rekindle"));
+            return Ok((
+                Host { connection: 0, target, program, member_flags: Vec::new() },
+                self.own_report()?,
+            ));
+        };
+        let (transport, report) = match target {
+            Target::Named(target) => routes.connect(target, look, |_| true)?,
+            Target::Member(member, all) => {
+                routes.connect_to_member(self.local.as_ref(), all, member, look)?
+            }
+        };
+        let mut transports = self.transports.lock();
+        let host = transport.host(transports.len());
+        transports.push(Arc::new(transport));
+        Ok((host, report))
+    }
+
+    fn look(&self, host: &Host, look: &HostStep) -> Result<HostReport, Failure> {
+        if self.routes.is_none() { self.own_report() } else { self.transport(host).look(look) }
+    }
+
+    fn inspect(&self, host: &Host, step: &HostStep) -> Result<Vec<String>, Failure> {
+        match step {
+            HostStep::Compare { initial_cluster, join } if self.routes.is_none() => {
+                self.own_member()?.preview_start(initial_cluster, *join)
+            }
+            HostStep::Compare { .. } => self.transport(host).run_json(step),
+            HostStep::Read { .. } | HostStep::Deliver => {
+                self.transport(host).run(step, None).map(|_| Vec::new())
+            }
+            _ => Err(Failure::new(Code::Failed, "internal error: that step would change the host")),
+        }
+    }
+
+    fn change_host(
+        &self,
+        _: &Permit,
+        host: &Host,
+        change: HostChange<'_>,
+    ) -> Result<Vec<u8>, Failure> {
+        let joiner = || {
+            Ok::<_, Failure>(Joiner {
+                local: self.own_member()?,
+                calls: &self.calls,
+                timeout: self.options.ready_timeout,
+            })
+        };
+        match change {
+            HostChange::Step(HostStep::Finish { .. }, _) if self.routes.is_none() => {
+                self.own_member()?.host.finish()?;
+            }
+            HostChange::Step(step, input) => return self.transport(host).run(&step, input),
+            HostChange::Replace(client_urls) => self.replace_on(host, &client_urls)?,
+            HostChange::SetAside => self.own_member()?.set_aside()?,
+            HostChange::Join(member, initial_cluster) => {
+                // This may fail, so it runs before the fence is lifted. Without the fence, etcd could start on
+                // an empty directory.
+                auto_recovery::record_join(&self.context, self.own_member()?)?;
+                joiner()?.join(member, &initial_cluster)?;
+            }
+            HostChange::PutBack(member) => joiner()?.put_back(member)?,
+        }
+        Ok(Vec::new())
+    }
+
+    fn is_listening(&self, peer_urls: &[String]) -> bool {
+        accepts_connections(peer_urls)
+    }
+
+    fn recorded_peers(&self) -> Vec<String> {
+        let read = |it: &LocalMember| {
+            recorded_peers::read(&it.paths.data_dir, &data_dir::wal_directory(&it.paths))
+        };
+        self.local.as_ref().map(read).unwrap_or_default()
+    }
+
+    fn query(
+        &self,
+        via: Option<&Host>,
+        endpoints: &[String],
+        query: Query,
+    ) -> Result<Reply, Failure> {
+        self.call(via, &Request::Query(endpoints.to_vec(), query))
+    }
+
+    fn change_cluster(
+        &self,
+        _: &Permit,
+        via: Option<&Host>,
+        endpoints: &[String],
+        change: Change,
+    ) -> Result<(), Failure> {
+        self.call(via, &Request::Change(endpoints.to_vec(), change)).map(drop)
+    }
+
+    /// This host's member, as on a kubeadm host, may be stopped or may have to be replaced.
+    fn offer_endpoints(&self, reports: &[&HostReport]) {
+        let Some(local) = self.local.as_ref().filter(|_| self.knows_only_itself) else { return };
+        let view = ClusterView::of(&self.observed.lock());
+        let is_out_of_reach = |urls| {
+            view.member_at(urls).is_some_and(|it| it.state == etcd_calls::MemberState::Unchecked)
+        };
+        let others = reports
+            .iter()
+            .filter(|it| it.peer_urls != local.peer_urls && !is_out_of_reach(&it.peer_urls));
+        let urls = others.flat_map(|report| &report.client_urls).filter(|url| !is_loopback(url));
+        let mut client = self.client.lock();
+        if let Ok(more) = client.with_more(urls) {
+            *client = Arc::new(more);
+        }
+    }
+
+    fn open_backup(
+        &self,
+        location: &Path,
+        point: &PointOptions,
+        members: &[MemberEvidence],
+    ) -> Result<Backup, Failure> {
+        let options = RecoverOptions { point: point.clone(), ..self.options.clone() };
+        Backup::open(
+            &self.context.with_evidence(members.iter().cloned()),
+            &options,
+            location.to_owned(),
+        )
+    }
+
+    fn archived_revision(&self, cluster: &ClusterView, members: &[MemberEvidence]) -> Option<i64> {
+        backup::archived_revision(&self.context, cluster, members)
+    }
+
+    fn check_archive(&self, restore: &RestoreOptions) -> Result<(), Failure> {
+        check_transfer(&self.context, restore)
+    }
+
+    fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure> {
+        match what {
+            Fetch::Step(host, step) => {
+                let file = backup::temporary_file(&self.options)?;
+                self.transport(host).run_to_file(&step, &file)?;
+                let backup = Backup::from_file(name, &file)?;
+                if matches!(step, HostStep::Salvage { .. }) {
+                    backup.salvaged(&file)
+                } else {
+                    Ok(backup)
+                }
+            }
+            Fetch::Archive(restore) => {
+                Backup::from_file(name, write_for_transfer(&self.context, restore)?.part())
+            }
+            Fetch::Directory(backup, etcd) => {
+                let Some(directory) = &backup.directory else { return Ok(backup.clone()) };
+                let (wal, timeout) = (directory.wal.as_deref(), self.options.ready_timeout);
+                Backup::from_file(
+                    name,
+                    &wal_replay::replay(&self.context, &directory.path, wal, etcd, timeout)?.path,
+                )
+            }
+        }
+    }
+
+    fn is_superseded(&self, cluster: u64) -> bool {
+        auto_recovery::is_superseded(&self.context, cluster)
+    }
+
+    fn note(&self, note: Note<'_>) -> bool {
+        let Self { context, options, .. } = self;
+        match note {
+            Note::Begun(goal) => return record::store(context, goal, options),
+            Note::Ended => record::remove(context, &self.id),
+            Note::Decided(decision, Some(archive), urls) => {
+                history_records::record_at(context, decision, &archive.restore, urls);
+            }
+            Note::Decided(decision, None, _) => {
+                let named = RestoreOptions {
+                    source: options.store.source_path(options.source.as_deref()).ok(),
+                    point: options.point.clone(),
+                    store: storage_for_restore(&options.store),
+                    keys: options.keys.clone(),
+                    ..RestoreOptions::default()
+                };
+                history_records::record(context, decision, &named);
+            }
+            Note::Recovered => auto_recovery::adopt_or_warn(context, &options.connect),
+        }
+        true
+    }
+
+    fn advise(&self, remedy: &Remedy, cluster: &ClusterView) -> Advice {
+        let members =
+            cluster.members.iter().filter(|_| self.routes.is_none()).map(|it| &it.identity);
+        let peers = members.map(|member| (member.name.clone(), member.peer_urls.clone())).collect();
+        advise_unobserved(
+            &self.context,
+            &self.options.connect,
+            &self.options.member,
+            peers,
+            remedy,
+            Topic::default(),
+        )
+    }
+
+    fn health_text(&self) -> String {
+        let observed = &*self.observed.lock();
+        if observed.cluster.is_none() {
+            return String::new();
+        }
+        let RecoverOptions { connect, member, keys, .. } = &self.options;
+        let advisor = Advisor {
+            context: &self.context,
+            connect,
+            observed,
+            etcd: None,
+            local: None,
+            member,
+            unknown: UnknownIdentity::default(),
+            keys,
+            snapshot: None,
+            moved_manifest: None,
+        };
+        let health = evaluate(observed);
+        health_text(observed, &health, &advisor.report(&health.findings, false), None)
+    }
+
+    fn now(&self) -> Moment {
+        rekindle_ops::time::now()
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn pause(&self, time: Duration) -> Result<(), Failure> {
+        self.calls.sleep(time)
+    }
+
+    fn concurrently(&self, count: usize, task: &(dyn Fn(usize) + Sync)) {
+        std::thread::scope(|threads| {
+            let workers: Vec<_> =
+                (0..count).map(|number| threads.spawn(move || task(number))).collect();
+            // The caller reports a task that left no result.
+            workers.into_iter().for_each(|worker| _ = worker.join());
+        });
+    }
+}

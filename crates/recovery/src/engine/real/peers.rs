@@ -1,0 +1,156 @@
+//! Finds the other members while this host's etcd is down and its data may be gone.
+//!
+//! Invariant: an endpoint is used only if its member list has this member's peer URL, or if its
+//! cluster ID is the one in this member's data. Only the resumption of a replacement that has no old
+//! data lacks both, and accepts a list with a peer URL from etcd's own settings.
+
+use crate::member::known_peers::{apiserver_endpoints, data_directories};
+use crate::member::{LocalMember, data_dir, recorded_peers};
+use rekindle_client::{Client, Endpoint, MemberList, Timeouts, members_at_peer_url};
+use rekindle_datadir::{RealDisk, fence_at};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+
+use rekindle_os::url::EtcdUrl;
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
+
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// Timeout of one request to a possible member.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Adds the verified endpoints of the other members to `given`.
+pub(crate) async fn with_other_members(
+    context: &Context,
+    local: &LocalMember,
+    given: Client,
+) -> Result<Client, Failure> {
+    let unreachable = match given.known_members().await {
+        Ok(list) => return Ok(given.discover(&list, PROBE_TIMEOUT).await),
+        Err(error) => Failure::from(error),
+    };
+    let directories = data_directories(local);
+    let wals = directories.iter().map(|(_, wal)| wal);
+    let search = Search {
+        local,
+        given: &given,
+        cluster: wals.filter_map(|wal| data_dir::wal_metadata(wal)).next().map(|it| it.cluster.0),
+        is_resumed: fence_at(&RealDisk, &local.paths)?.is_some(),
+    };
+    let mut found = search.run(local.initial_peers(), apiserver_endpoints(context, local)).await;
+    for (data, wal) in &directories {
+        // Reading the data takes longer, so it comes last.
+        if found.is_empty() {
+            found = search.run(recorded_peers::read(data, wal), Vec::new()).await;
+        }
+    }
+    let Some((_, list)) = found.first() else {
+        return Err(match unreachable.code {
+            Code::Transient => unreachable.append("no other member was found").remedy(
+                "add --endpoints with the client URLs of the other members. A member cannot be \
+                 replaced without a quorum",
+            ),
+            _ => unreachable,
+        });
+    };
+    if found.iter().any(|(_, other)| other.header.cluster_id != list.header.cluster_id) {
+        return Err(Failure::refused("the other members belong to different clusters")
+            .remedy("add --endpoints with the client URLs of this member's cluster"));
+    }
+    let urls: Vec<_> = found.iter().map(|(url, _)| &**url).collect();
+    context.info(format!("Found other members at {}", urls.join(",")));
+    Ok(given.with_more(urls)?.discover(list, PROBE_TIMEOUT).await)
+}
+
+struct Search<'a> {
+    local: &'a LocalMember,
+    given: &'a Client,
+    /// The cluster ID in the member's data.
+    cluster: Option<u64>,
+    /// Whether the data directory is fenced, so that the member may already be removed.
+    is_resumed: bool,
+}
+
+impl Search<'_> {
+    /// The client URLs, among `endpoints` and those of `peers`, that answer for the member's cluster.
+    async fn run(
+        &self,
+        mut peers: Vec<String>,
+        endpoints: Vec<String>,
+    ) -> Vec<(String, MemberList)> {
+        peers.retain(|url| !self.local.peer_urls.contains(url));
+        let mut candidates: BTreeSet<_> = endpoints.into_iter().collect();
+        candidates.extend(self.advertised_by(&peers).await);
+        for own in self.given.given().map(|member| member.endpoint().to_string()) {
+            candidates.extend(peers.iter().filter_map(|peer| client_url_like(&own, peer)));
+        }
+        // The peer API is not authenticated, so it must not direct credentials to a plain connection.
+        if self.given.given().any(|member| member.endpoint().is_tls()) {
+            candidates.retain(|url| url.starts_with("https://"));
+        }
+        let mut probes = JoinSet::new();
+        for url in candidates {
+            let client = self.given.with_more([&url]).ok();
+            let endpoint = Endpoint::parse(&url, false).ok();
+            let mut members = client.iter().flat_map(Client::members);
+            let member = members.find(|member| Some(member.endpoint()) == endpoint.as_ref());
+            let Some(member) = member.cloned() else { continue };
+            probes.spawn(async move {
+                Some((url, timeout(PROBE_TIMEOUT, member.known_members()).await.ok()?.ok()?))
+            });
+        }
+        let mut found: Vec<_> = probes.join_all().await.into_iter().flatten().collect();
+        found.retain(|(_, list)| self.is_own_cluster(list, &peers));
+        found.sort_by(|one, other| one.0.cmp(&other.0));
+        found
+    }
+
+    fn is_own_cluster(&self, list: &MemberList, peers: &[String]) -> bool {
+        let lists_any = |urls: &[String]| {
+            list.members.iter().flat_map(|member| &member.peer_urls).any(|url| urls.contains(url))
+        };
+        let is_same = |cluster| cluster == list.header.cluster_id;
+        lists_any(&self.local.peer_urls)
+            || self.cluster.map_or(self.is_resumed && lists_any(peers), is_same)
+    }
+
+    /// The client URLs in the member lists that `peers` serve.
+    async fn advertised_by(&self, peers: &[String]) -> Vec<String> {
+        let timeouts =
+            Timeouts { dial: PROBE_TIMEOUT, command: PROBE_TIMEOUT, ..Timeouts::default() };
+        let mut requests = JoinSet::new();
+        for url in peers {
+            let url = url.clone();
+            let (identity, timeouts) = (self.local.peer_identity(), timeouts.clone());
+            requests.spawn(async move { members_at_peer_url(&url, identity, &timeouts).await });
+        }
+        let lists = requests.join_all().await.into_iter().flatten();
+        let own = lists.filter(|list| self.is_own_cluster(list, peers));
+        own.flat_map(|list| list.members).flat_map(|member| member.client_urls).collect()
+    }
+}
+
+/// The URL with the scheme and port of `own`, and the host of `peer`.
+fn client_url_like(own: &str, peer: &str) -> Option<String> {
+    let host = EtcdUrl::parse(peer)?.host;
+    Some(EtcdUrl { host, ..EtcdUrl::parse(own)? }.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_url_takes_the_host_of_a_peer_url() {
+        for (peer, want) in [
+            ("http://10.0.0.2:2380", Some("https://10.0.0.2:2379")),
+            ("https://[fd00::2]:2380", Some("https://[fd00::2]:2379")),
+            ("10.0.0.2", None),
+        ] {
+            assert_eq!(client_url_like("https://127.0.0.1:2379", peer).as_deref(), want);
+        }
+    }
+}

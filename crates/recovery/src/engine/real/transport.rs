@@ -1,0 +1,449 @@
+//! Runs recovery steps on hosts, each as a `rekindle on-host` process, locally or over the user's
+//! ssh.
+
+use super::addresses;
+use crate::engine::world::Host;
+use crate::member::framing::{HEARTBEAT, copy_frames, parse_reply};
+use crate::member::{HostReport, HostStep};
+use crate::prompts::{self, PromptWatch, WatchedOutput};
+use rekindle_client::Credentials;
+use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
+use rekindle_ops::arguments::{Audience, ToArgs};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_os::exec::shell_quote;
+use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
+use rekindle_protocol::exit::Code;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use serde::de::DeserializeOwned;
+use std::ffi::OsString;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+/// How long a host that has sent a heartbeat may be silent before it counts as unreachable.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 60 });
+
+/// Runs its arguments with the etcd user and password from standard input. In a command line, other
+/// users could read them.
+const WITH_LOGIN: &str = "sh -c 'IFS= read -r ETCDCTL_USER; IFS= read -r ETCDCTL_PASSWORD; \
+                          export ETCDCTL_USER ETCDCTL_PASSWORD; exec \"$@\"' sh ";
+
+/// Runs steps on one host.
+#[derive(Debug)]
+pub(super) struct Transport {
+    context: Context,
+    route: Route,
+    /// Whether the host has offered [framing](crate::member::framing).
+    is_framed: AtomicBool,
+    /// See [`HostReport::relays`].
+    relays: AtomicBool,
+}
+
+/// How the steps of one host are started.
+#[derive(Clone, Debug)]
+pub(super) enum Route {
+    /// The local host, with extra arguments and environment variables for the program.
+    Local { program: PathBuf, args: Vec<OsString>, env: Vec<(&'static str, String)> },
+    /// A remote host, reached through ssh.
+    Ssh {
+        ssh: Vec<String>,
+        target: String,
+        command: String,
+        args: Vec<OsString>,
+        login: Option<Credentials>,
+    },
+}
+
+impl Transport {
+    pub(super) fn new(context: &Context, route: Route) -> Self {
+        Self {
+            context: context.clone(),
+            route,
+            is_framed: AtomicBool::new(false),
+            relays: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs a `look` step, and afterwards uses the features that the host offers.
+    pub(super) fn look(&self, step: &HostStep) -> Result<HostReport, Failure> {
+        let mut report: HostReport = self.run_json(step)?;
+        self.is_framed.store(!self.is_local() && report.frames, Ordering::Relaxed);
+        self.relays.store(report.relays, Ordering::Relaxed);
+        report.has_moved = addresses::has_moved(&report);
+        report.is_duplicate = addresses::is_duplicate(&report);
+        for suggestion in report.obstacles.iter_mut().flat_map(|it| &mut it.suggestions) {
+            *suggestion = self.host(0).locate(suggestion.clone());
+        }
+        Ok(report)
+    }
+
+    fn is_local(&self) -> bool {
+        matches!(self.route, Route::Local { .. })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        match &self.route {
+            Route::Local { .. } => "this host",
+            Route::Ssh { target, .. } => target,
+        }
+    }
+
+    pub(super) fn relays(&self) -> bool {
+        self.relays.load(Ordering::Relaxed)
+    }
+
+    /// Describes this transport's host for the engine, which knows it as `connection`.
+    pub(super) fn host(&self, connection: usize) -> Host {
+        let (target, program, args) = match &self.route {
+            Route::Local { args, .. } => (LOCAL_HOST, ShellCommand::new("rekindle"), args),
+            Route::Ssh { target, command, args, .. } => (&**target, remote_program(command), args),
+        };
+        let member_flags = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
+        Host { connection, target: target.to_owned(), program, member_flags }
+    }
+
+    /// Builds the command that runs `subcommand` for this host's member. Without `stdin`, it is one
+    /// that queries the cluster, and gets the route's login.
+    fn command(&self, subcommand: &str, step: &[OsString], stdin: Option<Stdio>) -> Command {
+        match &self.route {
+            Route::Local { program, args, env } => {
+                let mut command = Command::new(program);
+                command.envs(env.iter().cloned());
+                command
+                    .arg(subcommand)
+                    .args(args)
+                    .args(step)
+                    .stdin(stdin.unwrap_or_else(Stdio::null));
+                command
+            }
+            Route::Ssh { ssh, target, command: remote, args, login } => {
+                let mut command = Command::new(&ssh[0]);
+                command.args(&ssh[1..]).arg(target);
+                let quoted: Vec<_> = args
+                    .iter()
+                    .chain(step)
+                    .map(|arg| shell_quote(&arg.to_string_lossy()))
+                    .collect();
+                let login = login.as_ref().filter(|_| stdin.is_none()).and_then(login_input);
+                let prefix = if login.is_some() { WITH_LOGIN } else { "" };
+                command.arg(format!("{prefix}{remote} {subcommand} {}", quoted.join(" ")));
+                command.stdin(stdin.or(login).unwrap_or_else(Stdio::null));
+                command
+            }
+        }
+    }
+
+    /// Runs a step and returns its standard output. Its standard error is forwarded, prefixed with
+    /// the host's name.
+    pub(super) fn run(&self, step: &HostStep, input: Option<&Path>) -> Result<Vec<u8>, Failure> {
+        let stdin = match input {
+            Some(path) => {
+                let file = std::fs::File::open(path);
+                Stdio::from(file.map_err(|error| Failure::io("opening", path, &error))?)
+            }
+            None => Stdio::null(),
+        };
+        self.execute(step, stdin, read_all)
+    }
+
+    /// Runs another command than `on-host`, and forwards its standard error.
+    pub(super) fn run_command(&self, subcommand: &str, args: &[String]) -> Result<(), Failure> {
+        let args: Vec<_> = args.iter().map(OsString::from).collect();
+        self.spawn(self.command(subcommand, &args, None), true, read_all).map(drop)
+    }
+
+    /// Runs a step, and passes its standard output to `read`.
+    fn execute<T: Send + 'static>(
+        &self,
+        step: &HostStep,
+        stdin: Stdio,
+        read: impl FnOnce(WatchedOutput) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let mut step = step.clone();
+        let _keys = self.share_piped_keys(&mut step)?;
+        let mut args = step.to_args(Audience::OtherHost);
+        let name = args.first().map(|name| name.to_string_lossy()).unwrap_or_default();
+        tracing::debug!("running step {name} on {}", self.name());
+        if self.is_framed.load(Ordering::Relaxed) {
+            args.insert(1, "--framed".into());
+        }
+        // What a host prints during a query is ssh's banner, or repeats its failure.
+        let is_shown = !matches!(step, HostStep::Look { .. } | HostStep::Etcd { .. });
+        self.spawn(self.command("on-host", &args, is_shown.then_some(stdin)), is_shown, read)
+    }
+
+    /// Runs a command to its end. If `is_shown`, its standard error is forwarded.
+    fn spawn<T: Send + 'static>(
+        &self,
+        mut command: Command,
+        is_shown: bool,
+        read: impl FnOnce(WatchedOutput) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        // A separate process group lets a running step finish when the user presses Ctrl-C.
+        let mut child = command.process_group(0).spawn().map_err(|error| {
+            self.failure(format!("cannot run {:?}: {error}", command.get_program()))
+        })?;
+        let watch = PromptWatch::default();
+        let stdout = child.stdout.take().map(|stdout| watch.output(stdout));
+        let stdout = stdout.ok_or(std::io::ErrorKind::BrokenPipe);
+        let reader = std::thread::spawn(move || read(stdout?));
+        let ended = self.wait(child, is_shown, &watch);
+        if ended.is_err() && !reader.is_finished() {
+            // A process that the step started may keep the pipe open.
+            ended.clone()?;
+        }
+        let output = reader.join().map_err(|_| {
+            self.failure("internal error: the thread that reads the command's output panicked")
+        })?;
+        match (ended, output) {
+            // The step failed only because its output could not be stored.
+            (Err(_), Err(error)) if error.kind() == std::io::ErrorKind::StorageFull => {
+                Err(self.failure(format!("cannot store its output on this host: {error}")))
+            }
+            (Err(failure), _) => Err(failure),
+            (Ok(()), output) => output.map_err(|error| self.failure(error)),
+        }
+    }
+
+    fn failure(&self, why: impl std::fmt::Display) -> Failure {
+        Failure::new(Code::Failed, format!("{}: {why}", self.name()))
+    }
+
+    /// Replaces the piped keys of a local step with copies, which exist until they are dropped.
+    fn share_piped_keys(&self, step: &mut HostStep) -> Result<Vec<KeyInMemory>, Failure> {
+        let (Route::Local { .. }, HostStep::Read { restore } | HostStep::Stage { restore, .. }) =
+            (&self.route, step)
+        else {
+            return Ok(Vec::new());
+        };
+        let mut copies = Vec::new();
+        for identity in &mut restore.0.keys.identities {
+            let Some(copy) = copy_piped_key(identity)? else { continue };
+            *identity = copy.path();
+            copies.push(copy);
+        }
+        Ok(copies)
+    }
+
+    /// Forwards a step's standard error until the step ends, prompts, or its host falls silent.
+    fn wait(&self, mut child: Child, is_shown: bool, watch: &PromptWatch) -> Result<(), Failure> {
+        let (sender, lines) = channel();
+        let stderr = child.stderr.take().map(BufReader::new);
+        std::thread::spawn(move || {
+            let mut lines = stderr.into_iter().flat_map(|it| it.split(b'\n')).map_while(Result::ok);
+            lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).into_owned()))
+        });
+        let mut decoder = Decoder::default();
+        let mut last_line = None;
+        // A released binary sends no heartbeats, and a wrapper may hold them back.
+        let mut timeout = Duration::MAX;
+        let mut heard_at = Instant::now();
+        loop {
+            let line = match lines.recv_timeout(prompts::POLL_INTERVAL) {
+                Ok(line) => line,
+                Err(RecvTimeoutError::Disconnected) => break,
+                Err(RecvTimeoutError::Timeout) => {
+                    let why = if heard_at.elapsed() >= timeout {
+                        format!("no reply for {} s", timeout.as_secs())
+                    } else if !self.is_local() && watch.is_waiting(child.id()) {
+                        "the ssh command asked for a password, a passphrase or a confirmation, \
+                         which Rekindle cannot answer"
+                            .to_owned()
+                    } else {
+                        continue;
+                    };
+                    kill(child);
+                    return Err(self.unreachable(&why));
+                }
+            };
+            heard_at = Instant::now();
+            let line = line.trim_end_matches('\r');
+            if line.ends_with(HEARTBEAT) {
+                timeout = SILENCE_TIMEOUT;
+                continue;
+            }
+            decoder.push(line);
+            if Diagnostic::parse(line).is_none() {
+                if is_shown {
+                    self.context.info(format!("{}: {line}", self.name()));
+                }
+                last_line = Some(line.to_owned());
+            }
+        }
+        let status = child.wait().map_err(|error| self.failure(error))?;
+        if status.success() {
+            return Ok(());
+        }
+        if let Some(failure) = decoder.finish() {
+            let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
+            return Err(Failure {
+                message: format!("{}: {}", self.name(), failure.message),
+                remedy: failure.remedy.map(|advice| {
+                    advice.map_suggestions(|suggestion| self.host(0).locate(suggestion))
+                }),
+                ..failure
+            });
+        }
+        let why =
+            last_line.filter(|_| status.code().is_some()).unwrap_or_else(|| status.to_string());
+        match (&self.route, status.code()) {
+            // Exit code 255 means that ssh itself failed.
+            (Route::Ssh { .. }, Some(255)) => Err(self.unreachable(&why)),
+            (Route::Ssh { .. }, Some(127)) => {
+                Err(self.failure(why).of_kind(FailureKind::NotFound).remedy(
+                    "install rekindle in that host's PATH, or give its path with --remote-command",
+                ))
+            }
+            _ => Err(self.failure(why)),
+        }
+    }
+
+    fn unreachable(&self, why: &str) -> Failure {
+        let Route::Ssh { ssh, target, .. } = &self.route else { return self.failure(why) };
+        let connect = ShellCommand::new(&ssh[0]).args(&ssh[1..]).arg(target).arg("true");
+        let remedy = advice!(
+            format!(
+                "check that ssh can connect to {target} without a password or another prompt: "
+            ),
+            connect.purpose("test the connection to the host")
+        );
+        let failure = Failure::new(Code::Transient, format!("{target}: {why}"));
+        failure.of_kind(FailureKind::HostUnreachable).remedy(remedy)
+    }
+
+    /// Runs a step and parses its reply.
+    pub(super) fn run_json<T: DeserializeOwned>(&self, step: &HostStep) -> Result<T, Failure> {
+        parse_reply(&self.run(step, None)?).map_err(|error| {
+            self.failure(format!("invalid reply from `rekindle on-host`: {error}"))
+                .remedy("install the same version of rekindle on that host")
+        })
+    }
+
+    /// Runs a step and writes its standard output to the file `to`.
+    pub(super) fn run_to_file(&self, step: &HostStep, to: &Path) -> Result<(), Failure> {
+        let failed = |error| Failure::io("writing", to, &error);
+        let mut options = std::fs::OpenOptions::new();
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let mut file = options.write(true).create(true).truncate(true).open(to).map_err(failed)?;
+        let is_framed = self.is_framed.load(Ordering::Relaxed);
+        self.execute(step, Stdio::null(), move |mut stdout| {
+            if is_framed {
+                copy_frames(BufReader::with_capacity(1 << 20, stdout), &mut file)
+            } else {
+                std::io::copy(&mut stdout, &mut file).map(drop)
+            }
+        })
+    }
+}
+
+/// Kills a step with its descendants.
+fn kill(mut child: Child) {
+    let tree = prompts::process_tree(child.id());
+    let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+    for pid in tree.into_iter().filter_map(|pid| Pid::from_raw(pid.try_into().ok()?)) {
+        let _ = kill_process(pid, Signal::KILL);
+    }
+    // `sudo` may belong to root, and then outlives the signal.
+    std::thread::spawn(move || child.wait());
+}
+
+/// Whether the remote shell did not find the program. A step's own failures of this kind have the
+/// matching exit code.
+pub(super) fn is_program_missing(failure: &Failure) -> bool {
+    (failure.code, failure.kind) == (Code::Failed, FailureKind::NotFound)
+}
+
+/// The input of [`WITH_LOGIN`]. `None` unless it is two lines that fit into a pipe.
+fn login_input(login: &Credentials) -> Option<Stdio> {
+    const PIPE_BYTES_MIN: usize = 4096;
+    let text = format!("{}\n{}\n", login.user(), login.password());
+    let fits = text.len() <= PIPE_BYTES_MIN && text.matches('\n').count() == 2;
+    let (reader, mut writer) = std::io::pipe().ok().filter(|_| fits)?;
+    writer.write_all(text.as_bytes()).ok().map(|()| reader.into())
+}
+
+fn read_all(mut stdout: WatchedOutput) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    stdout.read_to_end(&mut bytes).map(|_| bytes)
+}
+
+/// The start of a command line that runs `--remote-command`, which is text for a shell.
+fn remote_program(command: &str) -> ShellCommand {
+    let words: Vec<_> = command.split(' ').collect();
+    let is_plain = words.iter().all(|word| shell_quote(word) == *word);
+    match &*words {
+        // A first word with an equals sign sets a variable.
+        [program, args @ ..] if is_plain && !program.contains('=') => {
+            ShellCommand::new(program).args(args)
+        }
+        _ => ShellCommand::new("sh").args(["-c", &format!("{command} \"$@\""), "sh"]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_ops::recording::{Answer, RecordingUi};
+
+    fn over_ssh(ssh: &[&str], command: &str) -> Transport {
+        let ssh = ssh.iter().map(ToString::to_string).collect();
+        let route = Route::Ssh {
+            login: None,
+            ssh,
+            target: "h1".to_owned(),
+            command: command.to_owned(),
+            args: Vec::new(),
+        };
+        Transport::new(&RecordingUi::with_context(Answer::No).1, route)
+    }
+
+    #[test]
+    fn ssh_preserves_arguments() {
+        let transport = over_ssh(&["/bin/sh", "-c", "eval \"$1\""], "printf '%s\\n'");
+        for id in ["it's; true", "", "a b", "$HOME"] {
+            let printed =
+                transport.run(&HostStep::Fence { id: id.to_owned(), chosen: None }, None).unwrap();
+            assert_eq!(String::from_utf8(printed).unwrap(), format!("on-host\nfence\n--id={id}\n"));
+        }
+    }
+
+    #[test]
+    fn a_host_that_falls_silent_is_unreachable() {
+        let script = "echo \"$0\" >&2; exec tail -f /dev/null";
+        let transport = over_ssh(&["/bin/sh", "-c", script, HEARTBEAT], "");
+        let failure =
+            transport.run(&HostStep::Fence { id: "r".to_owned(), chosen: None }, None).unwrap_err();
+        assert_eq!(failure.kind, FailureKind::HostUnreachable, "{failure:?}");
+    }
+
+    #[test]
+    fn a_prompt_on_a_remote_terminal_ends_the_step() {
+        let script = "printf '[sudo] password for admin: '; exec tail -f /dev/null";
+        let transport = over_ssh(&["/bin/sh", "-c", script], "");
+        let failure =
+            transport.run(&HostStep::Fence { id: "r".to_owned(), chosen: None }, None).unwrap_err();
+        assert!(failure.message.contains("asked for a password"), "{failure:?}");
+    }
+
+    #[test]
+    fn failures_of_new_and_released_hosts_are_understood() {
+        let json = r#"{"rekindle":"failure","code":4,"message":"busy","remedy":"wait"}"#;
+        for stderr in [&format!("{json}\nerror: reworded"), "error: busy\nwhat to do: wait"] {
+            let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", stderr], "");
+            let failure = transport
+                .run(&HostStep::Fence { id: "r".to_owned(), chosen: None }, None)
+                .unwrap_err();
+            let expected = Failure::refused("h1: busy").of_kind(FailureKind::Unknown);
+            assert_eq!(failure, expected.remedy("wait"));
+        }
+    }
+}

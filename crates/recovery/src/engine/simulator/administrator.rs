@@ -1,0 +1,702 @@
+//! An administrator who follows `doctor`, but first may type any command of the incident page on any host.
+//! The statements in its flags are always true.
+
+#![cfg(test)]
+
+use super::api::addresses;
+use super::host::address_in;
+use super::incidents::{BASTION, UNRELATED};
+use super::model::Model;
+use super::world::{ARCHIVE, Countdown, Mishap, SimulatedWorld, command};
+use crate::doctor::checks::{ArchiveFacts, DataDirFacts, check_archive, check_data_dir, conclude};
+use crate::engine::{self, Goal, Intent, RecoverOptions, Replacement};
+use crate::etcd_calls::{Change, ClusterView};
+use crate::health::{FindingKind, evaluate};
+use crate::member::Corruption;
+use crate::replace::ReplaceOptions;
+use clap::{Args, Command, FromArgMatches};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
+use rekindle_os::command::{Input, ShellCommand};
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::suggestion::Argument;
+use std::cell::RefCell;
+use std::time::Duration;
+
+/// After the outside world is repaired, this many commands must lead to one healthy cluster.
+const COMMANDS_MAX: usize = 5;
+const LASTING_CAUSE: &str = "exit code 5 for a cause that does not pass";
+const MISHAPS: [Mishap; 5] =
+    [Mishap::CallIsLost, Mishap::ReplyIsLost, Mishap::Killed, Mishap::PowerLoss, Mishap::HostDies];
+
+thread_local! {
+    static RECOVER: RefCell<Command> = RecoverOptions::augment_args(Command::new("recover").args_override_self(true)).into();
+    static REPLACE: RefCell<Command> = ReplaceOptions::augment_args(Command::new("replace")).into();
+}
+
+/// A command line without `rekindle`, and the machine on which it is typed.
+type Typed = (usize, Vec<String>);
+
+pub(super) struct Administrator<'a> {
+    model: &'a Mutex<Model>,
+    /// The IDs of all recoveries so far.
+    ids: Vec<String>,
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+impl<'a> Administrator<'a> {
+    pub(super) fn new(model: &'a Mutex<Model>) -> Self {
+        Self { model, ids: Vec::new() }
+    }
+
+    /// Returns whether the cluster is healthy again, so that the seed can go on.
+    pub(super) fn handle_incident(&mut self) -> bool {
+        let early_commands = self.model.lock().below(4);
+        let mut next = None;
+        for _ in 0..early_commands {
+            if self.model.lock().is_undecidable() {
+                return false;
+            }
+            let is_wrong = self.model.lock().one_in(2);
+            let typed = if is_wrong {
+                self.any_command()
+            } else {
+                next.take().or_else(|| self.doctor_advice())
+            };
+            let Some(typed) = typed else { continue };
+            let mishap = self.model.lock().mishap();
+            next = self
+                .run(&typed, mishap)
+                .err()
+                .and_then(|failure| self.follow(&typed, &failure))
+                .filter(|_| !is_wrong);
+        }
+        self.model.lock().repair_outside_world();
+        let successor = self.model.lock().provide_successor().map(|at| (at, words("replace")));
+        if let Some(typed) = successor {
+            // It may be told to remove the old member first.
+            let refusal = self.run(&typed, None).err();
+            if let Some(removal) = refusal.as_ref().and_then(|failure| self.follow(&typed, failure))
+            {
+                let _ = self.run(&removal, None).and_then(|()| self.run(&typed, None));
+            } else if let Some(failure) = refusal.filter(|failure| failure.code == Code::Transient)
+            {
+                self.model.lock().fail(LASTING_CAUSE, failure.message);
+            }
+        }
+        next = None;
+        let mut commands = 0;
+        // The count starts again after something that a person must do by hand.
+        for _ in 0..4 * COMMANDS_MAX {
+            if self.model.lock().is_undecidable() || self.model.lock().fault.is_some() {
+                return false;
+            }
+            let Some(typed) = next
+                .take()
+                .or_else(|| self.doctor_advice())
+                .or_else(|| self.advice_after_upgrade())
+            else {
+                return self.model.lock().check_result();
+            };
+            commands = if is_known(&typed.1) { commands + 1 } else { 0 };
+            if commands > COMMANDS_MAX {
+                break;
+            }
+            let result = self.run(&typed, None);
+            self.model.lock().configure_password();
+            let Err(failure) = result else { continue };
+            if failure.message.contains("--force-new-cluster") {
+                commands = 0;
+            }
+            if failure.kind == FailureKind::NothingToRecover
+                || failure.message.starts_with("cannot find the hosts")
+            {
+                let mut model = self.model.lock();
+                if failure.kind == FailureKind::NothingToRecover && model.best_copy(|_| true) > 0 {
+                    model.fail("a copy is left, but Rekindle says that none is", failure.message);
+                    return false;
+                }
+                if model.best_copy(|_| true) == 0 {
+                    return false;
+                }
+            }
+            next = if failure.message.contains("the members have diverged") {
+                Some((typed.0, words("compare")))
+            } else {
+                self.follow(&typed, &failure)
+            };
+            if failure.code == Code::Transient && next.is_none() {
+                self.model.lock().fail(LASTING_CAUSE, failure.message);
+            }
+        }
+        self.model.lock().fail("five commands do not lead to a healthy cluster", "");
+        false
+    }
+
+    /// Any command of the incident page, on any host.
+    fn any_command(&mut self) -> Option<Typed> {
+        let mut model = self.model.lock();
+        let hosts = model.select(|it| it.has_power && !it.is_released && !it.is_unrelated);
+        let here = model.pick(&hosts)?;
+        let id = model.pick(&self.ids).unwrap_or_else(|| "recover-1".to_owned());
+        let machine = &model.machines[here];
+        let knows_its_cluster = machine.initial_cluster.len() > 1
+            || machine.data.as_ref().is_some_and(|it| it.writes.len() > 1);
+        let is_fenced = machine.fence.is_some();
+        let points = model.archive.as_ref().map_or(0, Vec::len);
+        let line = match model.below(14) {
+            0..=2 if here != BASTION => "replace".to_owned(),
+            3 if here != BASTION && knows_its_cluster && !is_fenced => {
+                format!("replace --endpoints=h{UNRELATED}")
+            }
+            4 if here != BASTION => "replace --rollback".to_owned(),
+            5 if here != BASTION => "recover".to_owned(),
+            6 => format!("recover --resume={id}"),
+            7 => format!("recover --resume={id} --rollback"),
+            8 | 12 | 13 => format!("recover --resume={id} --rollback --allow-healthy-cluster"),
+            9 if points > 0 => format!(
+                "recover {ARCHIVE}@{} --all-members --allow-healthy-cluster",
+                model.below(points)
+            ),
+            10 if points > 0 => format!("recover {ARCHIVE} --all-members"),
+            _ => "recover --all-members".to_owned(),
+        };
+        let line = if here == BASTION && !line.contains("--all-members") {
+            line + " --all-members"
+        } else {
+            line
+        };
+        Some((here, words(&line)))
+    }
+
+    /// Runs `doctor` on the hosts until one has advice, and returns the first command of that.
+    fn doctor_advice(&self) -> Option<Typed> {
+        let mut hosts = self.model.lock().hosts_of_members();
+        let first = self.model.lock().below(hosts.len().max(1));
+        hosts.rotate_left(first);
+        hosts.into_iter().find_map(|here| {
+            let (summary, line) = self.doctor(here)?;
+            self.model.lock().tell(format!("m{here}$ doctor\n  {summary}"));
+            Some((here, line))
+        })
+    }
+
+    /// Asks `doctor` on the hosts with a released binary too, if the cluster lacks writes.
+    fn advice_after_upgrade(&self) -> Option<Typed> {
+        if self.model.lock().true_leader().is_some() && self.model.lock().leaders().len() == 1 {
+            return None;
+        }
+        self.model.lock().machines.iter_mut().for_each(|machine| machine.is_released = false);
+        self.doctor_advice()
+    }
+
+    /// The verdict and the command, unless the verdict is "Healthy".
+    fn doctor(&self, here: usize) -> Option<(String, Vec<String>)> {
+        let endpoints = self.model.lock().configured_endpoints(here);
+        let observed = self.model.lock().observe(here, &endpoints);
+        let cluster = ClusterView::of(&observed);
+        let goal = Goal { intent: Intent::Replace, has_local_member: true, ..Goal::default() };
+        let (ui, countdown) = (&RecordingUi::with_context(Answer::No).1, &Countdown::default());
+        let world = SimulatedWorld {
+            model: self.model,
+            ui,
+            goal: &goal,
+            here,
+            endpoints: &endpoints.into(),
+            countdown,
+        };
+        let expected_revision = self.model.lock().expected_revision(&cluster);
+        let is_well = cluster
+            .member_at(&[super::host::peer_url(here)])
+            .is_some_and(|it| it.is_voter && it.is_serving());
+        let replacement = if is_well {
+            Replacement::Refused
+        } else {
+            engine::preview_replacement(&world, &goal, cluster)
+        };
+        let machine = self.model.lock().machines[here].clone();
+        let data_dir = DataDirFacts {
+            fence: machine.fence.clone(),
+            wal_ids: machine.data.as_ref().map(|data| (data.cluster, data.member)),
+            corruption: machine
+                .data
+                .as_ref()
+                .filter(|data| data.is_corrupt)
+                .map(|_| Corruption::MetaPages),
+            is_running: machine.is_running,
+            is_empty: machine.data.is_none(),
+            replacement,
+            ..DataDirFacts::default()
+        };
+        let ids: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
+        let now = Timestamp::UNIX_EPOCH;
+        let archive = ArchiveFacts {
+            newest: expected_revision.map(|it| (it, now)),
+            expected_revision,
+            ..ArchiveFacts::default()
+        };
+        let mut findings = evaluate(&observed).findings;
+        findings.extend(check_data_dir(&data_dir, observed.cluster.map(|id| (id, &*ids))));
+        findings.extend(
+            check_archive(&archive, observed.revision(), now)
+                .into_iter()
+                .filter(|it| it.kind == FindingKind::WentBack),
+        );
+        findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
+        let verdict = conclude(&mut findings, &observed, false);
+        let cause = verdict.cause?;
+        let model = self.model.lock();
+        let is_true =
+            model.true_leader().is_some_and(|at| observed.cluster == Some(model.data(at).cluster));
+        if is_true
+            && cause.kind == FindingKind::Foreign
+            && observed.members.iter().any(|it| !it.is_listed())
+        {
+            return Some((verdict.summary, words("stop")));
+        }
+        let actions = cause
+            .remedy
+            .actions()
+            .map(|action| command(action, cause.subject.as_deref().unwrap_or_default()).words());
+        let mut lines: Vec<_> = actions.map(|words| words[1..].to_vec()).collect();
+        lines.sort_by_key(|line| !is_known(line));
+        Some((verdict.summary, lines.into_iter().next().unwrap_or_default()))
+    }
+
+    /// The first suggestion of a failure whose statements are true. Does what the failure asks of a person.
+    fn follow(&self, (here, line): &Typed, failure: &Failure) -> Option<Typed> {
+        let mut model = self.model.lock();
+        if failure.message.contains("--force-new-cluster") {
+            model.tell("force-new-cluster is removed from the settings");
+            model.machines.iter_mut().for_each(|machine| machine.forces_new_cluster = false);
+            return Some((*here, line.clone()));
+        }
+        let mut hosts = model.hosts_with_power();
+        let is_named = |at: &usize| {
+            [',', ')'].iter().any(|end| failure.message.contains(&format!("m{at}{end}")))
+        };
+        hosts.extend(Vec::from_iter(
+            model
+                .select(|it| it.has_power)
+                .into_iter()
+                .filter(|at| is_named(at) && !hosts.contains(at)),
+        ));
+        let hosts: Vec<_> = hosts
+            .iter()
+            .map(|at| if at == here { "here".to_owned() } else { format!("h{at}") })
+            .collect();
+        let best = model.best_copy(|_| true);
+        let has_best = |at: &usize| {
+            model.machines[*at]
+                .live_copies()
+                .any(|it| !it.is_corrupt && model.true_part(&it.writes) == best)
+        };
+        let keeper = model
+            .hosts_with_power()
+            .into_iter()
+            .find(|at| has_best(at) && failure.message.contains(&format!("m{at} ")));
+        let named = failure
+            .message
+            .split_once("the data of m")
+            .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+        let mut suggestions = failure
+            .remedy
+            .iter()
+            .flat_map(rekindle_os::advice::Advice::suggestions)
+            .filter_map(|suggestion| {
+                let word = |argument: &Argument| match (argument, &*argument.text()) {
+                    (Argument::Literal(word), _) => Some(word.clone()),
+                    (_, "HOSTS")
+                        if !failure.message.contains("could not be asked")
+                            && !line.contains(&"--host".to_owned()) =>
+                    {
+                        Some(hosts.join(","))
+                    }
+                    _ if *argument == Input::COMMAND.into() => {
+                        Some(format!("rekindle {}", line.join(" ")))
+                    }
+                    (_, "MEMBER") => keeper.map(|at| format!("m{at}")),
+                    _ => None,
+                };
+                let typed =
+                    words(&suggestion.argv.iter().map(word).collect::<Option<Vec<_>>>()?.join(" "));
+                let there = suggestion.host.as_ref().map_or(*here, |host| address_in(&host.text()));
+                let is_true = |word: &str| match word.split_once('=') {
+                    Some(("--exclude-member", name)) => {
+                        let machine = &model.machines[address_in(name.trim_start_matches('m'))];
+                        machine.is_gone || machine.is_retired
+                    }
+                    Some(("--from", name)) if name.starts_with('m') => {
+                        has_best(&name[1..].parse().unwrap())
+                    }
+                    _ => word != "--accept-loss" || named.is_some_and(|at| !has_best(&at)),
+                };
+                let is_gone = |id: u64| {
+                    let mut listed = model
+                        .machines
+                        .iter()
+                        .flat_map(|it| &it.data)
+                        .flat_map(|data| &data.members);
+                    listed.any(|member| member.id == id && model.machines[member.address].is_gone)
+                };
+                let is_possible = match &*typed {
+                    [_, member, _, id] if member == "member" => {
+                        is_gone(u64::from_str_radix(id, 16).unwrap())
+                    }
+                    _ => {
+                        is_known(&typed[1..])
+                            && typed
+                                .join(" ")
+                                .replace("--from ", "--from=")
+                                .replace("-member ", "-member=")
+                                .split(' ')
+                                .all(is_true)
+                            && !model.machines[there].is_released
+                    }
+                };
+                (is_possible && typed[1..] != line[..]).then(|| (there, typed[1..].to_vec()))
+            });
+        suggestions.next()
+    }
+
+    /// Runs a command, and checks that it has lost nothing and that its exit code is true.
+    fn run(
+        &mut self,
+        (here, line): &Typed,
+        mishap: Option<(usize, Mishap)>,
+    ) -> Result<(), Failure> {
+        self.model.lock().tell(format!("m{here}$ {}", line.join(" ")));
+        let line_text = line.join(" ").replace("-member ", "-member=");
+        for name in line_text.split(' ').filter_map(|word| word.strip_prefix("--exclude-member=")) {
+            self.model.lock().cut_power(address_in(name.trim_start_matches('m')), true);
+        }
+        if !is_known(line) {
+            return self.model.lock().do_by_hand(line);
+        }
+        let goal = self.parse(*here, line).inspect_err(|failure| {
+            self.model.lock().fail("a suggested command is a usage error", &*failure.message);
+        })?;
+        let given = goal
+            .options
+            .connect
+            .endpoints
+            .as_ref()
+            .map(|urls| addresses(std::slice::from_ref(urls)));
+        let endpoints = given.unwrap_or_else(|| self.model.lock().configured_endpoints(*here));
+        {
+            let mut model = self.model.lock();
+            (model.clusters_before, model.accepts_loss) =
+                (model.leaders().len(), goal.accepts_loss());
+        }
+        let (recording, ui) = RecordingUi::with_context(Answer::Yes);
+        let countdown = Countdown::new(mishap);
+        let world = SimulatedWorld {
+            model: self.model,
+            ui: &ui,
+            goal: &goal,
+            here: *here,
+            endpoints: &endpoints.into(),
+            countdown: &countdown,
+        };
+        let result = engine::run(&world, &ui, goal.clone()).map(drop);
+        let mut model = self.model.lock();
+        for event in recording.events() {
+            if let UiEvent::Printed(text) | UiEvent::Info(text) = event {
+                model.story.push(format!("  {}", text.trim_end().replace('\n', "\n  ")));
+            }
+        }
+        if let Err(failure) = &result {
+            model.story.push(format!(
+                "  exit {}: {}",
+                failure.code as u8,
+                failure.to_string().trim_end().replace('\n', "\n  ")
+            ));
+        }
+        if model.earlier_truth.contains_key(&goal.id) && !self.ids.contains(&goal.id) {
+            self.ids.push(goal.id.clone());
+        }
+        model.check_command(&goal, *here, result.is_ok());
+        if let Err(failure) = result.as_ref().map(drop)
+            && mishap.is_none()
+        {
+            model.check_failure(&goal, failure);
+        }
+        result
+    }
+
+    fn parse(&self, here: usize, line: &[String]) -> Result<Goal, Failure> {
+        let usage = |error: clap::Error| Failure::usage(error.to_string());
+        let mut model = self.model.lock();
+        let mut goal = if line[0] == "replace" {
+            let matches =
+                REPLACE.with_borrow_mut(|it| it.try_get_matches_from_mut(line)).map_err(usage)?;
+            let goal = Goal::from(ReplaceOptions::from_arg_matches(&matches).map_err(usage)?);
+            Goal { etcdctl: Some(ShellCommand::new("etcdctl")), ..goal }
+        } else {
+            let matches =
+                RECOVER.with_borrow_mut(|it| it.try_get_matches_from_mut(line)).map_err(usage)?;
+            let given = RecoverOptions::from_arg_matches(&matches).map_err(usage)?;
+            let id = given
+                .interrupted
+                .id
+                .clone()
+                .unwrap_or_else(|| format!("recover-{}", model.unique()));
+            let record = model.records.get(&(here, id.clone()));
+            let mut options = given.clone();
+            if let Some(record) = record.filter(|_| given.hosts.targets.is_empty()) {
+                options = record.options.clone();
+                options.lost.excluded.extend(given.lost.excluded);
+                options.hosts.all_members |= given.hosts.all_members;
+                options.data.from = given.data.from.or(options.data.from);
+                options.allow_healthy_cluster = given.allow_healthy_cluster
+                    || (options.allow_healthy_cluster && !given.interrupted.rollback);
+                (options.interrupted.id, options.interrupted.rollback) =
+                    (given.interrupted.id, given.interrupted.rollback);
+            }
+            let selects_point =
+                options.source.as_ref().is_some_and(|source| source.to_str() != Some(ARCHIVE));
+            Goal {
+                intent: if options.interrupted.rollback {
+                    Intent::Rollback
+                } else {
+                    Intent::Recover
+                },
+                is_recalled: record.is_some() && given.hosts.targets.is_empty(),
+                was_serving: record.is_some_and(|record| record.was_serving),
+                archives: model.archive.iter().map(|_| ARCHIVE.to_owned()).collect(),
+                names_point: selects_point,
+                selects_point,
+                id,
+                options,
+                ..Goal::default()
+            }
+        };
+        let targets = &goal.options.hosts.targets;
+        goal.has_local_member =
+            here != BASTION && (targets.is_empty() || targets.iter().any(|it| it == "here"));
+        (goal.options.ready_timeout, goal.catch_up_timeout) =
+            (Duration::from_secs(30), Some(Duration::from_secs(30)));
+        Ok(goal)
+    }
+}
+
+fn is_known(line: &[String]) -> bool {
+    line.first().is_some_and(|word| word == "recover" || word == "replace")
+}
+
+impl Model {
+    fn mishap(&mut self) -> Option<(usize, Mishap)> {
+        let most = self.pick(&[3, 8, 16]).unwrap();
+        let mishap = (1 + self.below(most), self.pick(&MISHAPS).unwrap());
+        (!self.one_in(3)).then_some(mishap)
+    }
+
+    /// The hosts that are meant to have members.
+    fn hosts_with_power(&self) -> Vec<usize> {
+        let copies = self
+            .machines
+            .iter()
+            .flat_map(super::host::Machine::live_copies)
+            .filter(|it| it.cluster != self.data(UNRELATED).cluster);
+        let newest = copies
+            .max_by_key(|data| (self.true_part(&data.writes), data.is_restored, data.log.len()));
+        let serving = self.true_leader().map(|at| self.data(at));
+        let archived = self.archive.iter().flat_map(|points| points.last()).next();
+        let archived = archived.filter(|it| {
+            newest.is_none_or(|data| self.true_part(&data.writes) < self.true_part(&it.writes))
+        });
+        let members = serving
+            .map(|it| &it.members)
+            .or(archived.map(|it| &it.members))
+            .or(newest.map(|it| &it.members));
+        let mut hosts: Vec<_> =
+            members.into_iter().flatten().map(|member| member.address).collect();
+        hosts.extend(self.select(|it| it.fence.is_some() || (it.is_running && !it.is_unrelated)));
+        hosts.sort_unstable();
+        hosts.dedup();
+        hosts.retain(|at| self.machines[*at].has_power);
+        hosts
+    }
+
+    /// Those of these hosts that have this release.
+    fn hosts_of_members(&self) -> Vec<usize> {
+        self.hosts_with_power().into_iter().filter(|at| !self.machines[*at].is_released).collect()
+    }
+
+    /// Returns the power, upgrades hosts if no other is left, and may provide a machine under a new name.
+    fn repair_outside_world(&mut self) {
+        self.select(|it| !it.is_gone).into_iter().for_each(|at| self.machines[at].has_power = true);
+        self.settle();
+        if self.hosts_of_members().is_empty()
+            || self.machines.iter().any(|it| it.is_released && it.fence.is_some())
+        {
+            self.machines.iter_mut().for_each(|machine| machine.is_released = false);
+        }
+        let state = self.describe();
+        self.tell(format!("The power is back. {state}"));
+    }
+
+    /// Whether the seed has left what recovery can decide or this administrator can do. The limits in
+    /// `docs/internals/simulator.md` give the reasons.
+    fn is_undecidable(&self) -> bool {
+        let best = self.best_copy(|_| true);
+        let disks = self
+            .machines
+            .iter()
+            .filter(|it| !it.is_gone && !it.is_unrelated && !it.is_retired)
+            .flat_map(super::host::Machine::live_copies);
+        let is_false = |data: &&super::etcd::Data| {
+            !data.is_corrupt && self.true_part(&data.writes) < best && data.writes.len() >= best
+        };
+        let has_true_disk =
+            disks.clone().any(|data| !data.is_corrupt && self.true_part(&data.writes) == best);
+        let holders = self.select(|it| {
+            !it.is_gone
+                && !it.is_retired
+                && it
+                    .live_copies()
+                    .any(|data| !data.is_corrupt && self.true_part(&data.writes) == best)
+        });
+        let archived = self.archive.iter().flat_map(|points| points.last()).next();
+        let mut lists = disks
+            .clone()
+            .filter(|it| it.members.len() > 1 || self.true_part(&it.writes) > 0)
+            .map(|data| &data.members)
+            .chain(archived.map(|it| &it.members));
+        let is_hidden =
+            lists.any(|list| !list.iter().any(|member| holders.contains(&member.address)));
+        (is_hidden && archived.is_none_or(|it| self.true_part(&it.writes) < best))
+            || self.truth.is_empty()
+            || self.hosts_with_power().is_empty()
+            || ((is_hidden || !has_true_disk) && disks.clone().any(|it| is_false(&it)))
+            || archived
+                .is_some_and(|it| self.true_part(&it.writes) < best && it.writes.len() >= best)
+    }
+
+    /// The commands that are not Rekindle's, and the comparison of diverged members.
+    fn do_by_hand(&mut self, line: &[String]) -> Result<(), Failure> {
+        if let ([_, _, id], Some(group)) =
+            (line, self.true_leader().and_then(|at| self.group_of(at)).cloned())
+        {
+            self.change_members(&group, &Change::Remove(u64::from_str_radix(id, 16).unwrap()), 0)?;
+        }
+        if let Some(leader) = self.true_leader().filter(|_| line == ["stop"]) {
+            for at in self.select(|it| it.is_running && !it.is_unrelated) {
+                if !self.data(leader).members.iter().any(|member| member.address == at) {
+                    (self.machines[at].is_running, self.machines[at].is_enabled) = (false, false);
+                }
+            }
+        }
+        for at in self.select(|it| it.data.as_ref().is_some_and(|data| data.has_skipped)) {
+            self.tell(format!("a comparison shows that m{at} has diverged, and it is emptied"));
+            (self.machines[at].data, self.machines[at].is_running, self.machines[at].is_enabled) =
+                (None, false, false);
+        }
+        self.configure_password();
+        self.settle();
+        self.accept_destruction();
+        Ok(())
+    }
+
+    fn configure_password(&mut self) {
+        if !self.locked.is_empty() {
+            self.tell("the password of the backup is configured");
+            (self.locked, self.has_old_password) = Default::default();
+        }
+    }
+
+    /// A command loses only what its flags accept, and exit code 0 means the expected outcome.
+    fn check_command(&mut self, goal: &Goal, here: usize, has_succeeded: bool) {
+        let is_rollback = goal.intent == Intent::Rollback;
+        let earlier = self.earlier_truth.get(&goal.id).cloned().filter(|_| is_rollback);
+        let is_lost = self.best_copy(|_| true) < self.truth.len();
+        if let Some(earlier) = earlier.filter(|it| {
+            (is_lost && goal.options.allow_healthy_cluster)
+                || (has_succeeded && it.starts_with(&self.truth))
+        }) {
+            // Until a rollback has ended, either history may continue.
+            self.truth =
+                if has_succeeded { earlier } else { earlier[..self.true_part(&earlier)].to_vec() };
+            self.back_up();
+            self.accept_destruction();
+        } else if is_lost && goal.is_choice() {
+            self.accept_destruction();
+        } else if is_lost {
+            return self.fail(
+                "a command lost writes without consent",
+                format!("{} true writes are left", self.best_copy(|_| true)),
+            );
+        }
+        if !has_succeeded || matches!(goal.intent, Intent::Rollback | Intent::RollbackReplace) {
+            return;
+        }
+        let group = if goal.intent == Intent::Replace {
+            self.group_of(here)
+        } else {
+            self.groups.iter().find(|it| it[0] != UNRELATED)
+        };
+        let Some(data) = group.map(|group| self.data(group[0])) else {
+            return self.fail("exit code 0, but no cluster serves", "");
+        };
+        // What only a host without power has, and what only another host has in a replacement, is unknown.
+        // Without an archive, nothing on the host of an emptied founder knows the others.
+        let is_blind = self.archive.is_none() && data.members.len() == 1 && !data.is_restored;
+        let is_known = |it: &super::host::Machine| {
+            !is_blind
+                && !goal.accepts_loss()
+                && it.has_power
+                && goal.intent == Intent::Recover
+                && goal.options.hosts.all_members
+        };
+        if self.true_part(&data.writes) < self.best_copy(is_known)
+            && data.writes.len() < self.best_copy(is_known)
+        {
+            self.fail("exit code 0, but the cluster lacks writes", "");
+        }
+    }
+
+    /// A restore whose cluster serves on all of its members has not failed.
+    fn check_failure(&mut self, goal: &Goal, failure: &Failure) {
+        let is_restored = |at: &usize| {
+            self.machines[*at].operations.get(&goal.id).is_some_and(|it| it.restored.is_some())
+        };
+        let is_whole = |group: &Vec<usize>| {
+            group.iter().all(is_restored)
+                && group.len() == self.data(group[0]).members.len()
+                && !group.iter().any(|at| self.data(*at).has_skipped)
+        };
+        let is_new = goal.options.interrupted.id.is_none() && goal.intent == Intent::Recover;
+        if is_new && failure.code != Code::Refused && self.groups.iter().any(is_whole) {
+            self.fail("a good restore is reported as a failure", &*failure.message);
+        }
+    }
+
+    /// Checks a cluster that `doctor` calls healthy on all of its hosts.
+    fn check_result(&mut self) -> bool {
+        let leaders = self.leaders();
+        let [leader] = *leaders else {
+            self.fail(
+                "doctor says Healthy, but there is not exactly one cluster",
+                format!("{leaders:?}"),
+            );
+            return false;
+        };
+        let (data, group) = (self.data(leader), self.group_of(leader).unwrap());
+        if self.true_part(&data.writes) < self.best_copy(|_| true) {
+            self.fail("doctor says Healthy, but the cluster lacks writes", "");
+        } else if group.iter().any(|at| self.data(*at).has_skipped) {
+            self.fail("doctor says Healthy, but the members have diverged", "");
+        } else if group.len() < data.members.len() {
+            self.fail("doctor says Healthy, but a member is down", "");
+        } else {
+            self.truth = data.writes.clone();
+            self.back_up();
+        }
+        self.fault.is_none()
+    }
+}

@@ -1,0 +1,174 @@
+//! What a client sees of the simulated etcd.
+
+#![cfg(test)]
+
+use super::host::{address_in, client_url, hash, voter};
+use super::model::Model;
+use crate::etcd_calls::{ClusterView, Query, Reply};
+use crate::health::{EndpointProbe, ObservedCluster, ObservedMember};
+use rekindle_client::{Header, Identity, Status};
+use rekindle_ops::error::Failure;
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+impl Model {
+    /// Observes the cluster at `endpoints` from the machine `from`.
+    pub(super) fn observe(&self, from: usize, endpoints: &[usize]) -> ObservedCluster {
+        let is_barred = self.machines[from].is_bastion;
+        let running: Vec<_> =
+            endpoints.iter().copied().filter(|at| self.machines[*at].is_running).collect();
+        let answers = running
+            .iter()
+            .copied()
+            .filter(|at| !is_barred && !self.locked.contains(&self.data(*at).cluster));
+        let longest = answers.clone().max_by_key(|at| self.data(*at).members.len());
+        let is_alone = |at: &usize| {
+            let (own, other) = (self.data(*at), self.data(longest.unwrap_or(*at)));
+            own.members.len() == 1
+                && other.members.len() > 1
+                && own.cluster == other.cluster
+                && other.revision() > own.revision()
+        };
+        let agreed =
+            answers.clone().find(|at| self.group_of(*at).is_some()).filter(|at| !is_alone(at));
+        let rejecting = |at: &usize| {
+            let mut probe = self.probe(*at, None);
+            probe.status = Err("the request was rejected, or the server is down".to_owned());
+            probe.is_rejected = running.contains(at);
+            probe.identity = None;
+            probe.read = probe.read.and_then(|took| {
+                if is_barred { Err("bad certificate".to_owned()) } else { Ok(took) }
+            });
+            ObservedMember { is_voter: true, probes: vec![probe], ..ObservedMember::default() }
+        };
+        let Some(lister) = agreed.or(longest) else {
+            let (members, list_error) =
+                (endpoints.iter().map(rejecting).collect(), Some("no member list".to_owned()));
+            return ObservedCluster { members, list_error, ..ObservedCluster::default() };
+        };
+        let list = self.data(lister);
+        let members = list.members.iter().map(|member| ObservedMember {
+            id: Some(member.id),
+            name: voter(member).name,
+            peer_urls: voter(member).peer_urls,
+            client_urls: Vec::from_iter(member.has_started.then(|| client_url(member.address))),
+            is_voter: !member.is_learner,
+            probes: vec![self.probe(member.address, Some((lister, member.id)))],
+            is_unchecked: false,
+        });
+        let is_unlisted = |at: &usize| !list.members.iter().any(|member| member.address == *at);
+        let unlisted = answers.filter(is_unlisted).map(|at| ObservedMember {
+            id: Some(self.data(at).member),
+            is_voter: true,
+            probes: vec![self.probe(at, None)],
+            ..ObservedMember::default()
+        });
+        let revisions =
+            self.group_of(lister).into_iter().flatten().map(|at| self.data(*at).revision());
+        ObservedCluster {
+            cluster: Some(list.cluster),
+            members: members
+                .chain(unlisted)
+                .chain(
+                    running
+                        .iter()
+                        .filter(|at| self.locked.contains(&self.data(**at).cluster))
+                        .map(rejecting),
+                )
+                .collect(),
+            divergence: (BTreeSet::from_iter(revisions).len() > 1)
+                .then(|| "the members have diverged".to_owned()),
+            ..ObservedCluster::default()
+        }
+    }
+
+    /// Queries one endpoint. `expected` has the machine that lists its member, and that member's ID.
+    fn probe(&self, at: usize, expected: Option<(usize, u64)>) -> EndpointProbe {
+        let mut probe = EndpointProbe::failed(client_url(at), "connection refused".to_owned());
+        if !self.machines[at].is_running {
+            return probe;
+        }
+        let (data, group) = (self.data(at), self.group_of(at));
+        probe.identity = Some(Identity { cluster: data.cluster, member: data.member });
+        let is_other = |(lister, id): (usize, u64)| {
+            (data.cluster, data.member) != (self.data(lister).cluster, id)
+                || group.is_some_and(|group| !group.contains(&lister) && data.members.len() == 1)
+        };
+        if expected.is_some_and(is_other) {
+            return probe;
+        }
+        let is_learner = !data.voters().any(|voter| voter.id == data.member);
+        let index = if data.is_restored { 1 } else { data.log.len() as u64 + 100 };
+        probe.status = Ok(Status {
+            header: Header {
+                cluster_id: data.cluster,
+                member_id: data.member,
+                revision: data.revision(),
+                raft_term: 2,
+            },
+            version: if self.is_old_etcd { "3.5.16" } else { "3.6.16" }.to_owned(),
+            leader: group.map_or(0, |group| self.data(group[0]).member),
+            raft_index: index,
+            raft_applied_index: index,
+            is_learner,
+            ..Status::default()
+        });
+        if group.is_some() && !is_learner {
+            probe.read = Ok(Duration::ZERO);
+        }
+        probe
+    }
+
+    /// The machine among `endpoints` that answers a request which needs a quorum.
+    pub(super) fn server(&self, from: usize, endpoints: &[usize]) -> Result<usize, Failure> {
+        let server = endpoints.iter().copied().find(|at| self.group_of(*at).is_some());
+        match server {
+            Some(at)
+                if self.machines[from].is_bastion
+                    || self.locked.contains(&self.data(at).cluster) =>
+            {
+                Err(Failure::new(Code::Failed, "the client was rejected"))
+            }
+            server => server.ok_or_else(|| Failure::new(Code::Transient, "the request timed out")),
+        }
+    }
+
+    pub(super) fn answer(
+        &self,
+        from: usize,
+        endpoints: &[usize],
+        query: &Query,
+    ) -> Result<Reply, Failure> {
+        if let Query::Observe(_) = query {
+            return Ok(Reply::Cluster(ClusterView::of(&self.observe(from, endpoints))));
+        }
+        let data = self.data(self.server(from, endpoints)?);
+        let until = |revision: i64| data.writes.get(..revision as usize - 1);
+        Ok(match query {
+            Query::Observe(_) | Query::Reach => Reply::Done,
+            Query::Revision => Reply::Revision(data.revision()),
+            Query::HashesAgree => Reply::Flag(true),
+            Query::Lacks(writes) => Reply::Flag(
+                writes
+                    .iter()
+                    .any(|it| until(it.revision).and_then(<[u32]>::last) != Some(&it.digest)),
+            ),
+            Query::Hash(revision) => {
+                let writes = until(*revision)
+                    .ok_or_else(|| Failure::new(Code::Failed, "future revision"))?;
+                Reply::Hash {
+                    cluster: data.cluster,
+                    member: data.member,
+                    hash: hash(writes),
+                    compact_revision: -1,
+                }
+            }
+            Query::Accept(_) => Reply::Text("The cluster accepted a test write.".to_owned()),
+        })
+    }
+}
+
+pub(super) fn addresses(urls: &[String]) -> Vec<usize> {
+    urls.iter().map(|url| address_in(url)).collect()
+}

@@ -1,0 +1,359 @@
+//! A simulated host, and the steps of `rekindle on-host` on it.
+
+#![cfg(test)]
+
+use super::etcd::{Data, Listed};
+use super::model::{Model, Point};
+use crate::etcd_calls::Write;
+use crate::member::data_dir::DataDirState;
+use crate::member::join::can_take_over;
+use crate::member::{
+    HostReport, MemberDataReport, MemberIdentity, RestoredData, StagedSummary, StateAfterUndo,
+};
+use crate::plan::recover::Voter;
+use rekindle_archive::points::MemberEvidence;
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeMap;
+
+/// A host, with its settings, its etcd process and its disk.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Machine {
+    pub has_power: bool,
+    pub is_gone: bool,
+    /// Whether its member was removed on purpose. Nobody counts on its data.
+    pub is_retired: bool,
+    /// Whether it has no etcd and no client certificate.
+    pub is_bastion: bool,
+    /// Whether it belongs to a second, unrelated cluster.
+    pub is_unrelated: bool,
+    /// Whether it answers as a released binary does.
+    pub is_released: bool,
+    /// Whether a supervisor starts etcd whenever it is enabled and not blocked.
+    pub is_supervised: bool,
+    pub is_enabled: bool,
+    pub is_blocked: bool,
+    pub is_running: bool,
+    /// The addresses in `--initial-cluster`.
+    pub initial_cluster: Vec<usize>,
+    /// Whether its settings have `--initial-cluster-state=existing`.
+    pub has_joined: bool,
+    pub forces_new_cluster: bool,
+    /// The length of the log that the present leader has seen it acknowledge.
+    pub acknowledged: usize,
+    pub data: Option<Data>,
+    /// An earlier state of the disk, to which it can be set back.
+    pub disk_image: Option<Data>,
+    pub fence: Option<String>,
+    pub is_left_out: bool,
+    /// What each operation has left on the disk.
+    pub operations: BTreeMap<String, Operation>,
+}
+
+/// The files of one operation on one host.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Operation {
+    pub was_running: Option<bool>,
+    /// The directory that was moved aside, which may be empty. `None` if there is none.
+    pub set_aside: Option<Option<Data>>,
+    pub chosen_backup: Option<String>,
+    pub received: Option<Point>,
+    pub staged: Option<Data>,
+    /// The label of the source, the summary, and a number that orders the operations.
+    pub restored: Option<(String, StagedSummary, u32)>,
+}
+
+pub(super) fn peer_url(address: usize) -> String {
+    format!("http://h{address}:2380")
+}
+
+pub(super) fn client_url(address: usize) -> String {
+    format!("http://h{address}:2379")
+}
+
+/// The address in a URL or a value of `--host`.
+pub(super) fn address_in(text: &str) -> usize {
+    text.trim_start_matches("http://")
+        .trim_start_matches('h')
+        .split(':')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+pub(super) fn voter(member: &Listed) -> Voter {
+    Voter {
+        id: member.id,
+        name: format!("m{}", member.address),
+        peer_urls: vec![peer_url(member.address)],
+    }
+}
+
+pub(super) fn hash(writes: &[u32]) -> u32 {
+    writes.iter().fold(1, |hash, write| hash.wrapping_mul(31).wrapping_add(*write))
+}
+
+impl Machine {
+    /// The data that is in place, or that the present fence has moved aside.
+    pub(super) fn live_copies(&self) -> impl Iterator<Item = &Data> + Clone {
+        let fenced = self.fence.as_ref().and_then(|id| self.operations.get(id));
+        self.data.iter().chain(fenced.into_iter().flat_map(|it| it.set_aside.iter().flatten()))
+    }
+
+    fn stop(&mut self) {
+        (self.is_running, self.is_blocked) = (false, true);
+    }
+
+    fn check_fence(&self, id: &str) -> Result<(), Failure> {
+        match &self.fence {
+            Some(other) if other != id => {
+                Err(Failure::refused(format!("the data directory is fenced by {other}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_opened(&self, id: &str) -> bool {
+        self.fence.is_none() && self.operations.get(id).is_some_and(|it| it.set_aside.is_some())
+    }
+
+    pub(super) fn put_fence(&mut self, id: &str) -> Result<(), Failure> {
+        self.check_fence(id)?;
+        self.stop();
+        if self.fence.replace(id.to_owned()).is_none() {
+            self.operations.entry(id.to_owned()).or_default().set_aside = Some(self.data.take());
+        }
+        Ok(())
+    }
+
+    pub(super) fn replacement_id(&self, new: u32) -> String {
+        self.fence
+            .clone()
+            .filter(|id| can_take_over(id))
+            .unwrap_or_else(|| format!("replace-{new}"))
+    }
+}
+
+impl Model {
+    /// The reply to `on-host look`. With `reads_running`, the data of a running etcd is read too.
+    pub(super) fn report(&self, at: usize, id: &str, reads_running: bool) -> HostReport {
+        let machine = &self.machines[at];
+        let operation = machine.operations.get(id).cloned().unwrap_or_default();
+        let is_activated = operation.restored.is_some() && machine.fence.is_none();
+        let fenced_by = machine.fence.clone().filter(|other| other != id);
+        let own = operation
+            .set_aside
+            .as_ref()
+            .map_or(machine.data.as_ref(), Option::as_ref)
+            .filter(|_| fenced_by.is_none());
+        let is_read = !machine.is_running || is_activated || reads_running;
+        let (fault, fault_kind) = match own {
+            _ if !is_read => (Some("etcd is running"), Some(FailureKind::DataDirInUse)),
+            None => (Some("there is no data"), Some(FailureKind::NotFound)),
+            Some(data) if data.is_corrupt => {
+                (Some("the database is corrupt"), Some(FailureKind::CorruptDatabase))
+            }
+            Some(_) => (None, None),
+        };
+        let mut report = HostReport::default();
+        report.name = format!("m{at}");
+        report.peer_urls = vec![peer_url(at)];
+        report.is_running = machine.is_running;
+        report.was_running = operation.was_running;
+        report.restored_from = operation.restored.as_ref().map(|it| it.0.clone());
+        report.data = own.filter(|_| is_read).map(data_report);
+        (report.is_activated, report.fenced_by, report.compacts, report.frames) =
+            (is_activated, fenced_by, true, true);
+        (report.fault, report.fault_kind) = (fault.map(str::to_owned), fault_kind);
+        if machine.is_released {
+            return report;
+        }
+        let in_place = machine.data.as_ref();
+        (report.relays, report.is_left_out) = (true, machine.is_left_out);
+        report.restored_cluster = in_place.filter(|_| is_activated).map(|data| data.cluster);
+        report.evidence = own.map(|data| MemberEvidence {
+            member: data.member,
+            voters: data.voters().count(),
+            ..MemberEvidence::of_status(data.cluster, data.revision())
+        });
+        report.contents = Some(match in_place {
+            _ if machine.fence.is_some() => DataDirState::Fenced,
+            Some(data) => DataDirState::Member(data.member),
+            None => DataDirState::Empty,
+        });
+        report.is_founded_alone =
+            own.is_some_and(|it| it.members.len() == 1 && it.removed.is_empty() && !it.is_restored);
+        report.set_aside = format!("data.fenced-{id}").into();
+        let last = own.and_then(|data| Some((data.writes.len() as i64 + 1, *data.writes.last()?)));
+        report.writes = Vec::from_iter(last.map(|(revision, digest)| Write {
+            revision,
+            created: revision,
+            key: Vec::new(),
+            digest,
+        }));
+        report.chosen_backup.clone_from(&operation.chosen_backup);
+        report.initial_peers = machine
+            .initial_cluster
+            .iter()
+            .filter(|it| **it != at)
+            .map(|it| peer_url(*it))
+            .collect();
+        report.forces_new_cluster = machine.forces_new_cluster.then(|| "its settings".to_owned());
+        report.restored =
+            operation.restored.as_ref().filter(|_| is_activated).map(|(_, summary, order)| {
+                let later = machine
+                    .operations
+                    .iter()
+                    .filter(|(_, it)| it.restored.as_ref().is_some_and(|it| it.2 > *order));
+                RestoredData {
+                    voters: in_place.iter().flat_map(|data| data.voters()).map(voter).collect(),
+                    has_writes: in_place.is_some_and(|data| data.revision() != summary.revision),
+                    lacks_old_data: operation.set_aside.is_none(),
+                    later_recovery: later.map(|(id, _)| id.clone()).next_back(),
+                }
+            });
+        report
+    }
+
+    pub(super) fn fence_step(&mut self, at: usize, id: &str) -> Result<(), Failure> {
+        let machine = &mut self.machines[at];
+        machine.check_fence(id)?;
+        if machine.is_opened(id) {
+            return Ok(());
+        }
+        let runs = if machine.is_supervised {
+            machine.is_enabled && !machine.is_blocked
+        } else {
+            machine.is_running
+        };
+        machine.operations.entry(id.to_owned()).or_default().was_running.get_or_insert(runs);
+        machine.put_fence(id)
+    }
+
+    /// Restores `source`, or else the received data. `members` are the addresses of the new cluster.
+    pub(super) fn stage_step(
+        &mut self,
+        at: usize,
+        id: &str,
+        from: &str,
+        members: &[usize],
+        source: Option<Point>,
+    ) -> Result<StagedSummary, Failure> {
+        let order = self.unique();
+        let machine = &mut self.machines[at];
+        machine.check_fence(id)?;
+        let is_opened = machine.is_opened(id);
+        let operation = machine.operations.entry(id.to_owned()).or_default();
+        if let Some((_, summary, _)) = operation.restored.as_ref().filter(|_| is_opened) {
+            return Ok(summary.clone());
+        }
+        let point = source.or(operation.received.take());
+        let point =
+            point.ok_or_else(|| Failure::new(Code::NotFound, "no database was received"))?;
+        let token = id.rsplit('-').next().unwrap().parse().unwrap();
+        let data =
+            Data { writes: point.writes, is_restored: true, ..Data::founding(members, at, token) };
+        let summary = StagedSummary {
+            revision: data.revision(),
+            compact_revision: -1,
+            hash: hash(&data.writes),
+            kinds: BTreeMap::new(),
+        };
+        (operation.staged, operation.restored) =
+            (Some(data), Some((from.to_owned(), summary.clone(), order)));
+        Ok(summary)
+    }
+
+    pub(super) fn open_step(&mut self, at: usize, id: &str) -> Result<MemberIdentity, Failure> {
+        let machine = &mut self.machines[at];
+        machine.check_fence(id)?;
+        if !machine.is_opened(id) {
+            let staged = machine
+                .operations
+                .get_mut(id)
+                .filter(|_| machine.fence.is_some())
+                .and_then(|it| it.staged.take());
+            machine.data = Some(
+                staged
+                    .ok_or_else(|| Failure::refused("no new data directory has been prepared"))?,
+            );
+            machine.fence = None;
+        }
+        self.start_step(at, false);
+        let data = self.machines[at].data.as_ref().filter(|data| !data.is_corrupt);
+        let identity =
+            data.map(|data| MemberIdentity { cluster: data.cluster, member: data.member });
+        identity.ok_or_else(|| Failure::new(Code::Failed, "etcd did not start"))
+    }
+
+    /// Allows etcd to start, and starts it.
+    pub(super) fn start_step(&mut self, at: usize, joins: bool) {
+        let machine = &mut self.machines[at];
+        (machine.is_blocked, machine.is_enabled, machine.is_left_out) = (false, true, false);
+        self.start(at, joins);
+    }
+
+    pub(super) fn restart_step(&mut self, at: usize) -> Result<(), Failure> {
+        let machine = &self.machines[at];
+        if machine.is_left_out || machine.data.as_ref().is_none_or(|data| data.is_corrupt) {
+            return Err(Failure::refused(
+                "cannot start etcd, because the member has no usable data",
+            ));
+        }
+        self.start_step(at, false);
+        Ok(())
+    }
+
+    pub(super) fn undo_step(
+        &mut self,
+        at: usize,
+        id: &str,
+        then: StateAfterUndo,
+    ) -> Result<(), Failure> {
+        let machine = &mut self.machines[at];
+        let was_running = machine.operations.get(id).and_then(|operation| operation.was_running);
+        if was_running.is_none()
+            && then == StateAfterUndo::AsBefore
+            && machine.fence.as_deref() != Some(id)
+        {
+            return Ok(());
+        }
+        machine.check_fence(id)?;
+        if let Some(old) = machine.operations.remove(id).and_then(|operation| operation.set_aside) {
+            machine.stop();
+            (machine.data, machine.fence, machine.acknowledged) = (old, None, 0);
+        }
+        match (then, was_running) {
+            (StateAfterUndo::Stopped, _) => {
+                machine.stop();
+                machine.is_left_out = true;
+            }
+            (StateAfterUndo::Started, _) | (_, Some(true)) if machine.data.is_some() => {
+                self.start_step(at, false);
+            }
+            _ => (machine.is_blocked, machine.is_enabled) = (false, false),
+        }
+        Ok(())
+    }
+}
+
+fn data_report(data: &Data) -> MemberDataReport {
+    let first = if data.is_restored { 2 } else { 1 };
+    let last = first + data.log.len() as u64 - 1;
+    MemberDataReport {
+        cluster: data.cluster,
+        member: data.member,
+        first,
+        prints: (first..).zip(data.log.iter().copied()).collect(),
+        last_term: 2,
+        last_index: last,
+        applied: last,
+        revision: data.revision(),
+        sound: !data.is_corrupt,
+        members: data.voters().map(voter).collect(),
+        alternatives: Some(Vec::new()),
+        learners: data.members.iter().filter(|member| member.is_learner).map(voter).collect(),
+        ..MemberDataReport::default()
+    }
+}

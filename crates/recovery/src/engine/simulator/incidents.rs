@@ -1,0 +1,281 @@
+//! The life of a deployment: its setup, ordinary administration, and up to three incidents.
+
+#![cfg(test)]
+
+use super::administrator::Administrator;
+use super::etcd::Data;
+use super::host::Machine;
+use super::model::{Model, Point};
+use crate::etcd_calls::{Change, ClusterView};
+use parking_lot::Mutex;
+
+/// The machine without etcd, and the one with the unrelated cluster.
+pub(super) const BASTION: usize = 0;
+pub(super) const UNRELATED: usize = 1;
+
+pub(super) fn live(model: &Mutex<Model>) {
+    model.lock().set_up();
+    let mut administrator = Administrator::new(model);
+    let incidents = 1 + model.lock().below(3);
+    for _ in 0..incidents {
+        model.lock().administer();
+        model.lock().strike();
+        if !administrator.handle_incident() || model.lock().fault.is_some() {
+            return;
+        }
+    }
+}
+
+impl Model {
+    fn set_up(&mut self) {
+        let size = self.pick(&[1, 2, 3, 3, 3, 3, 5]).unwrap();
+        let (is_supervised, was_grown) = (self.one_in(2), self.one_in(2));
+        (self.is_old_etcd, self.has_own_endpoints) = (self.one_in(2), self.one_in(4));
+        self.archive = (!self.one_in(5)).then(Vec::new);
+        let on = Machine { has_power: true, is_enabled: true, ..Machine::default() };
+        self.machines.push(Machine { is_bastion: true, ..on.clone() });
+        self.machines.push(Machine {
+            is_unrelated: true,
+            is_supervised: true,
+            initial_cluster: vec![UNRELATED],
+            ..on.clone()
+        });
+        // kubeadm grows a cluster from a first node that lists only itself.
+        let founders: Vec<_> = (2..2 + if was_grown { 1 } else { size }).collect();
+        for _ in &founders {
+            self.machines.push(Machine {
+                is_supervised,
+                initial_cluster: founders.clone(),
+                ..on.clone()
+            });
+        }
+        founders.iter().for_each(|at| self.start(*at, false));
+        self.settle();
+        (0..8).for_each(|_| self.write());
+        (founders.len()..size).for_each(|_| self.grow(true));
+        let has_released = self.one_in(4);
+        for at in 3..self.machines.len() {
+            self.machines[at].is_released = has_released && self.one_in(2);
+        }
+        self.back_up();
+        let version = if self.is_old_etcd { "3.5.16" } else { "3.6.16" };
+        self.tell(format!(
+            "{size} members of etcd {version}{}",
+            if was_grown { ", grown from one" } else { "" }
+        ));
+    }
+
+    /// The leader of the cluster that clients rely on.
+    pub(super) fn true_leader(&self) -> Option<usize> {
+        self.leaders().into_iter().find(|at| self.data(*at).writes.starts_with(&self.truth))
+    }
+
+    /// The endpoints in a machine's configuration: its own first, and then none or all that were ever members.
+    pub(super) fn configured_endpoints(&self, at: usize) -> Vec<usize> {
+        let mut all = self.select(|it| !it.is_bastion && !it.is_unrelated);
+        // If etcd is stopped, Rekindle finds the others, or the administrator gives their endpoints.
+        all.retain(|other| {
+            !self.has_own_endpoints || !self.machines[at].is_running || *other == at
+        });
+        all.sort_by_key(|other| *other != at);
+        all
+    }
+
+    pub(super) fn back_up(&mut self) {
+        let Some(Data { cluster, writes, members, .. }) =
+            self.true_leader().map(|at| self.data(at).clone())
+        else {
+            return;
+        };
+        self.archive.iter_mut().for_each(|points| {
+            points.push(Point { cluster, writes: writes.clone(), members: members.clone() });
+        });
+    }
+
+    /// The revision that the archive expects of a running cluster.
+    pub(super) fn expected_revision(&self, cluster: &ClusterView) -> Option<i64> {
+        let latest = self.archive.as_ref()?.last()?;
+        (!cluster.is_restored || cluster.id == Some(latest.cluster))
+            .then_some(latest.writes.len() as i64 + 1)
+    }
+
+    /// Adds a new machine with settings for the members `peers`.
+    fn add_machine(&mut self, peers: &[usize]) -> usize {
+        let at = self.machines.len();
+        let initial_cluster = peers.iter().copied().chain([at]).collect();
+        let is_supervised = self.machines[2].is_supervised;
+        self.machines.push(Machine {
+            has_power: true,
+            is_supervised,
+            initial_cluster,
+            has_joined: true,
+            ..Machine::default()
+        });
+        at
+    }
+
+    /// Provides a machine under a new name for a member that is gone.
+    pub(super) fn provide_successor(&mut self) -> Option<usize> {
+        let group = self.group_of(self.true_leader()?)?.clone();
+        let is_any_gone =
+            self.data(group[0]).members.iter().any(|member| self.machines[member.address].is_gone);
+        (is_any_gone && self.one_in(2)).then(|| self.add_machine(&group))
+    }
+
+    fn grow(&mut self, promotes: bool) {
+        let Some(group) = self.true_leader().and_then(|at| self.group_of(at)).cloned() else {
+            return;
+        };
+        let at = self.add_machine(&group);
+        if self.change_members(&group, &Change::AddLearner(Vec::new()), at).is_err() {
+            return self.cut_power(at, true);
+        }
+        self.start_step(at, true);
+        self.settle();
+        let (group, id) = (self.group_of(at).unwrap().clone(), self.data(at).member);
+        if promotes {
+            self.change_members(&group, &Change::Promote(id), at).unwrap();
+        }
+        self.settle();
+    }
+
+    /// What happens to a healthy cluster between incidents.
+    fn administer(&mut self) {
+        for _ in 0..self.below(5) {
+            let Some(group) = self.true_leader().and_then(|at| self.group_of(at)).cloned() else {
+                return;
+            };
+            let at = self.pick(&group).unwrap();
+            let event = match self.below(12) {
+                0 | 1 if group.len() < 5 => {
+                    let promotes = !self.one_in(4);
+                    (0..=self.below(2)).for_each(|_| self.grow(promotes));
+                    "the cluster grows".to_owned()
+                }
+                2 if self.data(at).voters().count() > 2 => {
+                    self.change_members(&group, &Change::Remove(self.data(at).member), at).unwrap();
+                    (self.machines[at].is_enabled, self.machines[at].is_retired) = (false, true);
+                    format!("m{at} is removed, and its host stays on")
+                }
+                3 => {
+                    let emptied = if self.one_in(2) { vec![at] } else { group };
+                    let operations = emptied.iter().flat_map(|at| {
+                        self.machines[*at].operations.keys().map(|id| (*at, id.clone()))
+                    });
+                    for (at, id) in operations.collect::<Vec<_>>() {
+                        self.machines[at].operations.get_mut(&id).unwrap().set_aside = None;
+                    }
+                    format!("the old data on {emptied:?} is deleted")
+                }
+                4 | 5 => {
+                    group.iter().for_each(|at| {
+                        self.machines[*at].disk_image = self.machines[*at].data.clone();
+                    });
+                    "the disks are imaged".to_owned()
+                }
+                6 if group.len() > 1 => {
+                    self.machines[at].forces_new_cluster = true;
+                    format!("force-new-cluster is left in the settings of m{at}")
+                }
+                7 if self.one_in(2) => {
+                    self.has_old_password = true;
+                    "the password is changed".to_owned()
+                }
+                _ => {
+                    self.back_up();
+                    "a backup is taken".to_owned()
+                }
+            };
+            self.tell(event);
+            self.settle();
+            (0..self.below(6)).for_each(|_| self.write());
+        }
+    }
+
+    pub(super) fn cut_power(&mut self, at: usize, for_good: bool) {
+        let machine = &mut self.machines[at];
+        (machine.has_power, machine.is_running, machine.is_gone) = (false, false, for_good);
+        // Nobody starts such a member but Rekindle.
+        machine.is_enabled &= !machine.forces_new_cluster;
+        // A released binary does not sync its markers.
+        if let Some(id) = machine.fence.clone().filter(|_| machine.is_released) {
+            machine.operations.entry(id).or_default().restored = None;
+        }
+        self.settle();
+        self.accept_destruction();
+    }
+
+    /// Damages some of the members.
+    fn strike(&mut self) {
+        let members: Vec<_> = self.select(|it| it.is_running && !it.is_unrelated);
+        let spared = self.pick(&[0, 1, 3]).unwrap();
+        let has_other_victim = self.one_in(2);
+        let mut damage = self.below(8);
+        for at in members.clone() {
+            if self.below(4) < spared {
+                continue;
+            }
+            damage = if has_other_victim { self.below(8) } else { damage };
+            let event = self.damage(at, damage, members.len());
+            self.tell(format!("m{at} {event}"));
+        }
+        if self.one_in(3) {
+            // An administrator or a reboot starts what can start.
+            let stopped = self
+                .select(|it| !it.is_running && it.has_power && !it.is_bastion && it.data.is_none());
+            stopped
+                .into_iter()
+                .filter(|at| members.contains(at))
+                .for_each(|at| self.start_step(at, false));
+        }
+        self.settle();
+        self.accept_destruction();
+        let busy = self.pick(&[0, 2, 5, 40]).unwrap();
+        (0..busy).for_each(|_| self.write());
+        let state = self.describe();
+        self.tell(state);
+    }
+
+    fn damage(&mut self, at: usize, kind: usize, members: usize) -> &'static str {
+        let is_any_diverged =
+            self.machines.iter().flat_map(|it| &it.data).any(|data| data.has_skipped);
+        let machine = &mut self.machines[at];
+        if kind == 7
+            && members > 2
+            && !is_any_diverged
+            && machine.data.as_ref().is_some_and(|it| it.writes.len() > 1)
+        {
+            machine.data.iter_mut().for_each(|data| data.has_skipped = true);
+            return "skips a write";
+        }
+        machine.is_running = false;
+        machine.is_enabled &= !machine.forces_new_cluster;
+        match kind {
+            0 => {
+                machine.data = None;
+                "loses its data directory"
+            }
+            1 => {
+                (machine.data, machine.operations, machine.is_left_out) = Default::default();
+                "loses its disk"
+            }
+            2 => {
+                machine.data.iter_mut().for_each(|data| data.is_corrupt = true);
+                "has corrupt data"
+            }
+            3 if machine.disk_image.is_some() => {
+                machine.data.clone_from(&machine.disk_image);
+                machine.is_enabled = false;
+                "is set back"
+            }
+            4 | 5 => {
+                (machine.has_power, machine.is_gone) = (false, kind == 5);
+                if kind == 5 { "is gone for good" } else { "loses power" }
+            }
+            _ => {
+                machine.is_enabled = false;
+                "crashes"
+            }
+        }
+    }
+}

@@ -1,0 +1,506 @@
+//! The [`World`] of one command on one simulated machine.
+
+#![cfg(test)]
+
+use super::api::addresses;
+use super::host::{address_in, voter};
+use super::model::{Model, Point};
+use crate::engine::execute::Permit;
+use crate::engine::world::{Fetch, Host, HostChange, Note, Target, World};
+use crate::engine::{self, Backup, Goal, Intent, RecoverOptions};
+use crate::etcd_calls::{Change, ClusterView, Query, Reply};
+use crate::member::{Availability, HostReport, HostStep, VoterSets, VotersAt};
+use crate::remedy::{Action, Part, Remedy};
+use parking_lot::{Mutex, MutexGuard};
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::MemberEvidence;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::options::PointOptions;
+use rekindle_ops::restore::RestoreOptions;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::exit::Code;
+use std::path::Path;
+use std::time::Duration;
+
+pub(super) const ARCHIVE: &str = "archive";
+
+/// What goes wrong during a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mishap {
+    /// One call fails before its effect.
+    CallIsLost,
+    /// One call fails after its effect.
+    ReplyIsLost,
+    /// The command is killed.
+    Killed,
+    /// The called host loses power.
+    PowerLoss,
+    /// The called host is gone for good.
+    HostDies,
+}
+
+/// The mishap of a command, and the number of changes that precede it.
+pub(super) type Countdown = Mutex<Option<(usize, Mishap)>>;
+
+#[derive(Clone, Copy)]
+pub(super) struct SimulatedWorld<'a> {
+    pub model: &'a Mutex<Model>,
+    pub ui: &'a Context,
+    pub goal: &'a Goal,
+    /// The machine on which the command runs.
+    pub here: usize,
+    pub endpoints: &'a Mutex<Vec<usize>>,
+    pub countdown: &'a Countdown,
+}
+
+impl SimulatedWorld<'_> {
+    /// Lets time pass, and clients write. Fails once the command has been killed.
+    fn call(&self) -> Result<MutexGuard<'_, Model>, Failure> {
+        let mut model = self.model.lock();
+        if *self.countdown.lock() == Some((0, Mishap::Killed))
+            || !model.machines[self.here].has_power
+        {
+            return Err(Failure::interrupted());
+        }
+        let is_slow = model.one_in(40);
+        model.clock += Duration::from_millis(if is_slow { 6000 } else { 300 });
+        if model.one_in(6) {
+            model.write();
+        }
+        Ok(model)
+    }
+
+    fn call_host(&self, at: usize) -> Result<MutexGuard<'_, Model>, Failure> {
+        let model = self.call()?;
+        if model.machines[at].has_power { Ok(model) } else { Err(unreachable_host(at)) }
+    }
+
+    /// Makes a change on the machine `at`, unless the command's mishap is due.
+    fn change<T>(
+        &self,
+        at: usize,
+        effect: impl FnOnce(&mut Model) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mishap = {
+            let mut countdown = self.countdown.lock();
+            countdown.iter_mut().for_each(|(left, _)| *left = left.saturating_sub(1));
+            countdown
+                .take_if(|(left, mishap)| *left == 0 && *mishap != Mishap::Killed)
+                .map(|(_, mishap)| mishap)
+        };
+        let mut model = self.call_host(at)?;
+        let before = model.leaders();
+        let result = if mishap == Some(Mishap::CallIsLost) {
+            Err(unreachable_host(at))
+        } else {
+            effect(&mut model)
+        };
+        model.settle();
+        let after = model.leaders();
+        if after.len() > before.len().max(model.clusters_before).max(1) {
+            model.fail("Rekindle created a second cluster", format!("their leaders are {after:?}"));
+        }
+        let Some(mishap) = mishap else { return result };
+        model.tell(format!("  on m{at}: {mishap:?}"));
+        if matches!(mishap, Mishap::PowerLoss | Mishap::HostDies) && at != self.here {
+            model.cut_power(at, mishap == Mishap::HostDies);
+        }
+        Err(unreachable_host(at))
+    }
+
+    fn is_replace(&self) -> bool {
+        matches!(self.goal.intent, Intent::Replace | Intent::RollbackReplace)
+    }
+
+    /// The endpoints of a request that the machine `from` makes.
+    fn endpoints(&self, model: &Model, from: usize, given: &[String]) -> Vec<usize> {
+        match given {
+            [] if from == self.here => self.endpoints.lock().clone(),
+            [] => model.configured_endpoints(from),
+            given => addresses(given),
+        }
+    }
+
+    fn run_step(
+        &self,
+        model: &mut Model,
+        at: usize,
+        step: &HostStep,
+        input: Option<&Path>,
+    ) -> Result<Vec<u8>, Failure> {
+        match step {
+            HostStep::Fence { id, chosen } => {
+                let truth = model.truth.clone();
+                model.earlier_truth.entry(id.clone()).or_insert(truth);
+                model.fence_step(at, id)?;
+                model.machines[at]
+                    .operations
+                    .entry(id.clone())
+                    .or_default()
+                    .chosen_backup
+                    .clone_from(chosen);
+            }
+            HostStep::Receive { id } => {
+                let point =
+                    model.files[input.unwrap().to_str().unwrap().parse::<usize>().unwrap()].clone();
+                model.machines[at].operations.entry(id.clone()).or_default().received = Some(point);
+            }
+            HostStep::Stage { id, from, initial_cluster, restore } => {
+                let members: Vec<_> = initial_cluster
+                    .split(',')
+                    .map(|it| address_in(it.split_once('=').unwrap().1))
+                    .collect();
+                let source =
+                    restore.0.source.as_deref().map(|source| model.point(source)).transpose()?;
+                let summary = model.stage_step(at, id, from, &members, source)?;
+                if let Some(cluster) =
+                    model.machines[at].operations[id].staged.as_ref().map(|data| data.cluster)
+                {
+                    model.chosen.extend(self.goal.is_choice().then_some(cluster));
+                    model.locked.extend(
+                        (model.has_old_password && from.starts_with(ARCHIVE)).then_some(cluster),
+                    );
+                }
+                return Ok(serde_json::to_vec(&summary).unwrap());
+            }
+            HostStep::Open { id, .. } => {
+                return Ok(serde_json::to_vec(&model.open_step(at, id)?).unwrap());
+            }
+            HostStep::Start { .. } => model.restart_step(at)?,
+            HostStep::Undo { id, then } => model.undo_step(at, id, *then)?,
+            HostStep::Finish { .. } => {}
+            other => panic!("{other:?} changes nothing"),
+        }
+        Ok(Vec::new())
+    }
+}
+
+impl Goal {
+    /// Whether the administrator has chosen the data, or accepted that writes are lost.
+    pub(super) fn is_choice(&self) -> bool {
+        let options = &self.options;
+        (self.selects_point && !options.data.unless_newer)
+            || options.data.from.is_some()
+            || options.data.accept_loss
+    }
+}
+
+fn unreachable_host(at: usize) -> Failure {
+    Failure::new(Code::Transient, format!("h{at}: no route to host"))
+        .of_kind(FailureKind::HostUnreachable)
+}
+
+impl Model {
+    /// The restore point `archive@NUMBER`, or the latest.
+    fn point(&self, source: &Path) -> Result<Point, Failure> {
+        let points = self.archive.as_deref().unwrap_or_default();
+        let number = source
+            .to_str()
+            .unwrap()
+            .split_once('@')
+            .map(|(_, number)| number.parse::<usize>().unwrap());
+        let point = number.map_or(points.last(), |number| points.get(number));
+        point.cloned().ok_or_else(|| Failure::new(Code::NotFound, "the archive has no such point"))
+    }
+}
+
+impl World for SimulatedWorld<'_> {
+    fn connect(&self, target: Target<'_>, look: &HostStep) -> Result<(Host, HostReport), Failure> {
+        let at = match target {
+            Target::Named(LOCAL_HOST) => self.here,
+            Target::Named(target) => address_in(target),
+            Target::Member(member, _) => address_in(&member.peer_urls[0]),
+        };
+        let target = if at == self.here { LOCAL_HOST.to_owned() } else { format!("h{at}") };
+        let host = Host {
+            connection: at,
+            target,
+            program: ShellCommand::new("rekindle"),
+            member_flags: Vec::new(),
+        };
+        Ok((host.clone(), self.look(&host, look)?))
+    }
+
+    fn look(&self, host: &Host, look: &HostStep) -> Result<HostReport, Failure> {
+        let (at, HostStep::Look { id, allow_running, .. }) = (host.connection, look) else {
+            panic!("{look:?}")
+        };
+        let model = self.call_host(at)?;
+        if self.is_replace() {
+            return Ok(model.report(at, &model.machines[at].replacement_id(0), false));
+        }
+        let mut report = model.report(at, id, *allow_running);
+        let seen = report
+            .is_running
+            .then(|| ClusterView::of(&model.observe(at, &model.configured_endpoints(at))));
+        report.availability = seen.map(|seen| match seen.revision {
+            Some(revision) => Availability::Serves(revision),
+            None if seen.id.is_none() => Availability::Barred("rejected".to_owned()),
+            None => Availability::Silent,
+        });
+        Ok(report)
+    }
+
+    fn inspect(&self, host: &Host, step: &HostStep) -> Result<Vec<String>, Failure> {
+        let model = self.call_host(host.connection)?;
+        match step {
+            HostStep::Compare { initial_cluster, .. }
+                if initial_cluster.contains(',')
+                    && model.machines[host.connection].forces_new_cluster =>
+            {
+                Err(Failure::refused(format!("m{}: etcd has --force-new-cluster", host.connection)))
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn change_host(
+        &self,
+        _: &Permit,
+        host: &Host,
+        change: HostChange<'_>,
+    ) -> Result<Vec<u8>, Failure> {
+        let at = host.connection;
+        let none = |()| Vec::new();
+        match change {
+            HostChange::Step(step, input) => {
+                self.change(at, |model| self.run_step(model, at, &step, input))
+            }
+            HostChange::Replace(urls) => {
+                let mut options = RecoverOptions {
+                    yes: true,
+                    ready_timeout: self.goal.options.ready_timeout,
+                    ..Default::default()
+                };
+                options.data.accept_loss = true;
+                let goal = Goal {
+                    intent: Intent::Replace,
+                    options,
+                    has_local_member: true,
+                    catch_up_timeout: self.goal.catch_up_timeout,
+                    ..Goal::default()
+                };
+                // The released `replace` takes the same steps.
+                let is_released = std::mem::take(&mut self.call_host(at)?.machines[at].is_released);
+                let there = SimulatedWorld {
+                    goal: &goal,
+                    here: at,
+                    endpoints: &addresses(&urls).into(),
+                    ..*self
+                };
+                let replaced = engine::run(&there, self.ui, goal.clone());
+                self.model.lock().machines[at].is_released = is_released;
+                replaced.map(|_| Vec::new())
+            }
+            HostChange::SetAside => self.change(at, |model| {
+                let number = model.unique();
+                let id = model.machines[at].replacement_id(number);
+                model.machines[at].put_fence(&id).map(none)
+            }),
+            HostChange::Join(expected, _) => self.change(at, |model| {
+                model.machines[at].fence = None;
+                model.start_step(at, true);
+                let is_it =
+                    model.machines[at].is_running && model.data(at).member == expected.member;
+                is_it.then(Vec::new).ok_or_else(|| Failure::new(Code::Failed, "etcd did not start"))
+            }),
+            HostChange::PutBack(_) => self.change(at, |model| {
+                let id = model.machines[at].replacement_id(0);
+                model.undo_step(at, &id, crate::member::StateAfterUndo::Started).map(none)
+            }),
+        }
+    }
+
+    fn is_listening(&self, peer_urls: &[String]) -> bool {
+        self.model.lock().machines[address_in(&peer_urls[0])].is_running
+    }
+
+    fn recorded_peers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn query(
+        &self,
+        via: Option<&Host>,
+        endpoints: &[String],
+        query: Query,
+    ) -> Result<Reply, Failure> {
+        let from = via.map_or(self.here, |host| host.connection);
+        let model = self.call_host(from)?;
+        model.answer(from, &self.endpoints(&model, from, endpoints), &query)
+    }
+
+    fn change_cluster(
+        &self,
+        _: &Permit,
+        via: Option<&Host>,
+        endpoints: &[String],
+        change: Change,
+    ) -> Result<(), Failure> {
+        let from = via.map_or(self.here, |host| host.connection);
+        self.change(from, |model| {
+            let server = model.server(from, &self.endpoints(model, from, endpoints))?;
+            let address = match &change {
+                Change::AddLearner(urls) | Change::UpdatePeerUrls(_, urls) => address_in(&urls[0]),
+                _ => server,
+            };
+            if model.machines[server].is_unrelated {
+                model.fail("Rekindle changed an unrelated cluster", format!("{change:?}"));
+            }
+            let group = model.group_of(server).unwrap().clone();
+            if matches!(change, Change::AddLearner(_))
+                && !model.accepts_loss
+                && group.iter().any(|at| model.data(*at).has_skipped)
+            {
+                model
+                    .fail("a new member copied the data of diverged members", format!("{group:?}"));
+            }
+            model.change_members(&group, &change, address)
+        })
+    }
+
+    fn offer_endpoints(&self, reports: &[&HostReport]) {
+        let mut endpoints = self.endpoints.lock();
+        if endpoints.len() == 1 {
+            let others =
+                reports.iter().map(|it| address_in(&it.peer_urls[0])).filter(|at| *at != self.here);
+            endpoints.extend(others);
+        }
+    }
+
+    fn open_backup(
+        &self,
+        location: &Path,
+        _: &PointOptions,
+        _: &[MemberEvidence],
+    ) -> Result<Backup, Failure> {
+        let model = self.call()?;
+        let point = model.point(location)?;
+        let is_latest = location == Path::new(ARCHIVE);
+        let name = if is_latest {
+            format!("{ARCHIVE}@{}", model.archive.as_ref().unwrap().len() - 1)
+        } else {
+            location.display().to_string()
+        };
+        let revision = point.writes.len() as i64 + 1;
+        let voters_at = |point: &Point| {
+            let (learners, likely) =
+                point.members.iter().partition::<Vec<_>, _>(|member| member.is_learner);
+            let [learners, likely] =
+                [learners, likely].map(|members| members.into_iter().map(voter).collect());
+            VotersAt {
+                revision: point.writes.len() as i64 + 1,
+                voters: VoterSets { likely, learners, ..VoterSets::default() },
+            }
+        };
+        Ok(Backup {
+            cluster: Some(point.cluster),
+            is_explicit: !is_latest && !self.goal.options.data.unless_newer,
+            restore: RestoreOptions {
+                source: Some(name.clone().into()),
+                ..RestoreOptions::default()
+            },
+            voters: vec![voters_at(&point), voters_at(&model.point(Path::new(ARCHIVE))?)],
+            ..Backup::new(name, revision)
+        })
+    }
+
+    fn archived_revision(&self, cluster: &ClusterView, _: &[MemberEvidence]) -> Option<i64> {
+        self.model.lock().expected_revision(cluster)
+    }
+
+    fn check_archive(&self, _: &RestoreOptions) -> Result<(), Failure> {
+        self.call().map(drop)
+    }
+
+    fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure> {
+        let point = match what {
+            Fetch::Step(host, HostStep::Send { id, .. }) => {
+                let model = self.call_host(host.connection)?;
+                let data = model.machines[host.connection].operations[&id]
+                    .set_aside
+                    .clone()
+                    .flatten()
+                    .unwrap();
+                Point { cluster: data.cluster, writes: data.writes, members: data.members }
+            }
+            Fetch::Archive(restore) => self.call()?.point(restore.source.as_deref().unwrap())?,
+            _ => return Err(Failure::new(Code::BadData, "no key can be salvaged")),
+        };
+        let mut model = self.call()?;
+        model.files.push(point);
+        Ok(Backup {
+            file: Some((model.files.len() - 1).to_string().into()),
+            ..Backup::new(name, 0)
+        })
+    }
+
+    fn is_superseded(&self, _: u64) -> bool {
+        false
+    }
+
+    fn note(&self, note: Note<'_>) -> bool {
+        let Ok(mut model) = self.call() else { return false };
+        match note {
+            Note::Begun(goal) => {
+                _ = model.records.insert((self.here, goal.id.clone()), goal.clone());
+            }
+            Note::Ended => _ = model.records.remove(&(self.here, self.goal.id.clone())),
+            // With the history record, the latest point is the one that the cluster continues.
+            Note::Decided(..) => model.back_up(),
+            Note::Recovered => {}
+        }
+        true
+    }
+
+    fn advise(&self, remedy: &Remedy, _: &ClusterView) -> Advice {
+        remedy.parts().iter().fold(Advice::default(), |advice, part| match part {
+            Part::Complete(complete) => advice.then(complete.clone()),
+            Part::Command { action, .. } => {
+                advice.then(command(*action, "ID").purpose(action.purpose()))
+            }
+        })
+    }
+
+    fn health_text(&self) -> String {
+        String::new()
+    }
+
+    fn now(&self) -> Moment {
+        Moment(0)
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.model.lock().clock
+    }
+
+    fn pause(&self, time: Duration) -> Result<(), Failure> {
+        self.call().map(|mut model| model.clock += time)
+    }
+
+    fn concurrently(&self, count: usize, task: &(dyn Fn(usize) + Sync)) {
+        let mut pending: Vec<_> = (0..count).collect();
+        while !pending.is_empty() {
+            let next = self.model.lock().below(pending.len());
+            task(pending.swap_remove(next));
+        }
+    }
+}
+
+/// The command for an action of a remedy. `subject` is the ID of an unfinished recovery.
+pub(super) fn command(action: Action, subject: &str) -> ShellCommand {
+    let line = match action {
+        Action::Replace => "replace".to_owned(),
+        Action::Recover => "recover --all-members".to_owned(),
+        Action::RecoverNewest => "recover --all-members --allow-healthy-cluster".to_owned(),
+        Action::RecoverFarthest => {
+            format!("recover --all-members {ARCHIVE} --unless-newer --allow-healthy-cluster")
+        }
+        Action::RecoverResume => format!("recover --resume={subject}"),
+        other => format!("{other:?}"),
+    };
+    ShellCommand::new("rekindle").args(line.split(' '))
+}

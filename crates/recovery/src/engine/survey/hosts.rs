@@ -1,0 +1,348 @@
+//! Finds the hosts of a recovery: those that the user named, and those of the other members.
+
+use super::{Survey, SurveyedHost, UnreachedHost, look_step};
+use crate::engine::backup::Backup;
+use crate::engine::goal::{Goal, Intent};
+use crate::engine::world::{Host, Target, World, for_each};
+use crate::etcd_calls::{ClusterView, MemberState};
+use crate::member::{HostReport, MemberDataReport, REPLACE_FENCE_PREFIX};
+use crate::plan::members::{is_quorum, share_url};
+use crate::plan::recover::Voter;
+use rekindle_archive::points::MemberEvidence;
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_os::advice;
+use rekindle_os::hosts::LOCAL_HOST;
+use std::collections::BTreeSet;
+
+/// The best knowledge of the cluster's members.
+#[derive(Clone, Default)]
+pub(crate) struct Roster {
+    pub voters: Vec<Voter>,
+    learners: Vec<Voter>,
+    /// Whether only the backup lists them. It may belong to another cluster.
+    is_from_backup: bool,
+}
+
+impl Roster {
+    fn of(cluster: &ClusterView) -> Self {
+        let with = |is_voter| {
+            cluster
+                .members
+                .iter()
+                .filter(|it| it.is_voter == is_voter)
+                .map(|it| it.identity.clone())
+                .collect()
+        };
+        Self { voters: with(true), learners: with(false), is_from_backup: false }
+    }
+}
+
+impl Survey {
+    /// Connects to the hosts of `--host`. Without any, that is this host, if it has a member.
+    pub(super) fn connect_to_named_hosts(
+        &mut self,
+        world: &dyn World,
+        goal: &Goal,
+    ) -> Result<(), Failure> {
+        let mut targets = goal.options.hosts.targets.clone();
+        if targets.is_empty() && goal.has_local_member {
+            targets.push(LOCAL_HOST.to_owned());
+        }
+        let look = look_step(goal, None, false);
+        for found in for_each(world, &targets, |target| world.connect(Target::Named(target), &look))
+        {
+            match found {
+                Ok(found) => self.add_host(found),
+                // The planner decides whether the recovery can do without it.
+                Err(failure) if failure.kind == FailureKind::HostUnreachable => {
+                    self.unreached.push(UnreachedHost { member: None, failure });
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        self.ensure_distinct()
+    }
+
+    fn add_host(&mut self, (host, report): (Host, HostReport)) {
+        self.hosts.push(SurveyedHost { host, report, was_started: false });
+    }
+
+    fn ensure_distinct(&self) -> Result<(), Failure> {
+        let names: BTreeSet<_> = self.reports().map(|report| &report.name).collect();
+        if names.len() == self.hosts.len() {
+            return Ok(());
+        }
+        Err(Failure::usage("duplicate member: two hosts report the same member name")
+            .remedy("check member.name and member.peerUrls in the configuration of each host"))
+    }
+
+    /// Whether a command without `--host` means all members. That is so if this host alone would be
+    /// refused, because the others could form a quorum.
+    pub(super) fn implies_all_members(
+        &self,
+        world: &dyn World,
+        goal: &Goal,
+        backup: Option<&Backup>,
+    ) -> bool {
+        let options = &goal.options;
+        if !options.hosts.targets.is_empty()
+            || options.copy
+            || goal.chosen_source() == Some("start")
+            || (options.interrupted.id.is_none() && !options.lost.excluded.is_empty())
+        {
+            return false;
+        }
+        let roster = self.roster_or_peers(world, goal, backup);
+        let absent = self.absent(&roster.voters).len();
+        let is_foreign = roster.is_from_backup && absent == roster.voters.len();
+        // Every member takes part in a recovery that has begun.
+        let has_begun = self.reports().any(|report| report.was_running.is_some());
+        let is_unknown = has_begun && !goal.is_recalled && options.source.is_none();
+        // The other of two members has the data if this one has started empty or from older data.
+        let is_behind = |own: MemberEvidence| {
+            own.revision <= 1 || backup.is_some_and(|it| it.revision > own.revision)
+        };
+        let is_running = |member: &&Voter| world.is_listening(&member.peer_urls);
+        let needs_others = || {
+            has_begun
+                || self.absent(&roster.voters).iter().any(is_running)
+                || self.reports().filter_map(HostReport::evidence).any(is_behind)
+        };
+        is_unknown
+            || (!is_foreign
+                && (is_quorum(absent, roster.voters.len()) || (absent > 0 && needs_others())))
+    }
+
+    /// Adds the hosts of the members that are missing. A host's data may list further ones, so the
+    /// search repeats until it finds none.
+    pub(super) fn connect_to_other_members(
+        &mut self,
+        world: &dyn World,
+        goal: &Goal,
+        backup: Option<&Backup>,
+    ) -> Result<(), Failure> {
+        let named = self.hosts.len();
+        self.unreached.retain(|host| host.member.is_none());
+        let mut tried: Vec<Voter> = Vec::new();
+        let members = loop {
+            self.read_strangers(world, goal)?;
+            let Roster { voters: mut members, learners, is_from_backup } =
+                self.roster_or_peers(world, goal, backup);
+            self.learners.clone_from(&learners);
+            members.extend(learners);
+            // A member may have joined since the last base backup.
+            for configured in goal.configured_members.iter().filter(|_| is_from_backup) {
+                let is_it = |it: &Voter| {
+                    it.has_any_url(&configured.peer_urls) || it.name == configured.name
+                };
+                if !members.iter().any(is_it) {
+                    members.push(configured.clone());
+                }
+            }
+            let mut missing: Vec<_> = self.absent(&members).into_iter().cloned().collect();
+            if members.is_empty() || (is_from_backup && named > 0 && missing.len() == members.len())
+            {
+                return ensure_hosts_are_named(goal);
+            }
+            missing.retain(|member| {
+                let is_it = |it: &Voter| it == member || it.has_any_url(&member.peer_urls);
+                !goal.is_excluded(member) && !tried.iter().any(is_it)
+            });
+            if missing.is_empty() {
+                break members;
+            }
+            let look = look_step(goal, backup, false);
+            let found =
+                for_each(world, &missing, |it| world.connect(Target::Member(it, &members), &look));
+            for (member, found) in missing.iter().zip(found) {
+                match found {
+                    Ok((_, new))
+                        if self.reports().any(|it| share_url(&it.peer_urls, &new.peer_urls)) => {}
+                    Ok(found) => self.add_host(found),
+                    Err(failure) => {
+                        self.unreached
+                            .push(UnreachedHost { member: Some(member.clone()), failure });
+                    }
+                }
+            }
+            tried.extend(missing);
+        };
+        // An outdated list may have led to members that were removed since.
+        self.unreached.retain(|host| {
+            let is_listed =
+                |it: &Voter| members.iter().any(|m| m == it || m.has_any_url(&it.peer_urls));
+            host.member.as_ref().is_none_or(is_listed)
+        });
+        let found = self.hosts.split_off(named);
+        let takes_part = |host: &SurveyedHost| {
+            host.was_running.is_some() || members.iter().any(|it| host.has(it))
+        };
+        // The disk of a removed member is still the best source if all others were set back.
+        let revision = |host: &SurveyedHost| {
+            host.facts().filter(|data| data.is_intact).map(|data| data.revision)
+        };
+        let of_members =
+            self.hosts.iter().chain(found.iter().filter(|it| takes_part(it))).filter_map(revision);
+        let newest = of_members.chain(backup.map(|it| it.revision)).max();
+
+        let (kept, removed): (Vec<_>, Vec<_>) = found.into_iter().partition(|host| {
+            takes_part(host) || (self.cluster.id.is_none() && revision(host) > newest)
+        });
+        self.hosts.extend(kept);
+        // Only a member's own data may have told of its removal.
+        let listed = self.roster_with(goal, backup).voters;
+        self.hosts.extend(removed.into_iter().filter(|host| listed.iter().any(|it| host.has(it))));
+        self.ensure_distinct()
+    }
+
+    /// Excludes the members that were being replaced in a cluster that has no quorum, or will be replaced.
+    /// Their data has been given up, and their replacements can continue only afterwards.
+    pub(super) fn exclude_half_replaced(&mut self, goal: &mut Goal) {
+        let is_half_replaced = |host: &SurveyedHost| {
+            host.fenced_by.as_ref().is_some_and(|id| id.starts_with(REPLACE_FENCE_PREFIX))
+        };
+        let has_no_cluster =
+            goal.options.allow_healthy_cluster || matches!(self.serving(), Ok(None));
+        if has_no_cluster && !self.hosts.iter().all(is_half_replaced) {
+            let excluded = self.hosts.extract_if(.., |host| is_half_replaced(host));
+            goal.half_replaced.extend(excluded.map(|host| host.report.name));
+        }
+    }
+
+    /// Reads the data of each running etcd that does not answer for the listed member at its address. Only
+    /// that data tells who it is, as for a host at a new address, and which members it knows.
+    fn read_strangers(&mut self, world: &dyn World, goal: &Goal) -> Result<(), Failure> {
+        let is_stranger = |host: &SurveyedHost| {
+            let listed = self.cluster.member_at(&host.peer_urls);
+            self.cluster.id.is_some()
+                && listed.is_none_or(|member| member.state == MemberState::Down)
+        };
+        let hosts = self.select(|host| {
+            host.is_running && host.data.is_none() && !host.is_activated && is_stranger(host)
+        });
+        self.look_at(world, &hosts, &look_step(goal, None, true))
+    }
+
+    /// The newest list of members in the running cluster, the hosts' data and the backup.
+    pub(crate) fn roster(&self, goal: &Goal) -> Roster {
+        self.roster_with(goal, self.backup())
+    }
+
+    fn roster_or_peers(&self, world: &dyn World, goal: &Goal, backup: Option<&Backup>) -> Roster {
+        let mut roster = self.roster_with(goal, backup);
+        if roster.voters.is_empty() {
+            let voter = |url| Voter { peer_urls: vec![url], ..Voter::default() };
+            roster.voters = world.recorded_peers().into_iter().map(voter).collect();
+        }
+        roster
+    }
+
+    fn roster_with(&self, goal: &Goal, backup: Option<&Backup>) -> Roster {
+        let cluster = &self.first_cluster;
+        let roster = |voters: &[Voter], learners: &[Voter], is_from_backup| Roster {
+            voters: voters.to_vec(),
+            learners: learners.to_vec(),
+            is_from_backup,
+        };
+        let mut listed = Roster::of(cluster);
+        if self.is_activated() {
+            if cluster.id.is_none() || cluster.id != self.restored_cluster() {
+                listed = roster(&self.restored_voters(), &[], false);
+            }
+            // A rollback also concerns the members of the old cluster, and a released host reports no others.
+            if goal.intent == Intent::Rollback || listed.voters.is_empty() {
+                for old in
+                    self.reports().filter_map(|it| it.data.as_ref()).flat_map(|it| &it.members)
+                {
+                    if !listed.voters.iter().any(|it| it.has_any_url(&old.peer_urls)) {
+                        listed.voters.push(old.clone());
+                    }
+                }
+            }
+            return listed;
+        }
+        // A single member may have started empty, as a cluster of its own, and a quorum may have been set back.
+        let is_ahead = |data: &MemberDataReport| {
+            let is_predecessor = cluster.is_restored && cluster.id != Some(data.cluster);
+            !is_predecessor && cluster.revision.is_some_and(|revision| data.revision > revision)
+        };
+        if listed.voters.len() > 1
+            && cluster.is_serving
+            && !self.reports().flat_map(|it| &it.data).any(is_ahead)
+        {
+            return listed;
+        }
+        let running = cluster.members.iter().filter_map(|it| it.revision).max().unwrap_or_default();
+        let of_backup = backup.into_iter().flat_map(|backup| &backup.voters).map(|at| {
+            ((at.revision, (0, 0)), roster(&at.voters.likely, &at.voters.learners, true))
+        });
+        let of_hosts = self.reports().filter_map(|report| report.data.as_ref()).map(|data| {
+            let age = (data.revision, (data.last_term, data.last_index));
+            (age, roster(&data.members, &data.learners, false))
+        });
+        // These lists count only if the available cluster is a single member that has left the others.
+        let of_settings = self.reports().filter(|_| listed.voters.len() == 1).map(|host| {
+            let urls = host
+                .initial_peers
+                .iter()
+                .map(|url| vec![url.clone()])
+                .chain([host.peer_urls.clone()]);
+            roster(
+                &Vec::from_iter(urls.map(|peer_urls| Voter { peer_urls, ..Voter::default() })),
+                &[],
+                false,
+            )
+        });
+        let mut of_servers: Vec<_> =
+            of_settings.map(|it| ((0, (0, it.voters.len() as u64)), it)).collect();
+        of_servers
+            .extend([((0, (1, 0)), Roster::of(&self.rival)), ((running, (u64::MAX, 0)), listed)]);
+        let lists: Vec<_> = of_backup
+            .chain(of_hosts)
+            .chain(of_servers)
+            .filter(|(_, it)| !it.voters.is_empty())
+            .collect();
+        // A member that others list has left them if it has founded its cluster alone, or has kept their
+        // cluster ID through --force-new-cluster.
+        let has_left = |only: &Voter| {
+            let Some(host) = self.hosts.iter().find(|host| host.has(only)) else { return false };
+            let lists_it =
+                |voters: &[Voter]| voters.len() > 1 && voters.iter().any(|it| host.has(it));
+            let mut of_others =
+                self.reports().filter(|it| it.name != host.name).flat_map(|it| &it.data);
+            (host.is_founded_alone && lists.iter().any(|(_, it)| lists_it(&it.voters)))
+                || (!cluster.is_restored && lists_it(&Roster::of(&self.rival).voters))
+                || of_others.any(|data| {
+                    Some(data.cluster) == host.evidence().map(|it| it.cluster)
+                        && lists_it(&data.members)
+                })
+        };
+        let real = lists.iter().filter(|(_, it)| !matches!(&*it.voters, [only] if has_left(only)));
+        let newest = real.max_by_key(|(age, _)| *age).cloned();
+        newest.map(|(_, roster)| roster).unwrap_or_default()
+    }
+
+    /// The voters of the cluster that this recovery has restored, as far as they are known.
+    pub(crate) fn restored_voters(&self) -> Vec<Voter> {
+        if self.cluster.id.is_some() && self.cluster.id == self.restored_cluster() {
+            return self.cluster.voters().map(|member| member.identity.clone()).collect();
+        }
+        let lists = self.reports().filter_map(|report| Some(&report.restored.as_ref()?.voters));
+        lists.max_by_key(|voters| voters.len()).cloned().unwrap_or_default()
+    }
+}
+
+/// If nothing tells the members of this host's cluster, only the user can.
+fn ensure_hosts_are_named(goal: &Goal) -> Result<(), Failure> {
+    if !goal.options.hosts.targets.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        "cannot find the hosts: no member answers, and neither this host's data nor the backup \
+         lists the members of this host's cluster",
+    )
+    .remedy(advice!(
+        "name the host of each member, and `here` for this one: ",
+        goal.with_named_hosts()
+    )))
+}

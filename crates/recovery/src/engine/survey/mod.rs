@@ -1,0 +1,285 @@
+//! What the engine knows when it plans: the hosts, their data, the cluster and the backup.
+//!
+//! A survey is plain data. A fact is known, absent, or could not be asked, and "could not be asked"
+//! never counts as absent. Costly facts are collected only when the planner asks a [`Question`].
+
+mod collect;
+mod hosts;
+mod questions;
+
+use super::backup::Backup;
+use super::goal::Goal;
+use super::world::Host;
+use crate::etcd_calls::{ClusterView, MemberState, MemberView};
+use crate::member::{Availability, HostReport, MemberDataReport};
+use crate::plan::recover::{HostFacts, MemberData, Voter};
+use crate::remedy::Action;
+pub(super) use collect::{Relay, look_step};
+pub(super) use questions::{Answer, Question};
+use rekindle_archive::format::header::Moment;
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_os::advice;
+use std::ops::Deref;
+use std::time::Duration;
+
+/// The state from which the engine plans.
+#[derive(Clone, Debug)]
+pub(crate) struct Survey {
+    /// The hosts that take part.
+    pub hosts: Vec<SurveyedHost>,
+    unreached: Vec<UnreachedHost>,
+    /// The members that do not vote, in the newest known member list.
+    pub learners: Vec<Voter>,
+    pub cluster: ClusterView,
+    /// The host through which etcd is asked, because this one cannot.
+    pub via: Option<Host>,
+    /// The cluster before this run changed anything.
+    pub first_cluster: ClusterView,
+    /// What a server tells that the single member of `first_cluster` does not list.
+    rival: ClusterView,
+    /// The backup, if one was given or configured.
+    pub backup: Result<Option<Backup>, Failure>,
+    /// Why an archive or a journal that may have newer data was not read.
+    pub unread: Vec<Failure>,
+    pub time: Moment,
+    /// When the cluster was last observed, on the world's clock.
+    pub observed_at: Duration,
+    answers: Vec<(Question, Result<Answer, Failure>)>,
+    /// See [`Self::assume_hosts_are_fit`].
+    skips_settings: bool,
+}
+
+/// A host, with its last report.
+#[derive(Clone, Debug)]
+pub(crate) struct SurveyedHost {
+    pub host: Host,
+    pub report: HostReport,
+    /// Whether this run has started the host's etcd with its own data in an available cluster.
+    pub was_started: bool,
+}
+
+/// A host that could not be asked. Its etcd may be running, and its data may be the newest.
+#[derive(Clone, Debug)]
+pub(crate) struct UnreachedHost {
+    /// The host's member. `None` for a host that the user named.
+    pub member: Option<Voter>,
+    pub failure: Failure,
+}
+
+impl Deref for SurveyedHost {
+    type Target = HostReport;
+
+    fn deref(&self) -> &HostReport {
+        &self.report
+    }
+}
+
+impl SurveyedHost {
+    /// The facts about the member's data, if it was read.
+    pub(super) fn facts(&self) -> Option<MemberData> {
+        self.data.as_ref().map(MemberDataReport::to_facts)
+    }
+
+    /// Whether the host is this member's machine.
+    pub(super) fn has(&self, member: &Voter) -> bool {
+        member.is_at(&self.peer_urls, self.data.as_ref().map(|it| it.member), self.is_duplicate)
+    }
+
+    /// Whether the member's data lists no other voter.
+    pub(super) fn is_alone(&self) -> bool {
+        self.evidence().is_some_and(|own| own.voters == 1)
+    }
+
+    /// Whether this run has started etcd with the member's data, and etcd has exited.
+    pub(super) fn has_exited(&self) -> bool {
+        self.was_started && !self.is_running
+    }
+
+    /// Whether this recovery has stopped etcd here, and has put no restored data in place.
+    pub(super) fn is_held(&self) -> bool {
+        self.was_running.is_some() && !self.is_activated
+    }
+}
+
+impl UnreachedHost {
+    /// A line that names the member and the reason.
+    pub(super) fn describe(&self) -> String {
+        let member = self.member.as_ref().map(|voter| format!(" of {}", voter.label()));
+        let member = member.unwrap_or_default();
+        format!("the host{member} could not be asked ({})", self.failure.message)
+    }
+}
+
+impl Survey {
+    pub(super) fn reports(&self) -> impl Iterator<Item = &HostReport> + Clone {
+        self.hosts.iter().map(|host| &host.report)
+    }
+
+    /// The indexes of the hosts that pass `test`.
+    pub(super) fn select(&self, test: impl Fn(&SurveyedHost) -> bool) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|at| test(&self.hosts[*at])).collect()
+    }
+
+    pub(super) fn host_facts(&self) -> Vec<HostFacts> {
+        let facts =
+            |host: &SurveyedHost| HostFacts { data: host.facts(), has_moved: host.has_moved };
+        self.hosts.iter().map(facts).collect()
+    }
+
+    /// The hosts that could not be asked, except those that the user has stated to be gone.
+    pub(super) fn unreached(&self, goal: &Goal) -> Vec<&UnreachedHost> {
+        // A named host tells no member, so it is gone if all members without a host are.
+        let named = self.unreached.iter().filter(|host| host.member.is_none()).count();
+        let are_named_gone = named <= goal.options.lost.excluded.len()
+            && self.absent(&self.roster(goal).voters).iter().all(|it| goal.is_excluded(it));
+        let is_gone = |host: &&UnreachedHost| {
+            host.member.as_ref().map_or(are_named_gone, |member| goal.is_excluded(member))
+        };
+        self.unreached.iter().filter(|host| !is_gone(host)).collect()
+    }
+
+    /// The listed members that are down, and whose hosts should have taken part. Each has the reason.
+    pub(super) fn absent_down(&self, goal: &Goal) -> Vec<(&Voter, String)> {
+        let unreached = self.unreached(goal);
+        let down =
+            self.cluster.members.iter().filter(|it| !it.is_available()).map(|it| &it.identity);
+        let absent =
+            down.filter(|it| !goal.is_excluded(it) && !self.hosts.iter().any(|host| host.has(it)));
+        let reason = |member: &Voter| {
+            let is_it = |host: &&&UnreachedHost| {
+                host.member.as_ref().is_some_and(|it| it.has_any_url(&member.peer_urls))
+            };
+            let unfound = || {
+                goal.all_members().then(|| format!("the host of {} was not asked", member.label()))
+            };
+            unreached.iter().find(is_it).map(|host| host.describe()).or_else(unfound)
+        };
+        absent.filter_map(|member| Some((member, reason(member)?))).collect()
+    }
+
+    /// The `members` that are on none of the hosts, and that the engine therefore cannot stop.
+    pub(super) fn absent<'a>(&self, members: &'a [Voter]) -> Vec<&'a Voter> {
+        members.iter().filter(|member| !self.hosts.iter().any(|host| host.has(member))).collect()
+    }
+
+    /// The listed member at the address of the host at index `at`.
+    pub(super) fn member_of(&self, at: usize) -> Option<&MemberView> {
+        self.cluster.member_at(&self.hosts[at].peer_urls)
+    }
+
+    /// The backup, if it could be opened.
+    pub(super) fn backup(&self) -> Option<&Backup> {
+        self.backup.as_ref().ok()?.as_ref()
+    }
+
+    /// The failure to open a backup that may have data.
+    pub(super) fn unopened_backup(&self) -> Option<&Failure> {
+        self.backup.as_ref().err().filter(|failure| !is_empty_archive(failure))
+    }
+
+    /// Whether the user chose the backup, whatever data the hosts have.
+    pub(super) fn is_backup_chosen(&self, goal: &Goal) -> bool {
+        let is_explicit = self.backup().is_some_and(|backup| backup.is_explicit);
+        goal.chosen_source().map_or(is_explicit, |from| from == "backup")
+    }
+
+    /// Whether this host reads an archive and sends the data. Hosts that all have a released binary
+    /// read it themselves, as does this host if it is the only one.
+    pub(super) fn sends_archive(&self) -> bool {
+        self.hosts.iter().any(|host| !host.host.is_local() && host.frames)
+    }
+
+    /// The label of the source that this recovery has already restored on some host.
+    pub(super) fn restored_from(&self) -> Option<&str> {
+        self.reports().find_map(|report| report.restored_from.as_deref())
+    }
+
+    /// Whether this recovery has put restored data in place on some host.
+    pub(super) fn is_activated(&self) -> bool {
+        self.reports().any(|report| report.is_activated)
+    }
+
+    /// The ID of the cluster that this recovery has restored. A released host does not report it.
+    pub(super) fn restored_cluster(&self) -> Option<u64> {
+        let activated = self.reports().filter(|report| report.is_activated);
+        let mut old = activated.clone().filter_map(|report| report.data.as_ref());
+        let mut running = activated.clone().filter(|report| report.is_running);
+        let answers = running.any(|it| self.cluster.member_at(&it.peer_urls).is_some());
+        let observed = self.cluster.id.filter(|id| answers && old.all(|it| it.cluster != *id));
+        activated.filter_map(|report| report.restored_cluster).next().or(observed)
+    }
+
+    /// All hosts' members in the format of etcd's `--initial-cluster`.
+    pub(super) fn initial_cluster(&self) -> String {
+        let pairs = self
+            .reports()
+            .flat_map(|it| it.peer_urls.iter().map(move |url| format!("{}={url}", it.name)));
+        pairs.collect::<Vec<_>>().join(",")
+    }
+
+    /// The highest revision at which any host sees the cluster serve. `None` only if it certainly does
+    /// not serve.
+    pub(super) fn serving(&self) -> Result<Option<i64>, Failure> {
+        // A listed member that has a cluster of its own speaks only of that one.
+        let has_left = |host: &&SurveyedHost| {
+            host.is_alone()
+                && self.cluster.members.len() > 1
+                && self.cluster.member_at(&host.peer_urls).is_some()
+        };
+        let from_hosts = self.hosts.iter().filter(|host| !has_left(host)).filter_map(|report| {
+            match report.availability {
+                Some(Availability::Serves(revision)) => Some(revision),
+                _ => None,
+            }
+        });
+        if let Some(revision) = self.cluster.revision.into_iter().chain(from_hosts).max() {
+            return Ok(Some(revision));
+        }
+        if self.cluster.is_serving {
+            return Err(Failure::refused(
+                "the cluster is serving requests, but its revision is unknown because it requires \
+                 authentication",
+            )
+            .remedy("add --user and the correct password, or set both in the configuration"));
+        }
+        // A running member that rejects our queries may still serve other clients.
+        for (at, host) in self.hosts.iter().enumerate() {
+            let has_answered =
+                self.member_of(at).is_some_and(|it| it.state == MemberState::Responding);
+            let Some(Availability::Barred(why)) = &host.availability else { continue };
+            if host.is_running && !has_answered {
+                return Err(Failure::refused(format!(
+                    "cannot determine whether the cluster is serving requests: etcd is running on \
+                     {}, but the query failed: {why}",
+                    host.name
+                ))
+                .remedy(advice!(
+                    "check --cacert, --cert, --key and --user, here and in that host's configuration (",
+                    host.host.suggest("doctor", Action::Doctor),
+                    " gives details). If the cluster cannot be queried at all, add \
+                     --allow-healthy-cluster"
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Leaves out whatever would keep the hosts from stopping and starting etcd.
+    pub(super) fn assume_hosts_are_fit(&mut self) {
+        self.skips_settings = true;
+        for SurveyedHost { report, .. } in &mut self.hosts {
+            (report.obstacles, report.settings_mismatch, report.forces_new_cluster) =
+                Default::default();
+        }
+    }
+
+    /// The answer to `question`, if it has been asked.
+    pub(super) fn answer(&self, question: &Question) -> Option<&Result<Answer, Failure>> {
+        self.answers.iter().find(|(asked, _)| asked == question).map(|(_, answer)| answer)
+    }
+}
+
+/// Whether the failure only says that an archive has no base backup.
+fn is_empty_archive(failure: &Failure) -> bool {
+    failure.kind == FailureKind::NotFound && failure.path.is_none()
+}

@@ -1,0 +1,129 @@
+//! The facts that are collected only if a plan depends on them.
+
+use super::{Survey, look_step};
+use crate::engine::backup::Backup;
+use crate::engine::goal::Goal;
+use crate::engine::world::{Fetch, World, for_each};
+use crate::etcd_calls::{Query, Reply};
+use crate::member::{HostStep, StepRestore, evidence};
+use rekindle_ops::error::Failure;
+use rekindle_protocol::exit::Code;
+
+/// A fact that the planner needs. A number is the index of a host.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Question {
+    /// The data of the members that are running. The answer is in the hosts' reports.
+    LiveData,
+    /// Whether these hosts can start etcd with `initial_cluster`: `Lines` that will change on each.
+    Settings { hosts: Vec<usize>, initial_cluster: String, joins: bool },
+    /// What can be salvaged from a host's corrupt data: `Backup`.
+    Salvage { host: usize, accept_loss: bool },
+    /// Whether the archive can be read where it will be read, and fits the quota.
+    Restorable,
+    /// Whether a server accepts connections at these peer URLs: `Flag`.
+    Listening(Vec<String>),
+    /// Whether automatic recovery has replaced this cluster: `Flag`.
+    Superseded(u64),
+    /// The `Revision` that the configured archives expect of the cluster, or 0.
+    Archived,
+    /// A query to these endpoints: `Flag` or `Revision`.
+    Etcd(Vec<String>, Query),
+}
+
+/// The answer to a [`Question`].
+#[derive(Clone, Debug)]
+pub(crate) enum Answer {
+    Done,
+    Flag(bool),
+    Revision(i64),
+    Lines(Vec<Vec<String>>),
+    Backup(Box<Backup>),
+}
+
+impl Question {
+    /// Whether the answer outlasts a new observation of the cluster.
+    pub(super) fn is_lasting(&self) -> bool {
+        matches!(
+            self,
+            Self::Settings { .. } | Self::Salvage { .. } | Self::Restorable | Self::Archived
+        )
+    }
+}
+
+impl Survey {
+    /// Adds the answer to `question`. A failure to get it is an answer too, unless the user interrupts.
+    pub(crate) fn ask(
+        &mut self,
+        world: &dyn World,
+        goal: &Goal,
+        question: Question,
+    ) -> Result<(), Failure> {
+        match self.find_answer(world, goal, &question) {
+            Err(failure) if failure.code == Code::Interrupted => return Err(failure),
+            answer => self.answers.push((question, answer)),
+        }
+        Ok(())
+    }
+
+    fn find_answer(
+        &mut self,
+        world: &dyn World,
+        goal: &Goal,
+        question: &Question,
+    ) -> Result<Answer, Failure> {
+        Ok(match question {
+            Question::LiveData => {
+                let unread = self.select(|host| host.is_running && host.data.is_none());
+                self.look_at(world, &unread, &look_step(goal, self.backup(), true))?;
+                Answer::Done
+            }
+            Question::Settings { .. } if self.skips_settings => Answer::Done,
+            Question::Settings { hosts, initial_cluster, joins } => {
+                let lines = for_each(world, hosts, |at| {
+                    let host = &self.hosts[*at];
+                    let (initial_cluster, join) = (initial_cluster.clone(), *joins && host.relays);
+                    world.inspect(&host.host, &HostStep::Compare { initial_cluster, join })
+                });
+                Answer::Lines(lines.into_iter().collect::<Result<_, _>>()?)
+            }
+            Question::Salvage { host, accept_loss } => {
+                let host = &self.hosts[*host];
+                let step = HostStep::Salvage { id: goal.id.clone(), accept_loss: *accept_loss };
+                // Hosts store this label, so it must not change.
+                let name = format!("the salvaged data of {}", host.name);
+                Answer::Backup(Box::new(world.fetch(name, Fetch::Step(&host.host, step))?))
+            }
+            Question::Restorable => {
+                self.check_archive(world, goal)?;
+                Answer::Done
+            }
+            Question::Listening(peer_urls) => Answer::Flag(world.is_listening(peer_urls)),
+            Question::Superseded(cluster) => Answer::Flag(world.is_superseded(*cluster)),
+            Question::Archived => {
+                let disks = self.reports().filter_map(crate::member::HostReport::evidence);
+                let members = evidence::with_running(disks, &self.cluster);
+                Answer::Revision(
+                    world.archived_revision(&self.cluster, &members).unwrap_or_default(),
+                )
+            }
+            Question::Etcd(endpoints, query) => {
+                match world.query(self.via.as_ref(), endpoints, query.clone())? {
+                    Reply::Flag(flag) => Answer::Flag(flag),
+                    Reply::Revision(revision) => Answer::Revision(revision),
+                    _ => Answer::Done,
+                }
+            }
+        })
+    }
+
+    fn check_archive(&self, world: &dyn World, goal: &Goal) -> Result<(), Failure> {
+        let Some(backup) = self.backup() else { return Ok(()) };
+        if self.sends_archive() {
+            return world.check_archive(&backup.transfer_options(&goal.options, self.reports()));
+        }
+        let restore = StepRestore(Box::new(backup.host_options(&goal.options, self.reports())));
+        let step = HostStep::Read { restore };
+        let read = for_each(world, &self.hosts, |host| world.inspect(&host.host, &step));
+        read.into_iter().try_for_each(|result| result.map(drop))
+    }
+}

@@ -1,0 +1,197 @@
+//! The engine's only way to the hosts, etcd, the backups and the clock.
+//!
+//! Invariant: whatever changes a host or the membership needs a [`Permit`], which only the executor
+//! can create.
+
+use super::backup::Backup;
+use super::execute::Permit;
+use super::goal::Goal;
+use crate::etcd_calls::{Change, ClusterView, Query, Reply};
+use crate::member::{HostReport, HostStep, MemberIdentity};
+use crate::plan::recover::Voter;
+use crate::remedy::Remedy;
+use parking_lot::Mutex;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Decision, MemberEvidence};
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::PointOptions;
+use rekindle_ops::restore::RestoreOptions;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::suggestion::Suggestion;
+use std::path::Path;
+use std::time::Duration;
+
+/// A host that has answered.
+#[derive(Clone, Debug)]
+pub(crate) struct Host {
+    /// The world's number for the connection.
+    pub connection: usize,
+    /// The value of `--host` that reaches it.
+    pub target: String,
+    /// The command that runs Rekindle there.
+    pub program: ShellCommand,
+    /// The flags that select its member.
+    pub member_flags: Vec<String>,
+}
+
+/// The host to connect to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Target<'a> {
+    /// A value of `--host`.
+    Named(&'a str),
+    /// The host at the address of the first member, which is one of the second.
+    Member(&'a Voter, &'a [Voter]),
+}
+
+/// A change on one host.
+#[derive(Clone, Debug)]
+pub(crate) enum HostChange<'a> {
+    /// A step of a cluster recovery, with the file that is its input.
+    Step(HostStep, Option<&'a Path>),
+    /// Runs `replace` on the host, with these client URLs of the cluster.
+    Replace(Vec<String>),
+    /// Stops this host's etcd, and moves its data aside for a replacement.
+    SetAside,
+    /// Starts this host's etcd as this learner, with this `--initial-cluster`.
+    Join(MemberIdentity, String),
+    /// Starts this host's etcd as this member, with the data that was set aside.
+    PutBack(MemberIdentity),
+}
+
+/// Data that becomes a file on this host, so that it can be sent to the others.
+#[derive(Debug)]
+pub(crate) enum Fetch<'a> {
+    /// The output of a `send` or `salvage` step.
+    Step(&'a Host, HostStep),
+    /// A restore point of an archive.
+    Archive(&'a RestoreOptions),
+    /// A data directory with its WAL applied, if necessary by this etcd binary.
+    Directory(&'a Backup, Option<&'a Path>),
+}
+
+/// What a later run, or the archive, must know.
+#[derive(Debug)]
+pub(crate) enum Note<'a> {
+    /// The goal that the ID alone resumes.
+    Begun(&'a Goal),
+    /// There is nothing left to resume or roll back.
+    Ended,
+    /// A history record, with the archive's point that was restored and the peer URLs of a possible copy.
+    Decided(&'a Decision, Option<&'a Backup>, &'a [String]),
+    /// Automatic recovery must follow the available cluster.
+    Recovered,
+}
+
+/// Everything outside the engine.
+pub(crate) trait World: Sync {
+    /// Finds the way to run Rekindle on a host, and runs the `look` step there.
+    fn connect(&self, target: Target<'_>, look: &HostStep) -> Result<(Host, HostReport), Failure>;
+    /// Runs the `look` step again.
+    fn look(&self, host: &Host, look: &HostStep) -> Result<HostReport, Failure>;
+    /// Runs a step that does not change the member: `compare`, `read` or `deliver`. Returns the lines
+    /// that `compare` replies.
+    fn inspect(&self, host: &Host, step: &HostStep) -> Result<Vec<String>, Failure>;
+    /// Returns the standard output of a step.
+    fn change_host(
+        &self,
+        permit: &Permit,
+        host: &Host,
+        change: HostChange<'_>,
+    ) -> Result<Vec<u8>, Failure>;
+    /// Whether a server accepts connections at one of these peer URLs.
+    fn is_listening(&self, peer_urls: &[String]) -> bool;
+    /// The peers that this host's data names, even if it is too damaged for a report.
+    fn recorded_peers(&self) -> Vec<String>;
+
+    /// Asks etcd at `endpoints`, or else at the known ones. With `via`, that host asks.
+    fn query(
+        &self,
+        via: Option<&Host>,
+        endpoints: &[String],
+        query: Query,
+    ) -> Result<Reply, Failure>;
+    fn change_cluster(
+        &self,
+        permit: &Permit,
+        via: Option<&Host>,
+        endpoints: &[String],
+        change: Change,
+    ) -> Result<(), Failure>;
+    /// Offers the endpoints that the hosts advertise, in case only this host's own is known.
+    fn offer_endpoints(&self, reports: &[&HostReport]);
+
+    /// Opens a backup of the history that `members` continue.
+    fn open_backup(
+        &self,
+        location: &Path,
+        point: &PointOptions,
+        members: &[MemberEvidence],
+    ) -> Result<Backup, Failure>;
+    /// The revision that `cluster` has at least, according to the configured archives that answer.
+    fn archived_revision(&self, cluster: &ClusterView, members: &[MemberEvidence]) -> Option<i64>;
+    /// Checks that this host can read a restore point, and that it fits the quota.
+    fn check_archive(&self, restore: &RestoreOptions) -> Result<(), Failure>;
+    /// Returns a backup with the label `name`, whose file exists until it is dropped.
+    fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure>;
+    /// Whether automatic recovery has registered a successor of this cluster.
+    fn is_superseded(&self, cluster: u64) -> bool;
+    /// Stores a note. Returns whether it could.
+    fn note(&self, note: Note<'_>) -> bool;
+
+    /// Completes the commands of a remedy. `cluster` has the members that are known.
+    fn advise(&self, remedy: &Remedy, cluster: &ClusterView) -> Advice;
+    /// The table of the members and their findings, as this host last saw them.
+    fn health_text(&self) -> String;
+
+    fn now(&self) -> Moment;
+    /// The time since some start, on a clock that is never set.
+    fn elapsed(&self) -> Duration;
+    /// Fails if the user interrupts, or has done so.
+    fn pause(&self, time: Duration) -> Result<(), Failure>;
+    /// Runs `task` for each number below `count` at the same time, and waits for all.
+    fn concurrently(&self, count: usize, task: &(dyn Fn(usize) + Sync));
+}
+
+/// Runs `action` for all items at the same time.
+pub(super) fn for_each<I: Sync, T: Send>(
+    world: &dyn World,
+    items: &[I],
+    action: impl Fn(&I) -> Result<T, Failure> + Sync,
+) -> Vec<Result<T, Failure>> {
+    let results: Vec<_> = items.iter().map(|_| Mutex::new(None)).collect();
+    world.concurrently(items.len(), &|at| *results[at].lock() = Some(action(&items[at])));
+    let panicked = || Err(Failure::new(Code::Failed, "internal error: a worker thread panicked"));
+    results.into_iter().map(|result| result.into_inner().unwrap_or_else(panicked)).collect()
+}
+
+impl Host {
+    pub(crate) fn is_local(&self) -> bool {
+        self.target == LOCAL_HOST
+    }
+
+    /// The host's name in messages.
+    pub(crate) fn name(&self) -> &str {
+        if self.is_local() { "this host" } else { &self.target }
+    }
+
+    /// Makes a suggestion for this host valid on the coordinating host.
+    pub(super) fn locate(&self, suggestion: Suggestion) -> Suggestion {
+        if self.is_local() || suggestion.host.is_some() {
+            return suggestion;
+        }
+        suggestion.on_host(&*self.target)
+    }
+
+    /// A suggestion to run `subcommand` for this host's member.
+    pub(super) fn suggest(
+        &self,
+        subcommand: &'static str,
+        action: crate::remedy::Action,
+    ) -> Suggestion {
+        let command = self.program.clone().arg(subcommand).args(&self.member_flags);
+        self.locate(command.purpose(action.purpose()))
+    }
+}

@@ -1,0 +1,132 @@
+//! The steps of a replacement on the member's own host. Each is safe to repeat.
+
+use super::steps::{clear_excluded_marker, create_missing_dir, existing_cluster_settings};
+use super::{LocalMember, MemberIdentity, Obstacle, REPLACE_FENCE_PREFIX};
+use crate::host::{ServiceManager, StartSettings};
+use crate::plan::auto_recovery;
+use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::error::Failure;
+use rekindle_ops::time::filename_timestamp;
+use rekindle_protocol::exit::Code;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Advice in the fence, for an administrator who finds an unfinished replacement.
+const RESUME_ADVICE: &str = "To resume, run `rekindle replace` again on this host. While the cluster still lists the old \
+     member, `rekindle replace --rollback` restarts it with its old data.";
+
+/// Whether a replacement may continue behind the fence with this ID. Automatic recovery fences a
+/// member that missed the recovery, and a replacement adds it again.
+pub(crate) fn can_take_over(fence: &str) -> bool {
+    fence.starts_with(REPLACE_FENCE_PREFIX) || fence.starts_with(auto_recovery::FENCE_PREFIX)
+}
+
+/// Starts this host's etcd as one particular member.
+pub(crate) struct Joiner<'a> {
+    pub local: &'a LocalMember,
+    pub calls: &'a CallRunner,
+    /// Timeout for etcd to start.
+    pub timeout: Duration,
+}
+
+impl LocalMember {
+    /// The ID of an existing fence that a replacement may take over, or else a new ID.
+    pub(crate) fn replacement_id(&self) -> Result<String, Failure> {
+        let existing = fence_at(&RealDisk, &self.paths)?.filter(|id| can_take_over(id));
+        Ok(existing.unwrap_or_else(|| format!("{REPLACE_FENCE_PREFIX}{}", filename_timestamp())))
+    }
+
+    /// Refuses if etcd could not be started as a member of `initial_cluster`. Returns the lines that
+    /// will change in its unit or manifest. With `joins`, it starts without data.
+    pub(crate) fn preview_start(
+        &self,
+        initial_cluster: &str,
+        joins: bool,
+    ) -> Result<Vec<String>, Failure> {
+        self.ensure_settings_match()?;
+        let settings = existing_cluster_settings(initial_cluster);
+        if !joins {
+            return self.ensure_can_start(&settings);
+        }
+        let changes = self.ensure_can_join(&settings)?;
+        Obstacle::ensure_none_blocks(&self.obstacles(&settings))?;
+        Ok(changes)
+    }
+
+    /// Stops etcd, moves its data aside, and fences the data directory.
+    pub(crate) fn set_aside(&self) -> Result<(), Failure> {
+        let why = format!("This member is being replaced. {RESUME_ADVICE}");
+        self.fence(&self.replacement_id()?, &why)
+    }
+}
+
+impl Joiner<'_> {
+    /// Starts etcd as the learner `expected`. A fenced directory is emptied first.
+    pub(crate) fn join(
+        &self,
+        expected: MemberIdentity,
+        initial_cluster: &str,
+    ) -> Result<(), Failure> {
+        let local = self.local;
+        let mut settings = existing_cluster_settings(initial_cluster);
+        if local.identity() == Some(expected) {
+            settings = local.settings_with_data(settings);
+        } else {
+            let id = local.replacement_id()?;
+            Fence::locate(&RealDisk, &local.paths, &id)?.open_empty(&RealDisk)?;
+            if let ServiceManager::Systemd { .. } = local.host {
+                let wal = local.paths.wal.as_ref().map(|wal| &wal.wal_dir);
+                for path in std::iter::once(&local.paths.data_dir).chain(wal) {
+                    create_missing_dir(local, path)?;
+                }
+            }
+        }
+        clear_excluded_marker(&local.paths)?;
+        local.host.start(&settings)?;
+        self.wait_until_running(expected)
+            .map_err(|failure| self.fence_other_data(expected, failure))
+    }
+
+    /// Moves the old data back, and starts etcd as the member `expected`.
+    pub(crate) fn put_back(&self, expected: MemberIdentity) -> Result<(), Failure> {
+        let LocalMember { paths, host, .. } = self.local;
+        Fence::locate(&RealDisk, paths, &self.local.replacement_id()?)?.undo(&RealDisk)?;
+        host.restore_settings()?;
+        host.start(&StartSettings::new())?;
+        self.wait_until_running(expected)
+    }
+
+    fn wait_until_running(&self, expected: MemberIdentity) -> Result<(), Failure> {
+        let local = self.local;
+        let deadline = Instant::now() + self.timeout;
+        while !local.is_running_as(expected)? {
+            if Instant::now() >= deadline {
+                let seconds = self.timeout.as_secs();
+                let message = format!("{}: etcd did not start within {seconds} s", local.name);
+                let failure = Failure::new(Code::Failed, local.host.with_unit_state(message))
+                    .remedy("check etcd's log, then run the same command again to resume");
+                return Err(local.stop_if_unidentified(failure));
+            }
+            self.calls.sleep(POLL_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    /// Fences the data directory if etcd has started a separate cluster in it, so that a restarted
+    /// etcd does not serve that data.
+    fn fence_other_data(&self, expected: MemberIdentity, failure: Failure) -> Failure {
+        if self.local.identity().is_none_or(|found| found == expected) {
+            return failure;
+        }
+        let why = format!(
+            "etcd started, but not as the member that was just added to the cluster. {RESUME_ADVICE}"
+        );
+        let id = format!("{REPLACE_FENCE_PREFIX}{}-wrong", filename_timestamp());
+        match self.local.fence(&id, &why) {
+            Ok(()) => failure,
+            Err(fence) => failure
+                .append(&format!("fencing the data directory also failed: {}", fence.message)),
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! What has become of the data that a recovery moved into place on this host.
+
+use super::LocalMember;
+use super::steps::{StagedSummary, source_label_path, summary_path};
+use super::voters::VoterSets;
+use crate::plan::recover::Voter;
+use rekindle_datadir::{Fence, Fenced, FileSource, RealDisk};
+use rekindle_etcd::Backend;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// The facts that a resume or a rollback needs, possibly days after the recovery.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct RestoredData {
+    /// The voters according to the data that is in place now.
+    pub voters: Vec<Voter>,
+    /// Whether the cluster has accepted writes since the recovery.
+    pub has_writes: bool,
+    /// Whether the data that the recovery moved aside has been deleted.
+    pub lacks_old_data: bool,
+    /// The ID of a later recovery that has restored this host again.
+    pub later_recovery: Option<String>,
+}
+
+impl RestoredData {
+    /// Reads a few pages of the database, also while etcd is running.
+    pub(super) fn read(local: &LocalMember, fence: &Fence<'_>) -> Self {
+        let file = FileSource::open(&local.paths.data_dir.join("member/snap/db")).ok();
+        let backend = file.and_then(|file| Backend::open(file).ok());
+        let revision = backend.as_ref().and_then(|it| Some(it.facts().ok()?.revision().get()));
+        let roster = backend.and_then(|backend| backend.roster().ok());
+        let summary = std::fs::read(summary_path(fence)).ok();
+        let staged = summary.and_then(|text| serde_json::from_slice::<StagedSummary>(&text).ok());
+        Self {
+            voters: roster.map(|it| VoterSets::from_roster(&it).likely).unwrap_or_default(),
+            has_writes: revision.zip(staged).is_some_and(|(now, staged)| now != staged.revision),
+            lacks_old_data: matches!(fence.state(&RealDisk), Ok(Fenced::No)),
+            later_recovery: later_recovery(&source_label_path(fence)),
+        }
+    }
+}
+
+/// The ID in the name of the newest source label beside `own`, if that is another one.
+fn later_recovery(own: &Path) -> Option<String> {
+    let (prefix, _) = own.file_name()?.to_str()?.rsplit_once("staged-")?;
+    let since = own.metadata().ok()?.modified().ok()?;
+    let labels = own.parent()?.read_dir().ok()?.flatten().filter_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        let id = name.strip_prefix(prefix)?.strip_prefix("staged-")?.strip_suffix(".from")?;
+        Some((entry.metadata().ok()?.modified().ok()?, id.to_owned()))
+    });
+    labels.filter(|(written, _)| *written > since).max().map(|(_, id)| id)
+}
