@@ -1,6 +1,6 @@
 //! An administrator who knows nothing about Rekindle, and does what it suggests.
 
-use crate::choices::{Interference, Power};
+use crate::choices::{Interference, Mistake, Power, WrongCommand};
 use crate::disaster::Episode;
 use crate::invariants::{Invariant, Violation};
 use crate::setup::{IDENTITY, configure_password, forget_host};
@@ -51,6 +51,8 @@ pub struct Administrator<'a> {
     seat: Option<usize>,
     /// The interference that is still to come, and the number of lines until then.
     interference: Option<(Interference, usize)>,
+    /// The wrong command that is still to come.
+    mistake: Option<Mistake>,
     last_step: Option<Step>,
     pub decisions: Decisions,
 }
@@ -62,6 +64,7 @@ impl<'a> Administrator<'a> {
             episode,
             seat: None,
             interference: episode.disaster.interference,
+            mistake: episode.disaster.mistake,
             last_step: None,
             decisions,
         }
@@ -75,6 +78,10 @@ impl<'a> Administrator<'a> {
                 return Ok(Outcome::Stuck("all hosts are off".to_owned()));
             };
             self.recall_password();
+            if let Some(mistake) = self.mistake.take() {
+                self.make(mistake)?;
+                continue;
+            }
             let step = match next.take().map_or_else(|| self.consult_doctor(host), Ok) {
                 Ok(step) => step,
                 Err(Outcome::Healthy)
@@ -118,6 +125,32 @@ impl<'a> Administrator<'a> {
         }
     }
 
+    /// Runs a wrong command, and ignores its advice. It may fail in any way, but must lose nothing.
+    fn make(&mut self, mistake: Mistake) -> Result<(), Violation> {
+        let episode = self.episode;
+        if episode.may_start_stray() {
+            // A cluster on empty or old data makes the command more dangerous.
+            let has_stray = || episode.world.history().strays.first().copied().ok_or(());
+            let _ = poll(SECOND_THOUGHT / 5, has_stray);
+        }
+        let (host, argv) = mistake.step(episode);
+        log("the administrator runs a wrong command");
+        let began = Instant::now();
+        let ending = terminal::run(episode.world, host, &argv, |_| {});
+        if ending.code == Some(0) {
+            poll(SECOND_THOUGHT, || episode.check_intact_members()).map_err(|why| {
+                Invariant::NewestData.broken(format!("`{}` succeeded, but {why}", argv.join(" ")))
+            })?;
+            if ending.output.contains("Recovered in") {
+                self.check_success(&argv)?;
+            }
+        }
+        self.record(host, &argv, &ending, began);
+        // A finished recovery repeats the revision that it restored before this disaster.
+        self.decisions.restored.take_if(|_| mistake.command == WrongCommand::Resume);
+        episode.check_one_cluster()
+    }
+
     /// The command from the manual that returns to an earlier time.
     fn wish(&self, host: usize) -> Step {
         let world = self.episode.world;
@@ -133,8 +166,7 @@ impl<'a> Administrator<'a> {
 
     /// The command from the manual that rolls back the recovery whose ID was printed.
     fn roll_back(&mut self, host: usize, ending: &Ending) -> Option<Step> {
-        let mut words = ending.output.split([' ', '(', ')', '`', '\n']);
-        let id = words.find(|word| word.starts_with("recover-2"))?;
+        let id = ending.recovery_id()?;
         self.decisions =
             Decisions { has_rolled_back: true, goes_back: false, restored: None, ..self.decisions };
         Some((
@@ -299,7 +331,13 @@ impl<'a> Administrator<'a> {
         {
             self.check_success(argv)?;
         }
-        self.record(argv, &ending, began);
+        if argv.iter().any(|word| word == "--rollback") && ending.code == Some(0) {
+            // A rollback returns to a history that was left, on purpose.
+            let _ = poll(SECOND_THOUGHT / 5, || self.episode.check_serving());
+            world.history().forks.clear();
+            self.decisions.restored = None;
+        }
+        self.record(*host, argv, &ending, began);
         Ok(ending)
     }
 
@@ -331,25 +369,25 @@ impl<'a> Administrator<'a> {
         })
     }
 
-    fn record(&mut self, argv: &[String], ending: &Ending, began: Instant) {
+    fn record(&mut self, host: usize, argv: &[String], ending: &Ending, began: Instant) {
         let has = |flag: &str| argv.iter().any(|word| word == flag);
-        if has("--accept-loss") && ending.output.contains(PROMPT) {
+        let is_confirmed = has("--yes") || ending.output.contains(PROMPT);
+        if let Some(id) = ending.recovery_id().filter(|_| is_confirmed) {
+            *self.episode.world.last_recovery.lock().unwrap() = Some((host, id.to_owned()));
+        }
+        if has("--accept-loss") && is_confirmed {
             self.decisions.has_accepted_loss = true;
         }
-        let gives_up_hosts = argv.iter().any(|word| word.starts_with(STATEMENTS[0]));
-        if gives_up_hosts && ending.output.contains("Recovered in") {
+        let gives_up_hosts = argv.iter().any(|word| word.starts_with(STATEMENTS[0]))
+            || ending.output.contains("excluded members:");
+        let has_removed = is_confirmed && ending.output.contains("remove member ");
+        if gives_up_hosts && (has_removed || ending.output.contains("Recovered in")) {
             let Episode { world, disaster, .. } = self.episode;
             let gone = (0..world.hosts.len()).filter(|it| disaster.hosts[*it].power == Power::Gone);
             gone.for_each(|host| forget_host(world, host));
         }
-        if has("--rollback") && ending.code == Some(0) {
-            // A rollback returns to a history that was left, on purpose.
-            let _ = poll(SECOND_THOUGHT / 5, || self.episode.check_serving());
-            self.episode.world.history().forks.clear();
-            self.decisions.restored = None;
-        }
         let repaired_at = *self.episode.repaired_at.lock().unwrap();
-        if ending.output.contains(PROMPT) && repaired_at.is_none_or(|at| began < at) {
+        if is_confirmed && repaired_at.is_none_or(|at| began < at) {
             self.decisions.has_recovered_during_outage |= ending.output.contains("Recovered in");
         }
         let result = ending
@@ -452,6 +490,7 @@ fn interfere(
             let mut second = Administrator {
                 seat: Some(seat),
                 interference: None,
+                mistake: None,
                 decisions: Decisions::default(),
                 ..Administrator::new(episode)
             };

@@ -9,9 +9,17 @@ use std::fmt;
 pub struct Dice(pub u64);
 
 impl Dice {
+    fn hash(self, name: &str) -> [u8; 32] {
+        blake3::hash(format!("{} {name}", self.0).as_bytes()).into()
+    }
+
+    /// Dice for a part of the seed that repeats the names of other choices.
+    fn part(self, name: &str) -> Self {
+        Self(u64::from_le_bytes(*self.hash(name).first_chunk().unwrap()))
+    }
+
     pub fn below(self, name: &str, count: usize) -> usize {
-        let hash = blake3::hash(format!("{} {name}", self.0).as_bytes());
-        usize::from(u16::from_le_bytes([hash.as_bytes()[0], hash.as_bytes()[1]])) % count
+        usize::from(u16::from_le_bytes(*self.hash(name).first_chunk().unwrap())) % count
     }
 
     fn one_in(self, name: &str, count: usize) -> bool {
@@ -35,6 +43,13 @@ impl Dice {
 pub struct Choices {
     pub deployment: Deployment,
     pub life: Vec<Event>,
+    pub disaster: Disaster,
+    pub second: Option<SecondIncident>,
+}
+
+/// What follows the recovery from the first disaster.
+pub struct SecondIncident {
+    pub administration: Vec<Event>,
     pub disaster: Disaster,
 }
 
@@ -90,7 +105,7 @@ pub enum Agents {
     All,
 }
 
-/// Something that happened before the disaster.
+/// Something that happened before a disaster.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Event {
     /// The last voter joins after the first backup.
@@ -106,6 +121,8 @@ pub enum Event {
     MemberReplaced,
     EarlierRecovery,
     EarlierRollback,
+    /// The data that recoveries have moved aside is deleted.
+    OldDataDeleted,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -125,6 +142,39 @@ pub struct Disaster {
     pub has_dry_runs: bool,
     /// Selects the host on which the administrator works, and the victim of an interference.
     pub spot: usize,
+    pub mistake: Option<Mistake>,
+}
+
+/// A command that the administrator runs before asking for advice.
+#[derive(Clone, Copy, Debug)]
+pub struct Mistake {
+    pub command: WrongCommand,
+    /// Selects the host on which it runs.
+    pub spot: usize,
+}
+
+/// The commands of `docs/incident.md`, without a flag that accepts a loss or states a fact.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum WrongCommand {
+    Replace,
+    RecoverAllMembers,
+    RecoverWithoutHosts,
+    /// Resumes an earlier recovery.
+    Resume,
+    /// Rolls back an earlier recovery.
+    Rollback,
+}
+
+impl WrongCommand {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Replace => "replace",
+            Self::RecoverAllMembers => "all-members",
+            Self::RecoverWithoutHosts => "no-hosts",
+            Self::Resume => "resume",
+            Self::Rollback => "rollback",
+        }
+    }
 }
 
 /// What happens to one host.
@@ -180,11 +230,74 @@ impl Choices {
     pub fn of(seed: u64) -> Self {
         let dice = Dice(seed);
         let deployment = Deployment::draw(dice);
-        Self {
-            life: draw_life(dice, &deployment),
-            disaster: Disaster::draw(dice, &deployment),
-            deployment,
+        let life = draw_life(dice, &deployment);
+        let mut disaster = Disaster::draw(dice, &deployment);
+        let has_recovered = life
+            .iter()
+            .any(|event| matches!(event, Event::EarlierRecovery | Event::EarlierRollback));
+        disaster.mistake = Mistake::draw(dice, &disaster, has_recovered);
+        let second = SecondIncident::draw(dice.part("next incident"), &deployment, &disaster);
+        Self { deployment, life, disaster, second }
+    }
+}
+
+impl SecondIncident {
+    fn draw(dice: Dice, deployment: &Deployment, first: &Disaster) -> Option<Self> {
+        // A disaster begins with all hosts of the deployment, and with room for its writes.
+        let is_possible = first.hosts.iter().all(|fate| fate.power != Power::Gone)
+            && first.alarm != Some(Alarm::NoSpace);
+        if !is_possible || dice.below("happens", 5) >= 2 {
+            return None;
         }
+        let events = [
+            (Event::OldDataDeleted, true),
+            (Event::Compaction, true),
+            (Event::Prune, deployment.has_archive()),
+        ];
+        let happens = |(event, is_possible): (Event, bool)| {
+            (is_possible && dice.one_in(&format!("{event:?}"), 3)).then_some(event)
+        };
+        // The choices that take the most time are left to the first disaster.
+        let mut disaster = Disaster {
+            interference: None,
+            is_left_to_agents: false,
+            has_dry_runs: false,
+            ..Disaster::draw(dice, deployment)
+        };
+        // The quota is fixed, and a host has only one other address.
+        disaster.alarm.take_if(|alarm| *alarm == Alarm::NoSpace);
+        for (fate, earlier) in disaster.hosts.iter_mut().zip(&first.hosts) {
+            fate.has_new_address &= !earlier.has_new_address;
+        }
+        disaster.ensure_damage();
+        disaster.mistake = Mistake::draw(dice, &disaster, true);
+        Some(Self { administration: events.into_iter().filter_map(happens).collect(), disaster })
+    }
+}
+
+impl Mistake {
+    fn draw(dice: Dice, disaster: &Disaster, has_recovered: bool) -> Option<Self> {
+        let needs_flags = |fate: &Fate| fate.power == Power::Gone || fate.has_new_address;
+        let is_recover_enough = !disaster.has_outage()
+            && !disaster.goes_back
+            && disaster.alarm != Some(Alarm::NoSpace)
+            && !disaster.hosts.iter().any(needs_flags);
+        let commands = [
+            (WrongCommand::Replace, true),
+            (WrongCommand::RecoverAllMembers, !is_recover_enough),
+            // Beside two or more other members, this command implies `--all-members`.
+            (WrongCommand::RecoverWithoutHosts, !is_recover_enough || disaster.hosts.len() == 2),
+            (WrongCommand::Resume, has_recovered),
+            (WrongCommand::Rollback, has_recovered),
+        ];
+        let commands: Vec<_> = commands
+            .into_iter()
+            .filter_map(|(command, is_wrong)| is_wrong.then_some(command))
+            .collect();
+        dice.one_in("wrong command", 2).then(|| Self {
+            command: dice.pick("wrong command kind", &commands),
+            spot: dice.below("wrong command spot", 3600),
+        })
     }
 }
 
@@ -301,15 +414,11 @@ impl Disaster {
             is_left_to_agents: deployment.has_auto_recovery && dice.one_in("left to agents", 2),
             has_dry_runs: dice.one_in("dry runs", 2),
             spot: dice.below("spot", 3600),
+            mistake: None,
         };
         // With fewer than three voters, only a person can tell which data is right.
         disaster.alarm.take_if(|alarm| *alarm == Alarm::Corrupt && deployment.voters < 3);
-        if disaster.hosts.iter().all(|fate| *fate == Fate::default())
-            && disaster.alarm.is_none()
-            && !disaster.goes_back
-        {
-            disaster.hosts.iter_mut().for_each(|fate| fate.disk = Disk::Lost);
-        }
+        disaster.ensure_damage();
         let mut interferences =
             vec![Interference::Killed, Interference::PowerLoss, Interference::Rollback];
         if deployment.hosts() > 1 {
@@ -322,6 +431,14 @@ impl Disaster {
             (dice.pick("interference kind", &interferences), dice.below("interference line", 10))
         });
         disaster
+    }
+
+    /// Makes all disks fail if nothing else happens.
+    fn ensure_damage(&mut self) {
+        let is_harmless = self.hosts.iter().all(|fate| *fate == Fate::default());
+        if is_harmless && self.alarm.is_none() && !self.goes_back {
+            self.hosts.iter_mut().for_each(|fate| fate.disk = Disk::Lost);
+        }
     }
 
     /// Whether some part of the outside world is broken at first, and repaired later.
@@ -371,13 +488,48 @@ fn draw_fates(dice: Dice, hosts: usize) -> Vec<Fate> {
     fates
 }
 
-/// The choices as words, which `--with` can select.
+fn named(flags: &[(bool, &str)]) -> Vec<String> {
+    flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| (*name).to_owned()).collect()
+}
+
+/// The events and the disaster after them, as words.
+fn describe(events: &[Event], disaster: &Disaster) -> String {
+    let mut words: Vec<_> = events.iter().map(|event| format!("{event:?}")).collect();
+    words.push("|".to_owned());
+    for (host, fate) in disaster.hosts.iter().enumerate() {
+        let own = named(&[
+            (fate.disk != Disk::Intact, &format!("{:?}", fate.disk)),
+            (fate.power != Power::On, &format!("{:?}", fate.power)),
+            (fate.has_new_address, "NewAddress"),
+            (fate.is_cut_off, "CutOff"),
+        ]);
+        words.push(format!(
+            "m{host}={}",
+            if own.is_empty() { "Intact".to_owned() } else { own.join(",") }
+        ));
+    }
+    words.extend(disaster.alarm.map(|alarm| format!("alarm={alarm:?}")));
+    words.extend(named(&[
+        (disaster.restarts, "Restarts"),
+        (disaster.is_store_down, "StoreDown"),
+        (disaster.goes_back, "GoesBack"),
+    ]));
+    words.push("|".to_owned());
+    words.extend(disaster.interference.map(|(kind, line)| format!("{kind:?}@{line}")));
+    words.extend(named(&[
+        (disaster.is_left_to_agents, "LeftToAgents"),
+        (disaster.has_dry_runs, "DryRuns"),
+    ]));
+
+    words.extend(disaster.mistake.map(|mistake| format!("Wrong={}", mistake.command.name())));
+    words.join(" ")
+}
+
+/// The choices as words, which `--with` can select. Those of the second incident are in lower case,
+/// so that a filter can tell the incidents apart.
 impl fmt::Display for Choices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { deployment: it, life, disaster } = self;
-        let named = |flags: &[(bool, &str)]| -> Vec<String> {
-            flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| (*name).to_owned()).collect()
-        };
+        let Self { deployment: it, life, disaster, second } = self;
         let mut words = vec![format!(
             "voters={} {} {:?} {:?} backup={:?} agents={:?}",
             it.voters, it.version, it.supervisor, it.bootstrap, it.backup, it.agents
@@ -391,32 +543,10 @@ impl fmt::Display for Choices {
             (it.has_auto_recovery, "Automatic"),
         ]));
         words.push("|".to_owned());
-        words.extend(life.iter().map(|event| format!("{event:?}")));
-        words.push("|".to_owned());
-        for (host, fate) in disaster.hosts.iter().enumerate() {
-            let own = named(&[
-                (fate.disk != Disk::Intact, &format!("{:?}", fate.disk)),
-                (fate.power != Power::On, &format!("{:?}", fate.power)),
-                (fate.has_new_address, "NewAddress"),
-                (fate.is_cut_off, "CutOff"),
-            ]);
-            words.push(format!(
-                "m{host}={}",
-                if own.is_empty() { "Intact".to_owned() } else { own.join(",") }
-            ));
-        }
-        words.extend(disaster.alarm.map(|alarm| format!("alarm={alarm:?}")));
-        words.extend(named(&[
-            (disaster.restarts, "Restarts"),
-            (disaster.is_store_down, "StoreDown"),
-            (disaster.goes_back, "GoesBack"),
-        ]));
-        words.push("|".to_owned());
-        words.extend(disaster.interference.map(|(kind, line)| format!("{kind:?}@{line}")));
-        words.extend(named(&[
-            (disaster.is_left_to_agents, "LeftToAgents"),
-            (disaster.has_dry_runs, "DryRuns"),
-        ]));
+        words.push(describe(life, disaster));
+        words.extend(second.iter().map(|SecondIncident { administration, disaster }| {
+            format!("| SecondIncident {}", describe(administration, disaster).to_lowercase())
+        }));
         f.write_str(&words.join(" "))
     }
 }

@@ -32,12 +32,23 @@ pub struct Survivors {
     pub all: Tip,
 }
 
+/// The state in which a disaster that broke no invariant leaves the cluster.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Aftermath {
+    /// The cluster has exactly the keys of its history.
+    Recovered,
+    /// No copy was left, or the administrator accepted the loss of keys.
+    DataLost,
+}
+
 pub struct Episode<'a> {
     pub world: &'a World,
     pub disaster: &'a Disaster,
     /// The write to which the administrator wants to return.
     pub wish: Tip,
     pub survivors: Survivors,
+    /// Each host whose disk stays intact, and the last write that it had applied.
+    pub intact: Vec<(usize, Tip)>,
     /// The alerts that were firing before the disaster.
     pub earlier_alerts: Vec<String>,
     pub struck_at: Instant,
@@ -46,7 +57,7 @@ pub struct Episode<'a> {
 }
 
 impl<'a> Episode<'a> {
-    pub fn play(world: &'a World, disaster: &'a Disaster) -> Result<(), Violation> {
+    pub fn play(world: &'a World, disaster: &'a Disaster) -> Result<Aftermath, Violation> {
         let mut episode = Self::prepare(world, disaster)?;
         episode.strike();
         let (episode, is_over) = (&episode, &AtomicBool::new(false));
@@ -81,10 +92,12 @@ impl<'a> Episode<'a> {
             last = last.max(fill_database(world, alarm));
         }
         let mut copies = vec![(archived, !disaster.is_store_down)];
+        let mut intact = Vec::new();
         for (host, fate) in fates().filter(|(_, fate)| fate.power != Power::Gone) {
             if fate.disk == Disk::Intact {
                 // A learner answers no read if authentication is on.
                 let applied = Writer::new(world, host).applied().unwrap_or_default();
+                intact.push((host, applied));
                 copies.push((applied, fate.power != Power::OffForAWhile && !fate.is_cut_off));
             }
             let stays_on = fate.power != Power::OffForAWhile && !fate.has_new_address;
@@ -108,7 +121,16 @@ impl<'a> Episode<'a> {
         history.begin_disaster(survivors.all);
         log(format!("disaster: {} survives", history.describe(survivors.all)));
         let (struck_at, repaired_at) = (Instant::now(), Mutex::default());
-        Ok(Self { world, disaster, wish, survivors, earlier_alerts, struck_at, repaired_at })
+        Ok(Self {
+            world,
+            disaster,
+            wish,
+            survivors,
+            intact,
+            earlier_alerts,
+            struck_at,
+            repaired_at,
+        })
     }
 
     fn strike(&mut self) {
@@ -213,17 +235,19 @@ impl<'a> Episode<'a> {
         install_config(self.world, host, &config, 0);
     }
 
-    fn recover(&self) -> Result<(), Violation> {
+    fn recover(&self) -> Result<Aftermath, Violation> {
         let mut administrator = Administrator::new(self);
         let result = self.follow_advice(&mut administrator);
         // A second cluster explains most other failures.
         self.check_one_cluster()?;
         if result? == Outcome::NoCopy {
-            return self.check_no_copy();
+            return self.check_no_copy().map(|()| Aftermath::DataLost);
         }
         self.check_data(&administrator.decisions)?;
         self.check_afterwards()?;
-        self.check_one_cluster()
+        self.check_one_cluster()?;
+        let has_lost_keys = administrator.decisions.has_accepted_loss;
+        Ok(if has_lost_keys { Aftermath::DataLost } else { Aftermath::Recovered })
     }
 
     fn follow_advice(&self, administrator: &mut Administrator<'_>) -> Result<Outcome, Violation> {

@@ -89,6 +89,20 @@ impl Episode<'_> {
         Ok(())
     }
 
+    /// Fails if a member that answers lacks a write that its intact disk had.
+    pub fn check_intact_members(&self) -> Result<(), String> {
+        let running = self.world.running();
+        for (host, had) in self.intact.iter().filter(|(host, _)| running.contains(host)) {
+            let Ok(has) = Writer::new(self.world, *host).applied() else { continue };
+            let history = self.world.history();
+            if !history.contains(has, *had) {
+                let [had, has] = [*had, has].map(|tip| history.describe(tip));
+                return Err(format!("m{host} had {had}, and is now at {has}"));
+            }
+        }
+        Ok(())
+    }
+
     pub fn check_no_copy(&self) -> Result<(), Violation> {
         let is_old_copy =
             |fate: &&crate::choices::Fate| fate.disk == Disk::SetBack && fate.power != Power::Gone;

@@ -1,11 +1,11 @@
-//! The life of a cluster before its disaster.
+//! The life of a cluster: its installation, the ordinary events, and the disasters.
 
 use crate::choices::{Choices, Dice, Disaster, Disk, Event, Interference};
-use crate::disaster::Episode;
+use crate::disaster::{Aftermath, Episode};
 use crate::history::LEASE;
 use crate::invariants::{Invariant, Violation};
 use crate::setup::{IDENTITY, Setup, configure_password};
-use crate::world::{PASSWORDS, PATIENCE, World, log, poll};
+use crate::world::{DATA_DIR, PASSWORDS, PATIENCE, World, log, poll};
 use crate::writer::Writer;
 use age::secrecy::ExposeSecret;
 use rekindle_client::Compaction;
@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 /// Number of writes between two events.
 const WRITES: usize = 10;
 
-/// Starts the cluster and its backups, and lets the events happen.
+/// Starts the cluster and its backups, and lets the events and the disasters happen.
 pub fn live(setup: &Setup<'_>, choices: &Choices, dice: Dice) -> Result<(), Violation> {
     let (world, deployment) = (setup.world, &choices.deployment);
     let joins_late = choices.life.contains(&Event::MemberAdded);
@@ -28,10 +28,23 @@ pub fn live(setup: &Setup<'_>, choices: &Choices, dice: Dice) -> Result<(), Viol
     back_up(world, 4 * WRITES)?;
     (founders..deployment.hosts()).for_each(|host| setup.join(host));
     start_agents(founders..deployment.hosts());
-    for event in &choices.life {
+    pass_time(setup, &choices.life, dice)?;
+    let aftermath = Episode::play(world, &choices.disaster)?;
+    let Some(second) = &choices.second else { return Ok(()) };
+    if aftermath == Aftermath::DataLost {
+        log("no second incident, because the history does not tell which keys are left");
+        return Ok(());
+    }
+    log("the second incident");
+    pass_time(setup, &second.administration, dice)?;
+    Episode::play(world, &second.disaster).map(drop)
+}
+
+fn pass_time(setup: &Setup<'_>, events: &[Event], dice: Dice) -> Result<(), Violation> {
+    for event in events {
         log(format!("event: {event:?}"));
         happen(setup, *event, dice)?;
-        world.write(0, WRITES);
+        setup.world.write(0, WRITES);
     }
     Ok(())
 }
@@ -101,6 +114,13 @@ fn happen(setup: &Setup<'_>, event: Event, dice: Dice) -> Result<(), Violation> 
                 world.kill_agent(host);
                 world.node(host).run("rm -r /var/lib/rekindle/clusters/main/spool");
                 world.start_agent(host);
+            }
+        }
+        Event::OldDataDeleted => {
+            for host in world.running() {
+                world
+                    .node(host)
+                    .run(&format!("rm -rf {DATA_DIR}.fenced-* {DATA_DIR}/member.fenced-*"));
             }
         }
         Event::BadNetwork => bad_network(world)?,

@@ -10,6 +10,7 @@ mod gigabyte;
 mod history;
 mod invariants;
 mod life;
+mod mistake;
 mod network;
 mod runner;
 mod setup;
@@ -75,10 +76,7 @@ fn run_seed(rekindle: &Path, seed: u64) -> bool {
     let world = World::new(rekindle, choices.deployment.clone());
     let quota = if choices.disaster.alarm == Some(Alarm::NoSpace) { SMALL_QUOTA } else { QUOTA };
     let setup = Setup { world: &world, quota, settings: Setup::short_intervals() };
-    let play = || {
-        life::live(&setup, &choices, Dice(seed))
-            .and_then(|()| disaster::Episode::play(&world, &choices.disaster))
-    };
+    let play = || life::live(&setup, &choices, Dice(seed));
     match std::panic::catch_unwind(std::panic::AssertUnwindSafe(play)) {
         Ok(Ok(())) => return true,
         Ok(Err(violation)) => {

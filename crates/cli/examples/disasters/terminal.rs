@@ -22,6 +22,13 @@ pub struct Ending {
     pub suggestions: Vec<Suggestion>,
 }
 
+impl Ending {
+    /// The ID of the recovery, if the command printed one.
+    pub fn recovery_id(&self) -> Option<&str> {
+        self.output.split([' ', '(', ')', '`', '\n']).find(|word| word.starts_with("recover-2"))
+    }
+}
+
 /// Runs `argv`, and passes each line of its output to `observe`.
 pub fn run(world: &World, host: usize, argv: &[String], mut observe: impl FnMut(&str)) -> Ending {
     let command = ShellCommand::new(&argv[0]).args(&argv[1..]);

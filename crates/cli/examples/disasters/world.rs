@@ -37,6 +37,8 @@ pub struct World {
     pub password: AtomicUsize,
     pub has_lease: AtomicBool,
     pub attempts: AtomicUsize,
+    /// The host that ran the last recovery, and its ID.
+    pub last_recovery: Mutex<Option<(usize, String)>>,
     history: Mutex<History>,
     is_store_down: AtomicBool,
     /// The directory that all hosts mount at `/var/backups`.
@@ -113,6 +115,7 @@ impl World {
             password: 0.into(),
             has_lease: false.into(),
             attempts: 0.into(),
+            last_recovery: Mutex::default(),
             history: Mutex::default(),
             is_store_down: false.into(),
             share,
