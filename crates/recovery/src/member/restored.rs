@@ -15,7 +15,7 @@ use std::path::Path;
 pub(crate) struct RestoredData {
     /// The voters according to the data that is in place now.
     pub voters: Vec<Voter>,
-    /// Whether the cluster has accepted writes since the recovery.
+    /// Whether the cluster has accepted writes since the recovery. Data that is lost may have had some.
     pub has_writes: bool,
     /// Whether the data that the recovery moved aside has been deleted.
     pub lacks_old_data: bool,
@@ -34,7 +34,7 @@ impl RestoredData {
         let staged = summary.and_then(|text| serde_json::from_slice::<StagedSummary>(&text).ok());
         Self {
             voters: roster.map(|it| VoterSets::from_roster(&it).likely).unwrap_or_default(),
-            has_writes: revision.zip(staged).is_some_and(|(now, staged)| now != staged.revision),
+            has_writes: staged.is_some_and(|staged| revision != Some(staged.revision)),
             lacks_old_data: matches!(fence.state(&RealDisk), Ok(Fenced::No)),
             later_recovery: later_recovery(&source_label_path(fence)),
         }

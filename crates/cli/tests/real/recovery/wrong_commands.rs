@@ -262,6 +262,18 @@ fn a_rollback_stops_the_members_that_joined_after_the_recovery() {
     }
 }
 
+/// The archive may have later writes, which a rollback would give up.
+#[test]
+fn a_rollback_needs_a_flag_after_the_restored_data_was_lost() {
+    let scene = Scene::new(1);
+    recover_first_member(&scene);
+    let host = scene.hosts.host(0);
+    host.end();
+    fs::remove_dir_all(&host.data_dir).unwrap();
+    let refusal = failed(4, recover(&scene, &ROLLBACK[..2]));
+    assert!(refusal.contains("or its data is lost"), "{refusal}");
+}
+
 #[test]
 fn a_rollback_is_refused_after_the_old_data_was_deleted() {
     let scene = Scene::new(1);

@@ -208,7 +208,7 @@ impl Model {
                     .filter(|(_, it)| it.restored.as_ref().is_some_and(|it| it.2 > *order));
                 RestoredData {
                     voters: in_place.iter().flat_map(|data| data.voters()).map(voter).collect(),
-                    has_writes: in_place.is_some_and(|data| data.revision() != summary.revision),
+                    has_writes: in_place.is_none_or(|data| data.revision() != summary.revision),
                     lacks_old_data: operation.set_aside.is_none(),
                     later_recovery: later.map(|(id, _)| id.clone()).next_back(),
                 }

@@ -323,7 +323,7 @@ fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(), Stop> {
             && survey.reports().flat_map(|it| &it.restored).any(|it| it.has_writes) =>
         {
             (
-                "the recovered cluster has accepted writes".to_owned(),
+                "the recovered cluster has accepted writes, or its data is lost".to_owned(),
                 "--accept-loss",
                 Statement::AcceptLoss,
             )
