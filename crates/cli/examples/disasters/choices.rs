@@ -257,7 +257,7 @@ impl SecondIncident {
         let happens = |(event, is_possible): (Event, bool)| {
             (is_possible && dice.one_in(&format!("{event:?}"), 3)).then_some(event)
         };
-        // The choices that take the most time are left to the first disaster.
+        // The slowest choices are left to the first disaster.
         let mut disaster = Disaster {
             interference: None,
             is_left_to_agents: false,

@@ -57,7 +57,7 @@ pub(crate) enum HostChange<'a> {
     SetAside,
     /// Starts this host's etcd as this learner, with this `--initial-cluster`.
     Join(MemberIdentity, String),
-    /// Starts this host's etcd as this member, with the data that was set aside.
+    /// Starts this host's etcd as this member, with the data that was moved aside.
     PutBack(MemberIdentity),
 }
 

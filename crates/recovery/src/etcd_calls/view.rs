@@ -51,7 +51,7 @@ pub(crate) struct MemberView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum MemberState {
-    /// It serves linearizable reads.
+    /// The member answers linearizable reads.
     Serving,
     /// It tells its status, but serves no reads. A learner never does more.
     Responding,

@@ -15,7 +15,7 @@ const STDERR_BYTES_MAX: u64 = 4096;
 const STDOUT_BYTES_MAX: u64 = 4 << 20;
 /// Size limit of a file that is read as a script, in bytes.
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
-/// Maximum length of a chain of scripts that is followed.
+/// Maximum depth of scripts that call other scripts.
 const SCRIPT_DEPTH_MAX: usize = 3;
 /// The words after which a file holds commands or settings, even if it is not executable.
 const FILE_READERS: [&str; 7] =

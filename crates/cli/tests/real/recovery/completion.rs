@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-/// Restores three members from the 7 keys of m0, as recovery `r1`. When m2 is told to run `step`, it
+/// Restores three members from the 7 keys of m0, as recovery `r1`. When m2 receives `step`, it
 /// calls `meanwhile`. Then the command is killed, and the host of m2 dies.
 fn lose_a_host_during(step: &str, meanwhile: impl FnOnce(&Scene)) -> Scene {
     lose_a_host_with(&[], step, meanwhile)
@@ -160,7 +160,7 @@ fn json_outcome(command: &mut Command, revision: i64) -> Value {
     report.get("outcome").unwrap_or_else(|| panic!("{report}")).clone()
 }
 
-/// Checks the JSON of a command that brings back the lost `host` at `revision`.
+/// Checks the JSON of a command that recovers the lost `host` at `revision`.
 #[track_caller]
 fn assert_prints_json(host: &Host, revision: i64, command: impl Fn() -> Command) {
     assert_eq!(json_outcome(command().arg("--dry-run"), revision), Value::Null);

@@ -156,7 +156,7 @@ impl Executor<'_> {
         })
     }
 
-    /// Refuses if the user has taken so long that the plan is another one by now.
+    /// Refuses if the user confirmed late, and the plan has changed since.
     fn ensure_still_valid(&mut self, approved: &Plan) -> Result<(), Failure> {
         if self.world.elapsed().saturating_sub(self.survey.observed_at) < SURVEY_LIFETIME {
             return Ok(());

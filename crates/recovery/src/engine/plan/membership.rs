@@ -160,7 +160,7 @@ impl Planner<'_> {
         Ok(Draft { kind: Kind::Replace, steps, expected })
     }
 
-    /// Puts back the data that a replacement has set aside. This is impossible after the member was
+    /// Puts back the data that a replacement has moved aside. This is impossible after the member was
     /// removed, because the cluster rejects a removed member ID forever.
     pub(super) fn rollback_replace(&self) -> Result<Draft, Stop> {
         let host = &self.survey.hosts[0];

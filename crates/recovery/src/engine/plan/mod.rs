@@ -61,7 +61,7 @@ pub(crate) enum Kind {
     /// Replaces this host's member.
     Replace,
     Rollback,
-    /// Starts this host's member with the data that a replacement has set aside.
+    /// Starts this host's member with the data that a replacement has moved aside.
     RollbackReplace,
 }
 
@@ -87,7 +87,7 @@ pub(crate) enum Step {
     /// Starts the components that were stopped together with etcd.
     StartClients(Vec<usize>),
 
-    /// Starts a member with its data unless it runs, and waits until it serves or exits.
+    /// Starts a member with its data unless it runs, and waits until it is available or exits.
     Start(usize),
     /// Tells the cluster the member's new address.
     UpdatePeerUrls(usize),
@@ -106,7 +106,7 @@ pub(crate) enum Step {
         id: u64,
         has_data: bool,
     },
-    /// Starts this host's etcd as the member with this ID, with the data that was set aside.
+    /// Starts this host's etcd as the member with this ID, with the data that was moved aside.
     PutBack(u64),
 }
 

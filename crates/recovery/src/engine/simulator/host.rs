@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 pub(super) struct Machine {
     pub has_power: bool,
     pub is_gone: bool,
-    /// Whether its member was removed on purpose. Nobody counts on its data.
+    /// Whether its member was removed on purpose. Its data does not count as a copy.
     pub is_retired: bool,
     /// Whether it has no etcd and no client certificate.
     pub is_bastion: bool,

@@ -195,7 +195,7 @@ impl Model {
     pub(super) fn cut_power(&mut self, at: usize, for_good: bool) {
         let machine = &mut self.machines[at];
         (machine.has_power, machine.is_running, machine.is_gone) = (false, false, for_good);
-        // Nobody starts such a member but Rekindle.
+        // Only Rekindle starts such a member.
         machine.is_enabled &= !machine.forces_new_cluster;
         // A released binary does not sync its markers.
         if let Some(id) = machine.fence.clone().filter(|_| machine.is_released) {

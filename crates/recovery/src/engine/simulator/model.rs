@@ -161,7 +161,7 @@ impl Model {
         self.acknowledge();
     }
 
-    /// Makes a restored cluster the real one when it serves, if the administrator chose its data.
+    /// Makes a restored cluster the real one once it is available, if the administrator chose its data.
     pub(super) fn follow_choice(&mut self) {
         for leader in self.leaders() {
             if self.chosen.remove(&self.data(leader).cluster.clone()) {
