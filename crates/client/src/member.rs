@@ -114,7 +114,7 @@ impl Member {
     {
         let token = self.0.session.token(self).await?;
         match self.call_once(within, method, request.clone(), token.as_ref()).await {
-            Err(error) if error.needs_new_token() => {
+            Err(error) if error.needs_new_token(token.is_some()) => {
                 tracing::debug!(endpoint = %self.0.endpoint, %error, "renewing the authentication token");
                 let token = self.0.session.renewed(self, token).await?;
                 self.call_once(within, method, request, token.as_ref()).await

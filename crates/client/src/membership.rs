@@ -105,4 +105,11 @@ impl Member {
         let request = pb::MemberListRequest { linearizable: false };
         Ok(self.call(&pb::MEMBER_LIST, request).await?.into())
     }
+
+    /// Like [`Member::known_members`], but without a login, which needs a quorum. Newer releases of
+    /// etcd reject this if authentication is enabled.
+    pub async fn known_members_without_login(&self) -> Result<MemberList, Error> {
+        let request = pb::MemberListRequest { linearizable: false };
+        Ok(self.call_once(self.timeouts().command, &pb::MEMBER_LIST, request, None).await?.into())
+    }
 }

@@ -47,6 +47,8 @@ impl Machine {
             }
             WatchUpdate::Progress { revision } => self.on_progress(revision, now)?,
             WatchUpdate::Ended { compacted } => {
+                // If the cluster is lost, a recovery finds these changes only in the journal.
+                self.cut(now)?;
                 self.shutdown.on_watch_ended();
                 let retry_at = self.watch.record_failure();
                 self.watch.end(retry_at);

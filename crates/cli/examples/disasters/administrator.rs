@@ -192,7 +192,7 @@ impl<'a> Administrator<'a> {
     /// `doctor` has no advice but some host is not in the cluster, it is asked on that host.
     fn consult_doctor(&self, mut host: usize) -> Result<Step, Outcome> {
         let is_repaired = self.episode.repaired_at.lock().unwrap().is_some();
-        let began = Instant::now();
+        let (began, mut visited) = (Instant::now(), Vec::new());
         let consulted = poll(if is_repaired { PATIENCE } else { Duration::ZERO }, || {
             let asked = host;
             let output =
@@ -204,12 +204,9 @@ impl<'a> Administrator<'a> {
             let mut move_on = || {
                 let (other, why) =
                     poll(SECOND_THOUGHT / 5, || self.episode.check_serving()).err()?;
-                let mut running = self.episode.world.running().into_iter();
-                host = if other == host {
-                    running.find(|it| *it != other).unwrap_or(other)
-                } else {
-                    other
-                };
+                visited.push(host);
+                let hosts = std::iter::once(other).chain(self.episode.world.running());
+                host = hosts.min_by_key(|it| visited.iter().filter(|seen| *seen == it).count())?;
                 self.episode.ensure_configured(host);
                 Some(why)
             };

@@ -112,7 +112,7 @@ fn happen(setup: &Setup<'_>, event: Event, dice: Dice) -> Result<(), Violation> 
         Event::EmptySpool => {
             for host in world.agents() {
                 world.kill_agent(host);
-                world.node(host).run("rm -r /var/lib/rekindle/clusters/main/spool");
+                world.node(host).run("rm -rf /var/lib/rekindle/clusters/main/spool");
                 world.start_agent(host);
             }
         }

@@ -360,9 +360,14 @@ impl Error {
     }
 
     /// Whether the request may succeed with a new authentication token.
-    pub(crate) fn needs_new_token(&self) -> bool {
-        use EtcdFault::{AuthRevisionOld, InvalidAuthToken, UserEmpty};
-        matches!(self.etcd_fault(), Some(InvalidAuthToken | AuthRevisionOld | UserEmpty))
+    pub(crate) fn needs_new_token(&self, had_token: bool) -> bool {
+        use EtcdFault::{AuthRevisionOld, InvalidAuthToken, PermissionDenied, UserEmpty};
+        match self.etcd_fault() {
+            Some(InvalidAuthToken | AuthRevisionOld | UserEmpty) => true,
+            // Without a token, etcd takes the user from the client certificate.
+            Some(PermissionDenied) => !had_token,
+            _ => false,
+        }
     }
 }
 

@@ -180,6 +180,27 @@ async fn a_certificate_stands_for_its_user() {
     check_refused(stranger, EtcdFault::UserNotFound, "no such user");
 }
 
+/// Without a token, etcd takes the user from the certificate, and denies the request.
+#[tokio::test]
+async fn a_client_with_a_certificate_logs_in_after_authentication_is_enabled() {
+    let ca = Ca::new("etcd-ca");
+    let server = ca.issue("server", &Leaf::server());
+    let mut cluster = Cluster::with(Version::LATEST).mutual_tls(&ca, &server).start();
+    let files = ca.issue("stranger", &Leaf::client("stranger"));
+    let mut config = Config::new(cluster.client_urls());
+    config.credentials = Some(Credentials::new(ROOT_USER, ROOT_PASSWORD));
+    config.tls = Some(TlsFiles {
+        ca_cert: Some(ca.path()),
+        cert: Some(files.cert),
+        key: Some(files.key),
+        insecure_skip_verify: false,
+    });
+    let client = Client::new(config).expect("valid files");
+    client.put(Put::new("a", "1")).await.expect("authentication is disabled");
+    cluster.enable_auth();
+    client.put(Put::new("a", "2")).await.expect("the client logs in");
+}
+
 #[tokio::test]
 async fn a_changed_password_file_is_used_for_the_next_login() {
     let cluster = Cluster::with(Version::LATEST).auth().start();

@@ -109,6 +109,19 @@ pub fn check_source(context: &Context, options: &RestoreOptions) -> Result<(), F
     planned_history(context, &source, &RestoreSettings::new(context, options, None)?).map(drop)
 }
 
+/// Like [`check_source`], for a data directory that the caller has opened.
+///
+/// # Errors
+/// The source is unusable, the options conflict, or the database would exceed the quota.
+pub fn check_data_dir(
+    context: &Context,
+    source: Source,
+    options: &RestoreOptions,
+) -> Result<(), Failure> {
+    let source = source.with_wal_applied(context, options.spool.directory())?;
+    planned_history(context, &source, &RestoreSettings::new(context, options, None)?).map(drop)
+}
+
 /// The history that a restore would keep. It is expected to fit the quota.
 fn planned_history<'a>(
     context: &Context,

@@ -134,7 +134,6 @@ impl Goal {
     /// The current command, without `--yes`.
     pub(super) fn same_command(&self) -> ShellCommand {
         let options = &self.options;
-        let resume = options.interrupted.id.iter().map(|id| flag("resume", id));
         if self.intent == Intent::Rollback {
             let consents = [
                 options.allow_healthy_cluster.then_some("--allow-healthy-cluster"),
@@ -142,11 +141,21 @@ impl Goal {
             ];
             return self
                 .same_hosts()
-                .args(resume)
+                .args(self.resume_flag())
                 .arg("--rollback")
                 .args(consents.iter().flatten());
         }
-        self.same_source().optional_flag("--from", self.chosen_source()).args(resume)
+        self.with_source(self.chosen_source())
+    }
+
+    /// The current command with this value of `--from`, and without `--yes`.
+    pub(super) fn with_source(&self, from: Option<&str>) -> ShellCommand {
+        let from = from.map(|source| flag("from", source));
+        self.same_source().args(from).args(self.resume_flag())
+    }
+
+    pub(super) fn resume_flag(&self) -> Option<String> {
+        self.options.interrupted.id.as_ref().map(|id| flag("resume", id))
     }
 
     /// The current command, for hosts that the user names.

@@ -5,6 +5,7 @@ use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
 use rekindle_etcd::Version;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A cluster, as far as its endpoints answer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,6 +26,8 @@ pub(crate) struct ClusterView {
     /// Whether etcd adds a member only while all voters are connected.
     pub needs_all_voters: bool,
     pub has_corrupt_alarm: bool,
+    /// Whether the members that serve follow different leaders, as two clusters with the same IDs do.
+    pub is_split: bool,
     /// How the data of the members differs, if it does.
     pub divergence: Option<String>,
     /// The worst finding, for the message of a timeout.
@@ -115,6 +118,7 @@ impl ClusterView {
             is_restored: statuses.clone().any(|status| observed.shows_restore(status)),
             needs_all_voters: versions.any(needs_all_voters),
             has_corrupt_alarm: observed.has_corrupt_alarm(),
+            is_split: statuses.map(|status| status.leader).collect::<BTreeSet<_>>().len() > 1,
             divergence: observed.divergence.clone(),
             problem: observed.list_error.clone().or(worst.map(|finding| finding.what)),
         }

@@ -361,7 +361,11 @@ async fn list_or_remembered(
 
 /// Gets the member list from a quorum, or else from any reachable member.
 async fn fetch_member_list(client: &Client, within: Duration) -> Result<MemberList, String> {
-    let agreed = with_timeout(within, client.member_list());
+    let agreed = async {
+        let agreed = with_timeout(within, client.member_list()).await.ok()?;
+        let left = list_of_peers_without_quorum(client, &agreed, within).await;
+        Some((agreed, left))
+    };
     let known = async {
         let mut asked = JoinSet::new();
         for member in client.members() {
@@ -376,12 +380,36 @@ async fn fetch_member_list(client: &Client, within: Duration) -> Result<MemberLi
         known.ok_or_else(|| why.unwrap_or_else(|| "no endpoint was given".to_owned()))
     };
     let (agreed, known) = tokio::join!(agreed, known);
-    match (agreed.ok().filter(|list| !list.is_from_proxy()), known) {
-        (Some(agreed), Ok(known)) if has_restarted_alone(client, &agreed, &known, within).await => {
+    match (agreed.filter(|(list, _)| !list.is_from_proxy()), known) {
+        // Those peers accept no login, so they cannot tell their revision.
+        (Some((_, Some(left))), Ok(known)) if known.members.len() < 2 => Ok(left),
+        (Some((agreed, _)), Ok(known))
+            if has_restarted_alone(client, &agreed, &known, within).await =>
+        {
             Ok(known)
         }
-        (agreed, known) => agreed.map_or(known, Ok),
+        (agreed, known) => agreed.map_or(known, |(agreed, _)| Ok(agreed)),
     }
+}
+
+/// If `agreed` has a single member, a list of several that another endpoint has for the same cluster ID.
+async fn list_of_peers_without_quorum(
+    client: &Client,
+    agreed: &MemberList,
+    within: Duration,
+) -> Option<MemberList> {
+    if agreed.members.len() > 1 || client.members().len() < 2 {
+        return None;
+    }
+    let mut asked = JoinSet::new();
+    for member in client.members() {
+        let member = member.clone();
+        asked.spawn(
+            async move { with_timeout(within / 2, member.known_members_without_login()).await },
+        );
+    }
+    let mut lists = asked.join_all().await.into_iter().flatten();
+    lists.find(|it| it.header.cluster_id == agreed.header.cluster_id && it.members.len() > 1)
 }
 
 /// Whether the only member in `agreed` has started empty, while others have the list `known`. The

@@ -76,6 +76,13 @@ pub enum HostStep {
         #[command(flatten)]
         restore: StepRestore,
     },
+    /// Check that a restore of the member's data would fit the quota. Older releases do not know this step.
+    Measure {
+        #[arg(long)]
+        id: String,
+        #[command(flatten)]
+        restore: StepRestore,
+    },
     /// Write the member's old database to standard output, as a snapshot
     Send {
         #[arg(long)]
@@ -163,6 +170,7 @@ impl ToArgs for HostStep {
                 args.arg("fence").flag("--id", id).optional("--chosen", chosen.as_ref())
             }
             Self::Read { restore } => args.arg("read").group(restore),
+            Self::Measure { id, restore } => args.arg("measure").flag("--id", id).group(restore),
             Self::Send { id, etcd, ready_timeout } => args
                 .arg("send")
                 .flag("--id", id)
@@ -344,6 +352,7 @@ pub fn run_step(
         HostStep::Read { restore } => {
             check_source(context, &steps::with_host_defaults(&local, &restore.0))
         }
+        HostStep::Measure { id, restore } => steps::check_quota(context, &local, id, &restore.0),
         HostStep::Send { id, etcd, ready_timeout } => {
             write_data(&local, is_framed, output, |output| {
                 steps::send(context, &local, id, etcd.as_deref(), *ready_timeout, output)

@@ -34,6 +34,12 @@ pub enum Availability {
     Barred(String),
 }
 
+impl Availability {
+    /// The reason if the cluster serves, but rejects the password. Released hosts use the same words.
+    pub(crate) const NEEDS_PASSWORD: &str =
+        "the cluster is available, but requires a user and password to report its status";
+}
+
 /// A host's reply to `on-host look`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -123,7 +129,7 @@ pub struct HostReport {
     /// The kind of `fault`. Older releases report none: use [`Self::fault_kind`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fault_kind: Option<FailureKind>,
-    /// Whether the host accepts `on-host etcd`, `on-host compare --join` and `replace --accept-loss`.
+    /// Whether the host accepts `on-host etcd`, `on-host measure`, `on-host compare --join` and `replace --accept-loss`.
     /// Only such a host reports the following fields.
     #[serde(default)]
     pub(crate) relays: bool,
@@ -142,6 +148,9 @@ pub struct HostReport {
     /// Whether the member founded its cluster alone and empty, and no other has ever joined.
     #[serde(default)]
     pub(crate) is_founded_alone: bool,
+    /// The IDs of the clusters whose data a restore has moved aside on this host.
+    #[serde(default)]
+    pub(crate) predecessors: Vec<u64>,
     /// Whether a recovery has left the member stopped, so that it must not start with its data.
     #[serde(default)]
     pub(crate) is_left_out: bool,
@@ -314,6 +323,7 @@ pub(crate) fn inspect_host(
         chosen_backup: std::fs::read_to_string(super::steps::chosen_backup_path(&fence)).ok(),
         is_founded_alone: data_paths(local, &fence)
             .is_ok_and(|(data, _)| evidence::is_founded_alone(&data)),
+        predecessors: predecessors(local),
         is_left_out: super::steps::excluded_marker_path(&local.paths).exists(),
         initial_peers: local.initial_peers(),
         forces_new_cluster: local.forces_new_cluster(),
@@ -322,6 +332,17 @@ pub(crate) fn inspect_host(
         unit_state: local.host.unit_state(),
         obstacles,
     })
+}
+
+fn predecessors(local: &LocalMember) -> Vec<u64> {
+    let is_restore = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.split_once(".fenced-")
+            .is_some_and(|(_, id)| !id.starts_with(super::REPLACE_FENCE_PREFIX))
+    };
+    let aside = super::known_peers::data_directories(local).into_iter().skip(1);
+    let wals = aside.filter(|(data, _)| is_restore(data)).map(|(_, wal)| wal);
+    wals.filter_map(|wal| Some(data_dir::wal_metadata(&wal)?.cluster.0)).collect()
 }
 
 /// A warning about the data that the last replacement has moved aside. It may be the newest copy that is left.
@@ -358,10 +379,7 @@ pub(super) fn query_availability(
         return Ok(Availability::Serves(revision));
     }
     if observed.members.iter().any(ObservedMember::is_serving) {
-        return Ok(Availability::Barred(
-            "the cluster is available, but requires a user and password to report its status"
-                .to_owned(),
-        ));
+        return Ok(Availability::Barred(Availability::NEEDS_PASSWORD.to_owned()));
     }
     let mut probes = observed.members.iter().flat_map(|it| &it.probes);
     let rejection = probes.find(|it| it.is_rejected).and_then(|it| it.read.clone().err());

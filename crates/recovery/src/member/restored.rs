@@ -17,6 +17,8 @@ pub(crate) struct RestoredData {
     pub voters: Vec<Voter>,
     /// Whether the cluster has accepted writes since the recovery. Data that is lost may have had some.
     pub has_writes: bool,
+    /// Whether the cluster has had a leader since the recovery. Data that is lost may have had one.
+    pub has_served: bool,
     /// Whether the data that the recovery moved aside has been deleted.
     pub lacks_old_data: bool,
     /// The ID of a later recovery that has restored this host again.
@@ -28,13 +30,19 @@ impl RestoredData {
     pub(super) fn read(local: &LocalMember, fence: &Fence<'_>) -> Self {
         let file = FileSource::open(&local.paths.data_dir.join("member/snap/db")).ok();
         let backend = file.and_then(|file| Backend::open(file).ok());
-        let revision = backend.as_ref().and_then(|it| Some(it.facts().ok()?.revision().get()));
+        let facts = backend.as_ref().and_then(|it| it.facts().ok());
+        let revision = facts.as_ref().map(|it| it.revision().get());
+        // A restored log has one entry for each member.
+        let has_applied = facts
+            .is_some_and(|it| it.consistent_index.unwrap_or_default().0 > it.members.len() as u64);
         let roster = backend.and_then(|backend| backend.roster().ok());
         let summary = std::fs::read(summary_path(fence)).ok();
         let staged = summary.and_then(|text| serde_json::from_slice::<StagedSummary>(&text).ok());
+        let has_writes = staged.is_some_and(|staged| revision != Some(staged.revision));
         Self {
             voters: roster.map(|it| VoterSets::from_roster(&it).likely).unwrap_or_default(),
-            has_writes: staged.is_some_and(|staged| revision != Some(staged.revision)),
+            has_writes,
+            has_served: has_writes || has_applied,
             lacks_old_data: matches!(fence.state(&RealDisk), Ok(Fenced::No)),
             later_recovery: later_recovery(&source_label_path(fence)),
         }

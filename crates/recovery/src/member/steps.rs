@@ -11,10 +11,10 @@ use rekindle_datadir::{Disk, Fence, Fenced, Place, RealDisk, SnapshotDigest, fen
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
 use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::hold::{hold_unit, lacks_data};
-use rekindle_ops::restore::{RestoreOptions, TargetOptions, restore};
+use rekindle_ops::restore::{RestoreOptions, TargetOptions, check_data_dir, restore};
 use rekindle_ops::source::Source;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
@@ -204,6 +204,28 @@ pub(super) fn source_label_path(fence: &Fence<'_>) -> PathBuf {
 /// Path of a database received from the coordinating host.
 fn received_db_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("db")
+}
+
+/// Refuses if a restore of the member's data is expected to exceed the quota. etcd may be running.
+pub(super) fn check_quota(
+    context: &Context,
+    local: &LocalMember,
+    id: &str,
+    options: &RestoreOptions,
+) -> Result<(), Failure> {
+    let (data, wal) = data_paths(local, &Fence::locate(&RealDisk, &local.paths, id)?)?;
+    let options = with_host_defaults(local, options);
+    // The check copies the database, so it is left out if there is clearly enough room.
+    let size = data.join("member/snap/db").metadata().map_or(0, |it| it.len());
+    if options.checks.quota_backend_bytes.is_none_or(|quota| size < quota / 4 * 3) {
+        return Ok(());
+    }
+    let source = Source::open_unlocked(&data, wal.as_deref());
+    match source.and_then(|source| check_data_dir(context, source, &options)) {
+        Err(failure) if failure.kind == FailureKind::QuotaExceeded => Err(failure),
+        // A concurrent write looks like corruption. The restore reports any real fault.
+        _ => Ok(()),
+    }
 }
 
 /// Writes the database with the entries of its WAL to `output`. It has a SHA-256 trailer, like a

@@ -1,6 +1,6 @@
 //! `recover --compact` and the quota check.
 
-use crate::harness::told;
+use crate::harness::{done, failed, told};
 use crate::recovery::scene::Scene;
 
 #[test]
@@ -28,4 +28,16 @@ fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
     assert!(recovered.status.success(), "{}", told(&recovered));
     scene.has(1);
     assert!(scene.hosts.try_etcdctl(&["get", "/0", "--rev=12"]).unwrap_err().contains("compacted"));
+}
+
+#[test]
+fn the_data_of_a_member_is_checked_against_the_quota_in_a_dry_run() {
+    let scene = Scene::new(1);
+    (0..12).for_each(|_| scene.hosts.put("/0", &"x".repeat(100_000)));
+    let words = ["--from=m0", "--allow-healthy-cluster", "--quota-backend-bytes=1000000"];
+
+    let refusal = failed(4, scene.recover(&words).arg("--dry-run"));
+    assert!(refusal.contains("database space exceeded"), "{refusal}");
+    done(scene.recover(&words).arg("--compact"));
+    scene.has(1);
 }

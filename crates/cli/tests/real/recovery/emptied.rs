@@ -23,6 +23,15 @@ fn cluster_id(host: &Host) -> Value {
     serde_json::from_slice::<Value>(&output.stdout).unwrap()["cluster"].clone()
 }
 
+/// Starts an emptied founder with its old IDs. The others would take it back if they reached its peer URL.
+fn start_cut_off(founder: &Host, version: Version) -> Cluster {
+    let setup = Cluster::with(version).also_listen(&founder.client_url);
+    let setup = setup.flag(format!("--name={}", founder.name));
+    let setup = setup.flag(format!("--initial-advertise-peer-urls={}", founder.peer_url));
+    let setup = setup.flag("--initial-cluster-token=etcd-cluster");
+    setup.flag(format!("--initial-cluster={}", founder.initial())).start()
+}
+
 #[test]
 fn a_member_with_its_own_cluster_is_reported_until_it_is_replaced() {
     // The member that founded a cluster gets the same cluster ID again.
@@ -33,14 +42,8 @@ fn a_member_with_its_own_cluster_is_reported_until_it_is_replaced() {
         hosts.put("/a", "precious");
         assert_eq!(check(&hosts, &state), (0, vec![]));
         first.lose();
-        // With the same ID, the leader would take the member back if it reached the peer URL.
-        let cut_off = has_same_id.then(|| {
-            let setup = Cluster::with(Version::LATEST).also_listen(&first.client_url);
-            let setup = setup.flag(format!("--name={}", first.name));
-            let setup = setup.flag(format!("--initial-advertise-peer-urls={}", first.peer_url));
-            let setup = setup.flag("--initial-cluster-token=etcd-cluster");
-            setup.flag(format!("--initial-cluster={}", first.initial())).start()
-        });
+
+        let cut_off = has_same_id.then(|| start_cut_off(first, Version::LATEST));
         if cut_off.is_none() {
             first.begin_new();
         }
@@ -62,6 +65,21 @@ fn a_member_with_its_own_cluster_is_reported_until_it_is_replaced() {
         hosts.wait_until_they_serve();
         assert_eq!(check(&hosts, &state), (0, vec![]));
     }
+}
+
+/// A member without a quorum accepts no login, so it cannot tell that it has a higher revision.
+#[test]
+fn an_emptied_founder_does_not_hide_a_member_that_requires_a_login() {
+    let hosts = Hosts::with(Version::V3_4, Members(2)).through_learners().start();
+    hosts.enable_users();
+    let first = hosts.host(0);
+    first.lose();
+    let _founder = start_cut_off(first, Version::V3_4);
+
+    let mut check = rekindle(["check", "--user=root:right", "--endpoints", &hosts.endpoints()]);
+    let report = told(&check.output().unwrap());
+    assert!(report.contains("of 2 voting members"), "{report}");
+    assert!(!report.contains("belongs to no member"), "{report}");
 }
 
 #[test]

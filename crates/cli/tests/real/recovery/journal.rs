@@ -4,6 +4,7 @@ use crate::harness::{DEADLINE, Logged, done, exits, rekindle};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::Host;
 use rekindle_testkit::poll_again;
+use rustix::process::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,6 +27,10 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Waits until a host's journal has the cluster's current revision.
 fn wait_until_journaled(scene: &Scene, host: &str) {
     let revision = scene.hosts.etcdctl_json(&["get", "/"])["header"]["revision"].as_i64().unwrap();
+    wait_for_revision(scene, host, revision);
+}
+
+fn wait_for_revision(scene: &Scene, host: &str, revision: i64) {
     let (suffix, deadline) = (format!("-{revision:020}.cut"), Instant::now() + DEADLINE);
     let has_it = |journal: PathBuf| {
         entries(&journal).any(|file| {
@@ -93,6 +98,18 @@ fn recover_restores_the_writes_of_a_journal() {
     scene.hosts.iter().for_each(Host::lose);
     done(scene.recover(&[&scene.path("archive")]));
     scene.has(10);
+}
+
+#[test]
+fn received_changes_are_journaled_as_soon_as_the_cluster_is_lost() {
+    let scene = Scene::new(1);
+    let words = ["capture", "--archive", &scene.path("archive"), "--flush-interval=1h"];
+    let mut capture = Logged::start(on(&scene, "m0", &words));
+    capture.wait_for_any(&["writing to archive"]);
+    scene.fill(0, 5);
+    // A graceful stop delivers the changes before it ends the watch.
+    scene.hosts.host(0).signal(Signal::TERM);
+    wait_for_revision(&scene, "m0", 6);
 }
 
 fn reconfigure(scene: &Scene, host: &Host) -> Command {

@@ -27,6 +27,7 @@ mod replace;
 mod restore_job;
 mod restored;
 mod scene;
+mod second_incidents;
 mod selection;
 mod starts;
 mod topology;

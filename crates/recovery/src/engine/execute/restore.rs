@@ -96,7 +96,11 @@ impl Executor<'_> {
             let step = self.stage_step(from, RestoreOptions::default());
             self.staged = Some(only_summary(&self.run_on(&[*at], None, |_| step.clone())?)?);
         }
-        let done = "moved the restored data into place and started etcd";
+        let done = if hosts.iter().all(|at| self.survey.hosts[*at].is_activated) {
+            "etcd is running with the restored data"
+        } else {
+            "moved the restored data into place and started etcd"
+        };
         let replies = self.run_on(hosts, Some((done, None)), |_| HostStep::Open {
             id: self.goal.id.clone(),
             initial_cluster: self.survey.initial_cluster(),

@@ -40,7 +40,8 @@ impl Planner<'_> {
         let (host, cluster) = (&self.survey.hosts[at], &self.survey.cluster);
         let Some(own) = committed(host) else { return Ok(None) };
         // A restored cluster may lack the writes of its predecessor on purpose.
-        if host.is_activated || (cluster.is_restored && Some(own.cluster) != cluster.id) {
+        let restored = cluster.id.filter(|id| cluster.is_restored && *id != own.cluster);
+        if host.is_activated || restored.is_some_and(|id| !host.may_succeed(id)) {
             return Ok(None);
         }
         // The cluster has seen this member start, or has grown from it, so the member's cluster of its own
@@ -51,7 +52,10 @@ impl Planner<'_> {
         if host.is_founded_alone && was_member {
             return Ok(None);
         }
-        if let Some(present) = self.cluster_revision_below(own.revision)? {
+        // The revisions of two restored clusters tell nothing about their order.
+        if let Some(present) =
+            self.cluster_revision_below(own.revision)?.filter(|_| restored.is_none())
+        {
             return Ok(Some(Lead::Revision { own: own.revision, cluster: present }));
         }
         if !has_own_history(host, &own, cluster.members.len()) {
@@ -74,8 +78,13 @@ impl Planner<'_> {
     pub(super) fn lead_over_data(&self, at: usize, kept: &MemberData) -> Option<Lead> {
         let host = &self.survey.hosts[at];
         let (own, data) = (committed(host)?, host.facts()?);
+        // Such data would be refused only after the start, when its member is replaced.
+        if !data.is_intact && data.cluster == kept.cluster && own.revision > kept.revision_max() {
+            return Some(Lead::Revision { own: own.revision, cluster: kept.revision });
+        }
         // Only a restored cluster can succeed another one.
-        let is_unrelated = data.cluster != kept.cluster && kept.has_started_empty();
+        let is_unrelated = data.cluster != kept.cluster
+            && (kept.has_started_empty() || host.may_succeed(kept.cluster));
         (has_own_history(host, &own, kept.voters.len())
             && (is_unrelated || data.conflicts_with(kept)))
         .then_some(Lead::History)

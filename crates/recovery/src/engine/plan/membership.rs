@@ -19,7 +19,7 @@ impl Planner<'_> {
     /// The repair of an available cluster that lacks members, unless the user wants other data.
     pub(super) fn repair_if_serving(&self) -> Result<Option<Draft>, Stop> {
         let Self { survey, goal } = *self;
-        if !goal.all_members()
+        if !(goal.all_members() || survey.holds_any_host())
             || goal.options.allow_healthy_cluster
             || goal.chosen_source().is_some()
             || survey.is_backup_chosen(goal)
@@ -45,7 +45,11 @@ impl Planner<'_> {
         }
         let mut steps = Vec::new();
         // An interrupted recovery may have stopped some members, which a quorum has done without.
-        let held = survey.select(|host| host.is_held() && !survey.is_activated());
+        let mut held = survey.select(|host| host.is_held() && !survey.is_activated());
+        // Nothing would lead to a stray member that keeps running after its removal.
+        let is_stray =
+            |at: &&usize| survey.hosts[**at].is_running && survey.is_stray(&survey.hosts[**at]);
+        held.extend(lost.iter().filter(is_stray).filter(|_| lost.len() > 1));
         if !held.is_empty() {
             let state = |at| {
                 if lost.contains(&at) { StateAfterUndo::Stopped } else { StateAfterUndo::Started }
@@ -178,6 +182,8 @@ impl Planner<'_> {
         let members = &self.survey.cluster.members;
         let own =
             host.evidence().filter(|own| members.iter().any(|it| it.identity.id == own.member));
+        // The founder of a cluster gets its old ID again if it starts empty.
+        let own = own.filter(|_| !self.survey.is_stray(host));
         let Some(own) = own else {
             let message = format!(
                 "{}: cannot roll back, because {} has no data of a member that the cluster still lists",

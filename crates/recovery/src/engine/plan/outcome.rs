@@ -54,7 +54,11 @@ impl Expected {
             && self.cluster.is_some_and(|it| Some(it) != cluster.id)
             && !cluster.has_quorum();
         let Some(id) = cluster.id.filter(|_| !is_stale) else {
-            let sees_it = |it: &Option<_>| matches!(it, Some(Availability::Serves(now)) if *now >= self.revision);
+            let sees_it = |it: &Option<_>| match it {
+                Some(Availability::Serves(now)) => *now >= self.revision,
+                Some(Availability::Barred(why)) => why == Availability::NEEDS_PASSWORD,
+                Some(Availability::Silent) | None => false,
+            };
             let serves =
                 cluster.is_serving || survey.reports().any(|host| sees_it(&host.availability));
             let fits = are_fresh && serves && self.serving.iter().all(is_confirmed);

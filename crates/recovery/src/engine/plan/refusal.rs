@@ -178,7 +178,7 @@ impl Planner<'_> {
         }
         let mut flags =
             Vec::from_iter(member.map(|name| format!("--from {}", quote_for_display(name))));
-        let mut restore = goal.same_source().args(member.map(|name| flag("from", name)));
+        let mut restore = goal.with_source(member);
         if !goal.options.allow_healthy_cluster && !matches!(self.survey.serving(), Ok(None)) {
             flags.push("--allow-healthy-cluster".to_owned());
             restore = restore.arg("--allow-healthy-cluster");

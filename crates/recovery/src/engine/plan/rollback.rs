@@ -1,10 +1,12 @@
 //! Drafts the return to the state before a recovery.
 
 use super::{Draft, Expected, Kind, Planner, Step, Stop};
-use crate::engine::survey::SurveyedHost;
+use crate::engine::survey::{Survey, SurveyedHost};
+use crate::etcd_calls::MemberView;
 use crate::member::StateAfterUndo;
 use crate::plan::members::is_quorum;
-use rekindle_ops::error::Failure;
+use crate::plan::recover::Voter;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +15,9 @@ impl Planner<'_> {
     /// Stops the restored cluster, including the members that joined it later, and moves the old data back.
     pub(super) fn rollback(&self) -> Result<Draft, Stop> {
         let Self { survey, goal } = *self;
-        if survey.reports().all(|report| report.was_running.is_none()) {
+        if survey.reports().all(|report| report.was_running.is_none())
+            && survey.later_recovery.is_none()
+        {
             if let Some(named) = survey.unreached(goal).iter().find(|host| host.member.is_none()) {
                 return Err(named.failure.clone().into());
             }
@@ -58,42 +62,60 @@ impl Planner<'_> {
         }
     }
 
-    /// A member that has left the others by starting empty stays stopped if they have a quorum, or return with one.
+    /// A member stays stopped if it would be a second cluster, or if a later recovery has left it out.
     pub(super) fn state_after_undo(&self, host: &SurveyedHost) -> StateAfterUndo {
-        let returning =
-            self.survey.reports().filter(|it| it.was_running == Some(true) && it.name != host.name);
-        let lists: Vec<_> = returning
-            .flat_map(|it| &it.data)
-            .map(|data| &data.members)
-            .filter(|list| list.iter().any(|it| host.has(it)))
-            .collect();
-        let cluster = &self.survey.cluster;
-        let is_missed = cluster.members.len() > 1 && cluster.member_at(&host.peer_urls).is_some();
-        let has_quorum = lists.iter().any(|list| is_quorum(lists.len(), list.len()))
-            || (is_missed && cluster.has_quorum() && !host.is_activated);
-        if host.is_founded_alone && has_quorum {
+        if self.survey.later_recovery.is_some() || (host.is_alone() && self.has_rival(host)) {
             StateAfterUndo::Stopped
         } else {
             StateAfterUndo::AsBefore
         }
     }
 
+    /// Whether another cluster will be available after the rollback: one that lists the host's member, or a
+    /// single member with a higher revision.
+    fn has_rival(&self, host: &SurveyedHost) -> bool {
+        let Survey { hosts, cluster, .. } = self.survey;
+        let will_run = |it: &&SurveyedHost| {
+            it.was_running.unwrap_or(it.is_running)
+                && it.name != host.name
+                && it.fault_kind() != Some(FailureKind::NotFound)
+        };
+        let others = hosts.iter().filter(will_run);
+        let is_up = |member: &&Voter| {
+            let serves = cluster.member_at(&member.peer_urls).is_some_and(MemberView::is_serving);
+            !host.has(member)
+                && ((serves && !host.is_activated) || others.clone().any(|it| it.has(member)))
+        };
+        let listed = cluster.voters().map(|member| member.identity.clone()).collect();
+        let lists = others.clone().flat_map(|it| &it.data).map(|data| data.members.clone());
+        let rank = |it: &SurveyedHost| (it.evidence().map(|own| own.revision), it.name.clone());
+        lists
+            .chain((!host.is_activated).then_some(listed))
+            .filter(|list| list.iter().any(|it| host.has(it)))
+            .any(|list| is_quorum(list.iter().filter(is_up).count(), list.len()))
+            || others
+                .clone()
+                .any(|it| it.was_running.is_some() && it.is_alone() && rank(it) > rank(host))
+    }
+
     fn expect_previous(&self) -> Expected {
         Expected {
             gone: self.survey.restored_cluster(),
-            revision: i64::from(self.goal.was_serving),
+            revision: i64::from(self.goal.was_serving && self.survey.later_recovery.is_none()),
             ..Expected::default()
         }
     }
 
-    /// Whether the host has a member of the restored cluster, and no old data to return to.
+    /// Whether the host has no old data to return to, but a member of the restored cluster, or a cluster of
+    /// its own in that member's place.
     pub(super) fn stays_stopped(&self, host: &SurveyedHost) -> bool {
         let cluster = self.survey.restored_cluster();
+        let is_listed =
+            || self.survey.restored_voters().iter().any(|it| it.has_any_url(&host.peer_urls));
         let is_member = cluster.is_some()
-            && host.evidence().map_or_else(
-                || self.survey.restored_voters().iter().any(|it| it.has_any_url(&host.peer_urls)),
-                |own| Some(own.cluster) == cluster,
-            );
+            && host.evidence().map_or_else(is_listed, |own| {
+                Some(own.cluster) == cluster || (host.is_alone() && is_listed())
+            });
         self.lacks_old_data(host)
             || (host.was_running.is_none() && host.fenced_by.is_none() && is_member)
     }

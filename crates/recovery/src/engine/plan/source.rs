@@ -1,7 +1,7 @@
 //! Drafts the recovery of a cluster that has no quorum, or whose data the user wants to replace.
 
 use super::{Draft, Expected, Kind, Objection, Planner, Source, Step, Stop};
-use crate::advice::flags::flag;
+
 use crate::engine::backup::Backup;
 use crate::engine::goal::Statement;
 use crate::engine::survey::Question;
@@ -14,6 +14,7 @@ use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 
+const FROM_BACKUP: &str = "recover the cluster from the backup";
 const REMOVE_FROM: &str = "remove --from to use the source that loses the least data";
 
 impl Planner<'_> {
@@ -158,7 +159,7 @@ impl Planner<'_> {
 
     fn no_source(&self, reason: NoSource) -> Objection {
         let Self { survey, goal } = *self;
-        let from = |source: &str| goal.same_source().arg(flag("from", source));
+        let from = |source: &str| goal.with_source(Some(source));
         match reason {
             NoSource::SeveralClusters => {
                 let found = survey.hosts.iter().filter_map(|host| {
@@ -168,14 +169,22 @@ impl Planner<'_> {
                         host.name, data.cluster, data.revision
                     ))
                 });
-                let found = found.collect::<Vec<_>>().join(", ");
-                let choose = goal.same_source().input_flag("--from", input::MEMBER);
-                let remedy = advice!(
-                    "select the member with the correct data with --from NAME, or omit the hosts of \
-                     the other clusters"
-                );
+                let of_backup =
+                    survey.backup().map(|it| format!("the backup has revision {}", it.revision));
+                let found = found.chain(of_backup).collect::<Vec<_>>().join(", ");
+                let choose = goal.with_source(None).input_flag("--from", input::MEMBER);
+                let backup = survey.backup().map(|_| from("backup").purpose(FROM_BACKUP));
+                let or_backup = if backup.is_some() { ", or add --from backup" } else { "" };
+                let remedy = Advice::from(format!(
+                    "select the member with the correct data with --from NAME{or_backup}, or omit the \
+                     hosts of the other clusters"
+                ));
                 Failure::refused(format!("the hosts have data from different clusters: {found}"))
-                    .remedy(remedy.describing([choose.purpose(Action::RecoverMember.purpose())]))
+                    .remedy(
+                        remedy
+                            .describing([choose.purpose(Action::RecoverMember.purpose())])
+                            .describing(backup),
+                    )
                     .into()
             }
             NoSource::WalMayBeNewer(at) => {
@@ -188,7 +197,7 @@ impl Planner<'_> {
                 );
                 let choices = [
                     from(name).purpose(Action::RecoverMember.purpose()),
-                    from("backup").purpose("recover the cluster from the backup"),
+                    from("backup").purpose(FROM_BACKUP),
                 ];
                 Failure::refused(format!(
                     "cannot determine the newest source: the backup is newer than the database of \

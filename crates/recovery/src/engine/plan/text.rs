@@ -388,7 +388,7 @@ impl Planner<'_> {
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
-                    "{first}will move the old data back. etcd will stay stopped, because that data is a cluster of its own"
+                    "{first}will move the old data back. etcd will stay stopped, because that data does not belong to the cluster"
                 ),
                 Some(true) => format!(
                     "{first}will move the old data back and start etcd with its earlier settings"

@@ -163,7 +163,7 @@ impl World for RealWorld {
                 self.own_member()?.preview_start(initial_cluster, *join)
             }
             HostStep::Compare { .. } => self.transport(host).run_json(step),
-            HostStep::Read { .. } | HostStep::Deliver => {
+            HostStep::Read { .. } | HostStep::Measure { .. } | HostStep::Deliver => {
                 self.transport(host).run(step, None).map(|_| Vec::new())
             }
             _ => Err(Failure::new(Code::Failed, "internal error: that step would change the host")),

@@ -7,7 +7,7 @@ use super::api::addresses;
 use super::host::address_in;
 use super::incidents::{BASTION, UNRELATED};
 use super::model::Model;
-use super::world::{ARCHIVE, Countdown, Mishap, SimulatedWorld, command};
+use super::world::{ARCHIVE, Countdown, Mishap, QUOTA_EXCEEDED, SimulatedWorld, command};
 use crate::doctor::checks::{ArchiveFacts, DataDirFacts, check_archive, check_data_dir, conclude};
 use crate::engine::{self, Goal, Intent, RecoverOptions, Replacement};
 use crate::etcd_calls::{Change, ClusterView};
@@ -110,7 +110,8 @@ impl<'a> Administrator<'a> {
             let result = self.run(&typed, None);
             self.model.lock().configure_password();
             let Err(failure) = result else { continue };
-            if failure.message.contains("--force-new-cluster") {
+            if ["--force-new-cluster", QUOTA_EXCEEDED].iter().any(|it| failure.message.contains(it))
+            {
                 commands = 0;
             }
             if failure.kind == FailureKind::NothingToRecover
@@ -276,6 +277,11 @@ impl<'a> Administrator<'a> {
             model.machines.iter_mut().for_each(|machine| machine.forces_new_cluster = false);
             return Some((*here, line.clone()));
         }
+        if failure.message.contains(QUOTA_EXCEEDED) {
+            model.tell("the quota is raised");
+            model.is_near_quota = false;
+            return Some((*here, line.clone()));
+        }
         let mut hosts = model.hosts_with_power();
         let is_named = |at: &usize| {
             [',', ')'].iter().any(|end| failure.message.contains(&format!("m{at}{end}")))
@@ -297,7 +303,7 @@ impl<'a> Administrator<'a> {
                 .any(|it| !it.is_corrupt && model.true_part(&it.writes) == best)
         };
         let keeper = model
-            .hosts_with_power()
+            .select(|it| it.has_power && !it.is_unrelated)
             .into_iter()
             .find(|at| has_best(at) && failure.message.contains(&format!("m{at} ")));
         let named = failure
@@ -334,7 +340,18 @@ impl<'a> Administrator<'a> {
                     Some(("--from", name)) if name.starts_with('m') => {
                         has_best(&name[1..].parse().unwrap())
                     }
-                    _ => word != "--accept-loss" || named.is_some_and(|at| !has_best(&at)),
+                    Some(("--from", "backup"))
+                        if failure.message.contains("different clusters") =>
+                    {
+                        model.archived_part() == best
+                    }
+                    _ if word != "--accept-loss" || line.iter().any(|it| it == word) => true,
+                    _ if line.contains(&"--rollback".to_owned()) => {
+                        let id = line.iter().find_map(|it| it.strip_prefix("--resume="));
+                        let earlier = id.and_then(|id| model.earlier_truth.get(id));
+                        earlier.is_some_and(|it| it.starts_with(&model.truth))
+                    }
+                    _ => named.is_some_and(|at| !has_best(&at)),
                 };
                 let is_gone = |id: u64| {
                     let mut listed = model
@@ -455,6 +472,8 @@ impl<'a> Administrator<'a> {
                 options.data.from = given.data.from.or(options.data.from);
                 options.allow_healthy_cluster = given.allow_healthy_cluster
                     || (options.allow_healthy_cluster && !given.interrupted.rollback);
+                options.data.accept_loss = given.data.accept_loss
+                    || (options.data.accept_loss && !given.interrupted.rollback);
                 (options.interrupted.id, options.interrupted.rollback) =
                     (given.interrupted.id, given.interrupted.rollback);
             }
@@ -694,7 +713,12 @@ impl Model {
         } else if group.len() < data.members.len() {
             self.fail("doctor says Healthy, but a member is down", "");
         } else {
+            let members = group.clone();
             self.truth = data.writes.clone();
+            // The plan of a recovery has said that the data of the others must not be used again.
+            for at in self.select(|it| it.data.is_some() && !it.is_running) {
+                self.machines[at].is_retired |= !members.contains(&at);
+            }
             self.back_up();
         }
         self.fault.is_none()

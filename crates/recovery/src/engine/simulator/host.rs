@@ -184,6 +184,11 @@ impl Model {
         });
         report.is_founded_alone =
             own.is_some_and(|it| it.members.len() == 1 && it.removed.is_empty() && !it.is_restored);
+        let restores = machine.operations.iter().filter(|(id, _)| !can_take_over(id));
+        report.predecessors = restores
+            .flat_map(|(_, it)| it.set_aside.iter().flatten())
+            .map(|it| it.cluster)
+            .collect();
         report.set_aside = format!("data.fenced-{id}").into();
         let last = own.and_then(|data| Some((data.writes.len() as i64 + 1, *data.writes.last()?)));
         report.writes = Vec::from_iter(last.map(|(revision, digest)| Write {
@@ -209,6 +214,7 @@ impl Model {
                 RestoredData {
                     voters: in_place.iter().flat_map(|data| data.voters()).map(voter).collect(),
                     has_writes: in_place.is_none_or(|data| data.revision() != summary.revision),
+                    has_served: in_place.is_none_or(|data| data.log.len() > data.members.len()),
                     lacks_old_data: operation.set_aside.is_none(),
                     later_recovery: later.map(|(id, _)| id.clone()).next_back(),
                 }

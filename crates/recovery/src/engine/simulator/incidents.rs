@@ -92,6 +92,14 @@ impl Model {
         });
     }
 
+    /// Makes the latest restore point one of a cluster that was not rolled back, as `cluster` is now.
+    pub(super) fn give_up_backups(&mut self, cluster: u64) {
+        self.rolled_back.insert(cluster);
+        let Some(points) = &mut self.archive else { return };
+        let latest = points.iter().rev().find(|it| !self.rolled_back.contains(&it.cluster));
+        points.extend(latest.cloned());
+    }
+
     /// The revision that the archive expects of a running cluster.
     pub(super) fn expected_revision(&self, cluster: &ClusterView) -> Option<i64> {
         let latest = self.archive.as_ref()?.last()?;
@@ -180,6 +188,10 @@ impl Model {
                 7 if self.one_in(2) => {
                     self.has_old_password = true;
                     "the password is changed".to_owned()
+                }
+                8 if self.one_in(4) && self.machines.iter().all(|it| !it.is_released) => {
+                    self.is_near_quota = true;
+                    "the history fills the quota".to_owned()
                 }
                 _ => {
                     self.back_up();

@@ -36,10 +36,14 @@ pub(super) struct Model {
     pub is_old_etcd: bool,
     /// Whether the archive's password is no longer that of the configuration.
     pub has_old_password: bool,
+    /// Whether only a compacted database fits the quota.
+    pub is_near_quota: bool,
     /// The restored clusters that reject the configured password.
     pub locked: BTreeSet<u64>,
     /// The restore points, oldest first. `None` if there is no archive.
     pub archive: Option<Vec<Point>>,
+    /// The clusters whose rollback the archive has recorded.
+    pub rolled_back: BTreeSet<u64>,
     /// The files on the coordinating host.
     pub files: Vec<Point>,
     /// The stored goal of each recovery, by coordinating machine and ID.
@@ -132,9 +136,13 @@ impl Model {
             .filter(|it| !it.is_gone && !it.is_retired && counts(it))
             .flat_map(Machine::live_copies);
         let disks = disks.filter(|data| !data.is_corrupt).map(|data| &data.writes);
-        let archived =
-            self.archive.iter().flat_map(|points| points.last()).map(|point| &point.writes);
-        disks.chain(archived).map(|writes| self.true_part(writes)).max().unwrap_or_default()
+        disks.map(|writes| self.true_part(writes)).fold(self.archived_part(), usize::max)
+    }
+
+    /// The number of true writes in the archive's latest restore point.
+    pub(super) fn archived_part(&self) -> usize {
+        let latest = self.archive.as_ref().and_then(|points| points.last());
+        latest.map_or(0, |point| self.true_part(&point.writes))
     }
 
     /// Forgets the writes that the outside world has destroyed.

@@ -12,6 +12,7 @@ use crate::etcd_calls::{Change, ClusterView, Query, Reply};
 use crate::member::{Availability, HostReport, HostStep, VoterSets, VotersAt};
 use crate::remedy::{Action, Part, Remedy};
 use parking_lot::{Mutex, MutexGuard};
+use rekindle_archive::HistoryEvent;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_ops::context::Context;
@@ -26,6 +27,7 @@ use std::path::Path;
 use std::time::Duration;
 
 pub(super) const ARCHIVE: &str = "archive";
+pub(super) const QUOTA_EXCEEDED: &str = "database space exceeded";
 
 /// What goes wrong during a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +151,9 @@ impl SimulatedWorld<'_> {
                 model.machines[at].operations.entry(id.clone()).or_default().received = Some(point);
             }
             HostStep::Stage { id, from, initial_cluster, restore } => {
+                if model.machines[at].fence.is_some() && model.check_quota(&restore.0).is_err() {
+                    model.fail("a plan fails at a step that the planner could have checked", from);
+                }
                 let members: Vec<_> = initial_cluster
                     .split(',')
                     .map(|it| address_in(it.split_once('=').unwrap().1))
@@ -194,6 +199,13 @@ fn unreachable_host(at: usize) -> Failure {
 }
 
 impl Model {
+    fn check_quota(&self, options: &RestoreOptions) -> Result<(), Failure> {
+        if !self.is_near_quota || options.revisions.compact {
+            return Ok(());
+        }
+        Err(Failure::refused(QUOTA_EXCEEDED))
+    }
+
     /// The restore point `archive@NUMBER`, or the latest.
     fn point(&self, source: &Path) -> Result<Point, Failure> {
         let points = self.archive.as_deref().unwrap_or_default();
@@ -238,6 +250,9 @@ impl World for SimulatedWorld<'_> {
             .then(|| ClusterView::of(&model.observe(at, &model.configured_endpoints(at))));
         report.availability = seen.map(|seen| match seen.revision {
             Some(revision) => Availability::Serves(revision),
+            None if seen.is_serving => {
+                Availability::Barred(Availability::NEEDS_PASSWORD.to_owned())
+            }
             None if seen.id.is_none() => Availability::Barred("rejected".to_owned()),
             None => Availability::Silent,
         });
@@ -252,6 +267,9 @@ impl World for SimulatedWorld<'_> {
                     && model.machines[host.connection].forces_new_cluster =>
             {
                 Err(Failure::refused(format!("m{}: etcd has --force-new-cluster", host.connection)))
+            }
+            HostStep::Read { restore } | HostStep::Measure { restore, .. } => {
+                model.check_quota(&restore.0).map(|()| Vec::new())
             }
             _ => Ok(Vec::new()),
         }
@@ -412,8 +430,8 @@ impl World for SimulatedWorld<'_> {
         self.model.lock().expected_revision(cluster)
     }
 
-    fn check_archive(&self, _: &RestoreOptions) -> Result<(), Failure> {
-        self.call().map(drop)
+    fn check_archive(&self, options: &RestoreOptions) -> Result<(), Failure> {
+        self.call()?.check_quota(options)
     }
 
     fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure> {
@@ -450,7 +468,12 @@ impl World for SimulatedWorld<'_> {
             }
             Note::Ended => _ = model.records.remove(&(self.here, self.goal.id.clone())),
             // With the history record, the latest point is the one that the cluster continues.
-            Note::Decided(..) => model.back_up(),
+            Note::Decided(decision, ..) => {
+                if decision.event == HistoryEvent::Rollback {
+                    model.give_up_backups(decision.cluster.unwrap_or_default().0);
+                }
+                model.back_up();
+            }
             Note::Recovered => {}
         }
         true

@@ -75,6 +75,7 @@ impl Survey {
         if goal.all_members() && !is_rollback && !survey.is_activated() {
             survey.exclude_half_replaced(goal);
         }
+        survey.forget_replaced_cluster();
         Ok(survey)
     }
 
@@ -102,6 +103,7 @@ impl Survey {
             unread: Vec::new(),
             time: world.now(),
             observed_at: world.elapsed(),
+            later_recovery: None,
             answers: Vec::new(),
             skips_settings: false,
         }
@@ -198,7 +200,20 @@ impl Survey {
     /// Asks all hosts and the cluster again. The backup stays the same.
     pub(crate) fn refresh(&mut self, world: &dyn World, goal: &Goal) -> Result<(), Failure> {
         self.look_at(world, &self.select(|_| true), &look_step(goal, self.backup(), false))?;
+        self.forget_replaced_cluster();
         self.observe(world, Relay::Running)
+    }
+
+    /// If a later recovery has replaced the cluster of this one, only the fences of this one remain.
+    fn forget_replaced_cluster(&mut self) {
+        let later = self.reports().find_map(|it| it.restored.as_ref()?.later_recovery.clone());
+        let Some(later) = later else { return };
+        self.later_recovery = Some(later);
+        for host in self.hosts.iter_mut().filter(|host| host.is_activated) {
+            let report = &mut host.report;
+            (report.is_activated, report.was_running, report.restored) = Default::default();
+            (report.restored_from, report.restored_cluster) = Default::default();
+        }
     }
 
     /// Opens the backup, and finds the hosts of all members. Each of the two can depend on the other.

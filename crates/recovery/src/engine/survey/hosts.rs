@@ -7,7 +7,7 @@ use crate::engine::world::{Host, Target, World, for_each};
 use crate::etcd_calls::{ClusterView, MemberState};
 use crate::member::{HostReport, MemberDataReport, REPLACE_FENCE_PREFIX};
 use crate::plan::members::{is_quorum, share_url};
-use crate::plan::recover::Voter;
+use crate::plan::recover::{MemberData, Voter};
 use rekindle_archive::points::MemberEvidence;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_os::advice;
@@ -124,8 +124,9 @@ impl Survey {
         let named = self.hosts.len();
         self.unreached.retain(|host| host.member.is_none());
         let mut tried: Vec<Voter> = Vec::new();
+        let mut may_lack_peers = true;
         let members = loop {
-            self.read_strangers(world, goal)?;
+            self.read_strangers(world, goal, backup)?;
             let Roster { voters: mut members, learners, is_from_backup } =
                 self.roster_or_peers(world, goal, backup);
             self.learners.clone_from(&learners);
@@ -149,6 +150,12 @@ impl Survey {
                 !goal.is_excluded(member) && !tried.iter().any(is_it)
             });
             if missing.is_empty() {
+                if let [only] = &*members
+                    && std::mem::take(&mut may_lack_peers)
+                {
+                    self.connect_to_dropped_peers(world, goal, backup, only)?;
+                    continue;
+                }
                 break members;
             }
             let look = look_step(goal, backup, false);
@@ -195,6 +202,49 @@ impl Survey {
         self.ensure_distinct()
     }
 
+    /// Adds the hosts that have other data than the cluster's `only` member, and that list it. If a member
+    /// starts empty with `--force-new-cluster`, its own list looks like that of a cluster that was reduced.
+    fn connect_to_dropped_peers(
+        &mut self,
+        world: &dyn World,
+        goal: &Goal,
+        backup: Option<&Backup>,
+        only: &Voter,
+    ) -> Result<(), Failure> {
+        let Some(at) = self.hosts.iter().position(|host| host.has(only)) else { return Ok(()) };
+        let of_backup = backup.iter().flat_map(|it| &it.voters).flat_map(|at| &at.voters.likely);
+        let of_settings = self.hosts[at].initial_peers.iter().cloned().map(voter_at);
+        let mut peers = Vec::<Voter>::new();
+        for peer in of_backup.cloned().chain(of_settings) {
+            if !peers.iter().any(|it| it.has_any_url(&peer.peer_urls)) {
+                peers.push(peer);
+            }
+        }
+        peers.retain(|peer| !goal.is_excluded(peer) && !self.hosts.iter().any(|it| it.has(peer)));
+        if peers.is_empty() || self.first_cluster.is_restored || self.is_activated() {
+            return Ok(());
+        }
+        let look = look_step(goal, backup, true);
+        if self.hosts[at].is_running {
+            self.look_at(world, &[at], &look)?;
+        }
+        let Some(own) = self.hosts[at].facts().filter(MemberData::has_started_empty) else {
+            return Ok(());
+        };
+        let is_other = |data: &MemberDataReport| {
+            let facts = data.to_facts();
+            data.members.iter().any(|it| it.has_any_url(&only.peer_urls))
+                && (facts.revision > own.revision || !facts.shares_history(&own))
+        };
+        let found = for_each(world, &peers, |it| world.connect(Target::Member(it, &peers), &look));
+        for found in found.into_iter().flatten() {
+            if found.1.data.as_ref().is_some_and(is_other) {
+                self.add_host(found);
+            }
+        }
+        Ok(())
+    }
+
     /// Excludes the members that were being replaced in a cluster that has no quorum, or will be replaced.
     /// Their data has been given up, and their replacements can continue only afterwards.
     pub(super) fn exclude_half_replaced(&mut self, goal: &mut Goal) {
@@ -211,11 +261,19 @@ impl Survey {
 
     /// Reads the data of each running etcd that does not answer for the listed member at its address. Only
     /// that data tells who it is, as for a host at a new address, and which members it knows.
-    fn read_strangers(&mut self, world: &dyn World, goal: &Goal) -> Result<(), Failure> {
-        let is_stranger = |host: &SurveyedHost| {
-            let listed = self.cluster.member_at(&host.peer_urls);
-            self.cluster.id.is_some()
-                && listed.is_none_or(|member| member.state == MemberState::Down)
+    fn read_strangers(
+        &mut self,
+        world: &dyn World,
+        goal: &Goal,
+        backup: Option<&Backup>,
+    ) -> Result<(), Failure> {
+        let voters = self.roster_or_peers(world, goal, backup).voters;
+        let is_stranger = |host: &SurveyedHost| match self.cluster.id {
+            Some(_) => self
+                .cluster
+                .member_at(&host.peer_urls)
+                .is_none_or(|it| it.state == MemberState::Down),
+            None => !voters.iter().any(|it| host.has(it)),
         };
         let hosts = self.select(|host| {
             host.is_running && host.data.is_none() && !host.is_activated && is_stranger(host)
@@ -231,8 +289,7 @@ impl Survey {
     fn roster_or_peers(&self, world: &dyn World, goal: &Goal, backup: Option<&Backup>) -> Roster {
         let mut roster = self.roster_with(goal, backup);
         if roster.voters.is_empty() {
-            let voter = |url| Voter { peer_urls: vec![url], ..Voter::default() };
-            roster.voters = world.recorded_peers().into_iter().map(voter).collect();
+            roster.voters = world.recorded_peers().into_iter().map(voter_at).collect();
         }
         roster
     }
@@ -302,8 +359,8 @@ impl Survey {
             .chain(of_servers)
             .filter(|(_, it)| !it.voters.is_empty())
             .collect();
-        // A member that others list has left them if it has founded its cluster alone, or has kept their
-        // cluster ID through --force-new-cluster.
+        // A member that others list has left them if it has started empty, or has kept their cluster ID
+        // through --force-new-cluster.
         let has_left = |only: &Voter| {
             let Some(host) = self.hosts.iter().find(|host| host.has(only)) else { return false };
             let lists_it =
@@ -313,8 +370,10 @@ impl Survey {
             (host.is_founded_alone && lists.iter().any(|(_, it)| lists_it(&it.voters)))
                 || (!cluster.is_restored && lists_it(&Roster::of(&self.rival).voters))
                 || of_others.any(|data| {
-                    Some(data.cluster) == host.evidence().map(|it| it.cluster)
-                        && lists_it(&data.members)
+                    let is_same_cluster =
+                        Some(data.cluster) == host.evidence().map(|it| it.cluster);
+                    let has_started_empty = host.facts().is_some_and(|it| it.has_started_empty());
+                    (is_same_cluster || has_started_empty) && lists_it(&data.members)
                 })
         };
         let real = lists.iter().filter(|(_, it)| !matches!(&*it.voters, [only] if has_left(only)));
@@ -330,6 +389,11 @@ impl Survey {
         let lists = self.reports().filter_map(|report| Some(&report.restored.as_ref()?.voters));
         lists.max_by_key(|voters| voters.len()).cloned().unwrap_or_default()
     }
+}
+
+/// A member of which only the peer URL is known.
+fn voter_at(peer_url: String) -> Voter {
+    Voter { peer_urls: vec![peer_url], ..Voter::default() }
 }
 
 /// If nothing tells the members of this host's cluster, only the user can.

@@ -44,6 +44,8 @@ pub(crate) struct Survey {
     pub time: Moment,
     /// When the cluster was last observed, on the world's clock.
     pub observed_at: Duration,
+    /// The ID of a later recovery that has replaced the cluster of this one.
+    pub later_recovery: Option<String>,
     answers: Vec<(Question, Result<Answer, Failure>)>,
     /// See [`Self::assume_hosts_are_fit`].
     skips_settings: bool,
@@ -90,6 +92,13 @@ impl SurveyedHost {
         self.evidence().is_some_and(|own| own.voters == 1)
     }
 
+    /// Whether a recovery on this host may have replaced `cluster` with the cluster of the member's data.
+    pub(super) fn may_succeed(&self, cluster: u64) -> bool {
+        // A released host does not report what its recoveries have replaced.
+        self.predecessors.contains(&cluster)
+            || (!self.relays && self.facts().is_some_and(|data| !data.has_started_empty()))
+    }
+
     /// Whether this run has started etcd with the member's data, and etcd has exited.
     pub(super) fn has_exited(&self) -> bool {
         self.was_started && !self.is_running
@@ -130,11 +139,13 @@ impl Survey {
     pub(super) fn unreached(&self, goal: &Goal) -> Vec<&UnreachedHost> {
         // A named host tells no member, so it is gone if all members without a host are.
         let named = self.unreached.iter().filter(|host| host.member.is_none()).count();
-        let are_named_gone = named <= goal.options.lost.excluded.len()
+        let are_named_gone = (named <= goal.options.lost.excluded.len() || goal.is_recalled)
             && self.absent(&self.roster(goal).voters).iter().all(|it| goal.is_excluded(it));
-        let is_gone = |host: &&UnreachedHost| {
-            host.member.as_ref().map_or(are_named_gone, |member| goal.is_excluded(member))
-        };
+        // A member at a new address is recognised only when its data has been read.
+        let is_accounted_for =
+            |member: &Voter| goal.is_excluded(member) || self.hosts.iter().any(|it| it.has(member));
+        let is_gone =
+            |host: &&UnreachedHost| host.member.as_ref().map_or(are_named_gone, is_accounted_for);
         self.unreached.iter().filter(|host| !is_gone(host)).collect()
     }
 
@@ -165,6 +176,19 @@ impl Survey {
     /// The listed member at the address of the host at index `at`.
     pub(super) fn member_of(&self, at: usize) -> Option<&MemberView> {
         self.cluster.member_at(&self.hosts[at].peer_urls)
+    }
+
+    /// Whether the cluster lists a member at the host's address, but the host's data is that of a cluster
+    /// of its own.
+    pub(super) fn is_stray(&self, host: &SurveyedHost) -> bool {
+        host.is_alone()
+            && self.cluster.members.len() > 1
+            && self.cluster.member_at(&host.peer_urls).is_some()
+    }
+
+    /// Whether this recovery has stopped a host that has no restored data in place.
+    pub(super) fn holds_any_host(&self) -> bool {
+        self.hosts.iter().any(SurveyedHost::is_held)
     }
 
     /// The backup, if it could be opened.
@@ -220,18 +244,14 @@ impl Survey {
     /// The highest revision at which any host sees the cluster serve. `None` only if it certainly does
     /// not serve.
     pub(super) fn serving(&self) -> Result<Option<i64>, Failure> {
-        // A listed member that has a cluster of its own speaks only of that one.
-        let has_left = |host: &&SurveyedHost| {
-            host.is_alone()
-                && self.cluster.members.len() > 1
-                && self.cluster.member_at(&host.peer_urls).is_some()
-        };
-        let from_hosts = self.hosts.iter().filter(|host| !has_left(host)).filter_map(|report| {
-            match report.availability {
+        // A stray member speaks only of its own cluster.
+        let from_hosts =
+            self.hosts.iter().filter(|host| !self.is_stray(host)).filter_map(|report| match report
+                .availability
+            {
                 Some(Availability::Serves(revision)) => Some(revision),
                 _ => None,
-            }
-        });
+            });
         if let Some(revision) = self.cluster.revision.into_iter().chain(from_hosts).max() {
             return Ok(Some(revision));
         }

@@ -20,6 +20,8 @@ pub(crate) enum Question {
     Salvage { host: usize, accept_loss: bool },
     /// Whether the archive can be read where it will be read, and fits the quota.
     Restorable,
+    /// Whether a restore of a host's data fits the quota.
+    Fits(usize),
     /// Whether a server accepts connections at these peer URLs: `Flag`.
     Listening(Vec<String>),
     /// Whether automatic recovery has replaced this cluster: `Flag`.
@@ -45,7 +47,11 @@ impl Question {
     pub(super) fn is_lasting(&self) -> bool {
         matches!(
             self,
-            Self::Settings { .. } | Self::Salvage { .. } | Self::Restorable | Self::Archived
+            Self::Settings { .. }
+                | Self::Salvage { .. }
+                | Self::Restorable
+                | Self::Fits(_)
+                | Self::Archived
         )
     }
 }
@@ -95,6 +101,12 @@ impl Survey {
             }
             Question::Restorable => {
                 self.check_archive(world, goal)?;
+                Answer::Done
+            }
+            Question::Fits(at) => {
+                let options = Backup::default().host_options(&goal.options, self.reports());
+                let (id, restore) = (goal.id.clone(), StepRestore(Box::new(options)));
+                world.inspect(&self.hosts[*at].host, &HostStep::Measure { id, restore })?;
                 Answer::Done
             }
             Question::Listening(peer_urls) => Answer::Flag(world.is_listening(peer_urls)),

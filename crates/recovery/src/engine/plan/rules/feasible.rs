@@ -37,8 +37,14 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         Kind::Restore(source) => {
             Obstacle::ensure_none_blocks(survey.reports().flat_map(|host| &host.obstacles))?;
             planner.ask(planner.restored_settings())?;
-            if matches!(source, Source::Backup(backup) if backup.is_archive()) {
-                planner.ask(Question::Restorable)?;
+            match source {
+                Source::Backup(backup) if backup.is_archive() => {
+                    _ = planner.ask(Question::Restorable)?
+                }
+                Source::Host(at) if survey.hosts[*at].relays => {
+                    _ = planner.ask(Question::Fits(*at))?
+                }
+                _ => {}
             }
         }
         Kind::Resume => restored_data_is_a_quorum(planner, draft)?,
@@ -239,7 +245,7 @@ fn restored_data_is_a_quorum(planner: Planner<'_>, draft: &Draft) -> Result<(), 
         hosts.len()
     ));
     let [_, rollback] = goal.resume_or_rollback(&goal.id);
-    let remedy = if survey.hosts.iter().any(crate::engine::survey::SurveyedHost::is_held) {
+    let remedy = if survey.holds_any_host() {
         advice!("roll it back with ", rollback, ", and then recover again")
     } else {
         advice!("start a new recovery with ", goal.same_hosts().purpose(Action::Recover.purpose()))

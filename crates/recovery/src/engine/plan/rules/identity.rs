@@ -37,15 +37,19 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
 /// A resume and a rollback concern the data that their recovery has restored, and no other.
 fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
-    if let Some(later) =
-        survey.reports().find_map(|host| host.restored.as_ref()?.later_recovery.as_ref())
-    {
-        let message = format!(
+    if let Some(later) = &survey.later_recovery {
+        let failure = Failure::refused(format!(
             "recovery {} is over: the later recovery {later} has replaced its cluster",
             goal.id
-        );
-        let remedy = Advice::from(format!("use --resume {later} instead"));
-        return Err(Failure::refused(message).remedy(remedy).into());
+        ));
+        let remedy = match survey.holds_any_host() {
+            true if goal.intent == Intent::Rollback => return Ok(()),
+            true => {
+                advice!("remove its remaining fences with ", planner.rollback_command(&goal.id))
+            }
+            false => Advice::from(format!("use --resume {later} instead")),
+        };
+        return Err(failure.remedy(remedy).into());
     }
     // The stored restore point was the newest one only at that time.
     let has_begun = survey.reports().any(|host| host.was_running.is_some());

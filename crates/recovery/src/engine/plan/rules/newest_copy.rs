@@ -12,6 +12,7 @@ use crate::plan::members::is_quorum;
 use crate::remedy::{Action, Host, recover_cluster};
 use rekindle_ops::arguments::ToArgs;
 use rekindle_ops::error::Failure;
+use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 
@@ -35,9 +36,43 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             cluster_is_not_behind(planner, draft)
         }
         Kind::Rollback => restored_cluster_has_no_writes(planner),
-        // The hosts' own data was given up when the source was chosen.
-        Kind::Resume => Ok(()),
+        Kind::Resume => recovery_is_unfinished(planner),
     }
+}
+
+/// The hosts' own data was given up when the source was chosen, so a resume compares no copies. That is
+/// wrong for a restored cluster that has served and has failed again, because its disks may have been set back.
+fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    let has_served = survey.reports().flat_map(|it| &it.restored).any(|it| it.has_served);
+    if survey.holds_any_host() || !has_served {
+        return Ok(());
+    }
+    let has_failed = if survey.cluster.healthy().count() > 0 {
+        planner.cluster_revision_below(archived_revision(planner)?)?.is_some()
+    } else {
+        matches!(survey.serving(), Ok(None))
+    };
+    if !has_failed {
+        return Ok(());
+    }
+    let again = goal.same_hosts().purpose(Action::Recover.purpose());
+    let failure = Failure::refused(format!(
+        "cannot resume {}: that recovery has finished, and its cluster has failed again since",
+        goal.id
+    ));
+    Err(failure.remedy(advice!("start a new recovery with ", again)).into())
+}
+
+/// The revision that the archive expects of the available cluster, or 0.
+fn archived_revision(planner: Planner<'_>) -> Result<i64, Stop> {
+    if let Some(backup) = planner.survey.backup() {
+        return Ok(backup.revision);
+    }
+    Ok(match planner.ask(Question::Archived)? {
+        Answer::Revision(revision) => *revision,
+        _ => 0,
+    })
 }
 
 /// The data of an available cluster is the newest, unless the user says otherwise.
@@ -53,6 +88,23 @@ fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Result<(), Sto
     }
     let failure =
         Failure::refused(format!("the cluster is serving requests (revision {revision})"));
+    if survey.cluster.is_split && goal.all_members() {
+        let failure = failure
+            .append("its members follow different leaders. Some may have formed a second cluster")
+            .remedy("if that persists, add --allow-healthy-cluster to stop all members and compare their data")
+            .or_again_with(["--allow-healthy-cluster"], "stop all members and compare their data");
+        return Err(Objection::from(failure).unless(Statement::AllowHealthyCluster).into());
+    }
+    if survey.holds_any_host() && goal.options.interrupted.id.is_some() {
+        let remedy = advice!(
+            "roll the recovery back with ",
+            planner.rollback_command(&goal.id),
+            ". To replace the cluster's data anyway, add --allow-healthy-cluster"
+        );
+        return Err(Objection::from(failure.remedy(remedy))
+            .unless(Statement::AllowHealthyCluster)
+            .into());
+    }
     // Only a user who chose the source wants to replace a healthy cluster.
     if planner.restores(draft) || goal.chosen_source().is_some() {
         let failure = failure
@@ -88,14 +140,23 @@ fn cluster_is_not_behind(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop
     for at in draft.replaced() {
         leads.extend(planner.lead_over_cluster(at)?.map(|lead| (&survey.hosts[at], lead)));
     }
-    if let Some((host, lead)) =
-        leads.into_iter().max_by_key(|(host, _)| host.evidence().map(|it| it.revision))
+    let lead = leads.into_iter().max_by_key(|(host, _)| host.evidence().map(|it| it.revision));
+    let is_next_step = goal.intent == Intent::Repair
+        || (goal.intent == Intent::Replace && draft.replaced().is_empty());
+    // The newest copy is named, because --accept-loss gives up all of them.
+    let archived = if is_next_step { 0 } else { archived_revision(planner)? };
+    let is_newest = |host: &SurveyedHost| {
+        !is_corrupt(host) && host.evidence().is_some_and(|own| own.revision >= archived)
+    };
+    if lead.is_none_or(|(host, _)| !is_newest(host))
+        && let Some(revision) = planner.cluster_revision_below(archived)?
     {
+        return Err(planner.outdated_cluster(revision, "the backup", archived).into());
+    }
+    if let Some((host, lead)) = lead {
         return Err(is_ahead(planner, host, lead).into());
     }
-    if goal.intent == Intent::Repair
-        || (goal.intent == Intent::Replace && draft.replaced().is_empty())
-    {
+    if is_next_step {
         return Ok(());
     }
     let cluster = &survey.cluster;
@@ -105,18 +166,11 @@ fn cluster_is_not_behind(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop
             revision > 1 && cluster.members.iter().all(|it| it.identity.id != server.member)
         }
         _ => !cluster.is_restored && Some(revision) > cluster.revision,
-    })?;
-    let archived = match survey.backup() {
-        Some(backup) => backup.revision,
-        None => match planner.ask(Question::Archived)? {
-            Answer::Revision(revision) => *revision,
-            _ => 0,
-        },
-    };
-    match planner.cluster_revision_below(archived)? {
-        Some(revision) => Err(planner.outdated_cluster(revision, "the backup", archived).into()),
-        None => Ok(()),
-    }
+    })
+}
+
+fn is_corrupt(host: &SurveyedHost) -> bool {
+    host.data.as_ref().is_some_and(|data| !data.sound)
 }
 
 /// A quorum of disks may have been emptied, and may have accepted more writes than the real cluster had.
@@ -155,7 +209,7 @@ fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Re
     };
     let is_rival = |other: &usize| {
         survey.hosts[*other].facts().is_some_and(|it| it.cluster == kept.cluster)
-            && planner.lead_over_data(*other, &kept).is_some()
+            && planner.lead_over_data(*other, &kept) == Some(Lead::History)
     };
     let rivals: Vec<_> = (0..survey.hosts.len()).filter(is_rival).collect();
     let Some(rival) =
@@ -201,6 +255,23 @@ fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Re
 fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection {
     let source = member_source_label(&host.name);
     let objection = match lead {
+        Lead::Revision { own, cluster }
+            if is_corrupt(host) && planner.goal.intent != Intent::Replace =>
+        {
+            let failure = Failure::refused(format!(
+                "{source} is corrupt, but reaches revision {own}, and the other members have only revision \
+                 {cluster}. They were started empty or from older data"
+            ));
+            let salvage = salvage_command(&host.data_dir).purpose(Action::Salvage.purpose());
+            let discard = planner.goal.stating(&Statement::AcceptLoss).same_command();
+            let remedy = advice!(
+                "run ",
+                host.host.locate(salvage),
+                " on that member's host, and recover from that file. To continue without those writes, run ",
+                discard.purpose("continue without those writes")
+            );
+            Objection::from(failure.remedy(remedy)).unless(Statement::AcceptLoss)
+        }
         Lead::Revision { own, cluster } => planner.outdated_cluster(cluster, &source, own),
         Lead::History => {
             let failure = Failure::refused(format!(
@@ -218,8 +289,7 @@ fn no_source_may_be_newer(planner: Planner<'_>, source: &Source) -> Result<(), S
     let Planner { survey, goal } = planner;
     let mut reasons: Vec<_> = survey.unread.iter().map(|failure| failure.message.clone()).collect();
 
-    let command = goal.same_hosts().args(goal.options.policy_flags());
-    let command = command.args(goal.options.interrupted.id.iter().map(|id| flag("resume", id)));
+    let command = goal.same_hosts().args(goal.options.policy_flags()).args(goal.resume_flag());
     let (is_chosen, command, statement) = match source {
         Source::Host(at) => {
             let best = &survey.hosts[*at];
@@ -313,21 +383,22 @@ fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(), Stop> {
     if !survey.is_activated() || goal.options.allow_healthy_cluster {
         return Ok(());
     }
+    // A released host does not tell, and a recovery that has finished has let clients write.
+    let has_finished = goal.options.interrupted.rollback && !survey.holds_any_host();
+    let may_have_writes = |host: &SurveyedHost| {
+        host.restored.as_ref().map_or(host.is_activated && has_finished, |it| it.has_writes)
+    };
     let (state, flag, statement) = match survey.serving()? {
         Some(revision) => (
             format!("the cluster is serving requests (revision {revision})"),
             "--allow-healthy-cluster",
             Statement::AllowHealthyCluster,
         ),
-        None if !goal.accepts_loss()
-            && survey.reports().flat_map(|it| &it.restored).any(|it| it.has_writes) =>
-        {
-            (
-                "the recovered cluster has accepted writes, or its data is lost".to_owned(),
-                "--accept-loss",
-                Statement::AcceptLoss,
-            )
-        }
+        None if !goal.accepts_loss() && survey.hosts.iter().any(may_have_writes) => (
+            "the recovered cluster may have accepted writes".to_owned(),
+            "--accept-loss",
+            Statement::AcceptLoss,
+        ),
         None => return Ok(()),
     };
     let failure = Failure::refused(format!(

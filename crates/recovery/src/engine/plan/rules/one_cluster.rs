@@ -34,7 +34,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             no_quorum_is_left_out(planner, &planner.voter_sets(source))?;
             no_member_is_left_out(planner)?;
         }
-        Kind::Rollback if survey.restored_from().is_some() => {
+        Kind::Rollback if survey.restored_from().is_some() && survey.later_recovery.is_none() => {
             // A host that was not asked may have moved the restored data into place.
             let restored = Some(survey.restored_voters()).filter(|voters| !voters.is_empty());
             no_quorum_is_left_out(
