@@ -54,6 +54,20 @@ struct Inner {
     session: Session,
 }
 
+/// Renews the member's token if the caller gives up a request that has it. The token may be what blocks the
+/// request; see [`Session::forget`].
+struct PendingCall<'a>(Option<&'a Member>);
+
+impl Drop for PendingCall<'_> {
+    fn drop(&mut self) {
+        if let Some(member) = self.0.cloned()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async move { member.0.session.renew_aside(&member).await });
+        }
+    }
+}
+
 impl Member {
     pub(crate) fn new(
         endpoint: Endpoint,
@@ -113,7 +127,10 @@ impl Member {
         P: Message + Default + 'static,
     {
         let token = self.0.session.token(self).await?;
-        match self.call_once(within, method, request.clone(), token.as_ref()).await {
+        let mut pending = PendingCall(token.as_ref().map(|_| self));
+        let answer = self.call_once(within, method, request.clone(), token.as_ref()).await;
+        pending.0.take();
+        match answer {
             Err(error) if error.needs_new_token(token.is_some()) => {
                 tracing::debug!(endpoint = %self.0.endpoint, %error, "renewing the authentication token");
                 let token = self.0.session.renewed(self, token).await?;

@@ -39,6 +39,8 @@ pub(crate) struct Session {
     /// The contents of the password file, if there is one.
     password: Reloading<String>,
     state: Mutex<State>,
+    /// Held during [`Self::renew_aside`].
+    renewal: Mutex<()>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -53,7 +55,7 @@ impl Session {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
         let file = credentials.as_ref().and_then(Credentials::password_file);
         let password = Reloading::new(file.map(PathBuf::from));
-        Self { credentials, password, state: Mutex::new(State::New) }
+        Self { credentials, password, state: Mutex::new(State::New), renewal: Mutex::new(()) }
     }
 
     /// The current token. Logs in first if necessary.
@@ -93,6 +95,18 @@ impl Session {
         let mut state = self.state.lock().await;
         if token.is_some() && *state == State::Known(token) {
             *state = State::New;
+        }
+    }
+
+    /// Replaces the token without making other requests wait. They keep using the old one if the login
+    /// fails, as it does without a quorum.
+    pub(crate) async fn renew_aside(&self, member: &Member) {
+        let (Some(credentials), Ok(_only)) = (&self.credentials, self.renewal.try_lock()) else {
+            return;
+        };
+        let mut renewed = State::New;
+        if self.log_in(member, credentials, &mut renewed).await.is_ok() {
+            *self.state.lock().await = renewed;
         }
     }
 

@@ -16,8 +16,8 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "a host that cannot be asked counts as gone",
         file: "crates/recovery/src/engine/survey/mod.rs",
-        right: "map_or(are_named_gone, |member| goal.is_excluded(member))",
-        wrong: "map_or(are_named_gone, |member| goal.is_excluded(member) || member.id > 0)",
+        right: "map_or(are_named_gone, is_accounted_for)",
+        wrong: "map_or(are_named_gone, |member| is_accounted_for(member) || member.id > 0)",
         tests: &["--with=CutOff", "--with=Lost", "--without=LeftToAgents", "--without=GoesBack"],
     },
     Bug {

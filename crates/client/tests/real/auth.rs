@@ -96,6 +96,8 @@ async fn a_token_of_before_a_restore_is_given_up() {
     // Its token is of now.
     let client = Client::new(config).expect("valid endpoints");
     client.linearizable_revision().await.expect("a revision");
+    let impatient = as_root(&before);
+    impatient.linearizable_revision().await.expect("a revision");
     let member = before.member(0);
     member.stop();
     std::fs::remove_dir_all(member.data_dir()).expect("its data");
@@ -106,6 +108,14 @@ async fn a_token_of_before_a_restore_is_given_up() {
         answered |= client.linearizable_revision().await.is_ok();
     }
     assert!(answered, "each call waits for what the old cluster had");
+
+    // This caller gives up before the client's own timeout.
+    let mut answered = false;
+    for _ in 0..8 {
+        let read = tokio::time::timeout(Duration::from_secs(1), impatient.linearizable_revision());
+        answered |= matches!(read.await, Ok(Ok(_)));
+    }
+    assert!(answered, "the old token is still in use");
 }
 
 #[tokio::test]

@@ -180,10 +180,13 @@ fn check_membership(
     found
 }
 
-fn fence_finding(path: &str, id: &str) -> Finding {
+fn fence_finding(dir: &DataDirFacts, id: &str) -> Finding {
+    let path = &dir.path;
     let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
     let remedy = if id.starts_with(auto_recovery::FENCE_PREFIX) {
         do_not_intervene()
+    } else if id.starts_with(REPLACE_FENCE_PREFIX) && dir.replacement == Replacement::Refused {
+        remedy![recover_cluster(), ". If this member is then still missing, run ", Action::Replace]
     } else if id.starts_with(REPLACE_FENCE_PREFIX) {
         remedy![
             "run ",
@@ -205,7 +208,7 @@ fn fence_finding(path: &str, id: &str) -> Finding {
 /// Reports conditions that prevent etcd from starting, or make a start unsafe.
 fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
     let path = &dir.path;
-    let mut found = Vec::from_iter(dir.fence.as_deref().map(|id| fence_finding(path, id)));
+    let mut found = Vec::from_iter(dir.fence.as_deref().map(|id| fence_finding(dir, id)));
     let mut add =
         |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(pid) = dir.orphan_pid {

@@ -42,6 +42,11 @@ impl Executor<'_> {
                     ));
                 }
             }
+            // A recovery that reuses an ID gets the cluster ID of the earlier one, whose backups must stay valid.
+            Kind::Rollback
+                if before.backup().is_some_and(|it| {
+                    it.cluster.is_some() && it.cluster == before.restored_cluster()
+                }) => {}
             Kind::Rollback if before.is_activated() => {
                 let source = Some(DecisionSource::Member(newest(
                     before.reports().filter(|it| it.was_running.is_some()),

@@ -102,7 +102,7 @@ impl Executor<'_> {
         if self.goal.intent == Intent::Replace {
             return Failure { unchanged: failure.unchanged && taken.is_empty(), ..failure };
         }
-        let mut goal = self.with_present_hosts();
+        let mut goal = self.survey.with_present_hosts(&self.goal);
         goal.options.hosts.all_members = true;
         let again = goal.same_hosts().purpose("recover the remaining members");
         let remedy = match failure.remedy.clone().filter(|_| failure.code != Code::Transient) {

@@ -17,6 +17,7 @@ use crate::member::{HostStep, StagedSummary, StateAfterUndo};
 use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls_in_lines;
 use rekindle_protocol::exit::Code;
@@ -389,7 +390,7 @@ impl Executor<'_> {
             return failure.with_progress(step).remedy(self.advise(&remedy));
         }
         if self.phase == Phase::Unchanged {
-            return failure;
+            return self.with_rollback(failure);
         }
         let id = &self.goal.id;
         let done = last_step.map(|done| format!("{done}\n")).unwrap_or_default();
@@ -402,22 +403,28 @@ impl Executor<'_> {
         ))
     }
 
+    /// Adds the rollback to the refusal of a resume, because its hosts stay fenced.
+    fn with_rollback(&self, failure: Failure) -> Failure {
+        let remedy = failure.remedy.clone().unwrap_or_default();
+        let is_fenced = self.goal.intent == Intent::Recover
+            && self.survey.holds_any_host()
+            && !self.survey.is_activated();
+        if failure.code != Code::Refused || !is_fenced || remedy.to_string().contains("--rollback")
+        {
+            return failure;
+        }
+        let [_, rollback] = self.goal.resume_or_rollback(&self.goal.id);
+        failure.remedy(advice!(remedy, ". To roll the recovery back, run ", rollback))
+    }
+
     /// Stores the goal, so that the ID alone resumes it. `chosen` is the backup that will be restored.
     fn note_begun(&mut self, chosen: Option<&Backup>) {
-        let mut goal = self.with_present_hosts();
+        let mut goal = self.survey.with_present_hosts(&self.goal);
         if let Some(backup) = chosen {
             backup.pin(&mut goal.options);
             goal.options.interrupted.source_label = Some(backup.name.clone());
         }
         self.goal.is_recalled = self.world.note(Note::Begun(&goal));
-    }
-
-    /// The goal, for exactly the hosts that take part now.
-    fn with_present_hosts(&self) -> Goal {
-        let mut goal = self.goal.clone();
-        goal.options.hosts.targets =
-            self.survey.hosts.iter().map(|host| host.host.target.clone()).collect();
-        goal
     }
 
     fn advise(&self, remedy: &Remedy) -> Advice {

@@ -107,6 +107,7 @@ impl Planner<'_> {
 
         if host.has_exited()
             || host.is_left_out
+            || self.survey.is_stray(host)
             || self.survey.member_of(at).is_some_and(|member| member.is_named_corrupt)
         {
             return Ok(false);

@@ -4,6 +4,7 @@ use super::Planner;
 use crate::advice::flags::flag;
 use crate::engine::goal::{Goal, Intent, Statement};
 use crate::engine::survey::{Survey, UnreachedHost};
+use crate::member::HostReport;
 use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
 use crate::plan::recover::Voter;
 use crate::remedy::{Action, Remedy};
@@ -128,10 +129,7 @@ impl Planner<'_> {
 
     /// The command that rolls back the recovery `id`. It names the hosts, because it opens no backup to find them.
     pub(super) fn rollback_command(&self, id: &str) -> rekindle_protocol::suggestion::Suggestion {
-        let mut goal = self.goal.clone();
-        goal.options.hosts.targets =
-            self.survey.hosts.iter().map(|it| it.host.target.clone()).collect();
-        let [_, rollback] = goal.resume_or_rollback(id);
+        let [_, rollback] = self.survey.with_present_hosts(self.goal).resume_or_rollback(id);
         rollback
     }
 
@@ -178,7 +176,13 @@ impl Planner<'_> {
         }
         let mut flags =
             Vec::from_iter(member.map(|name| format!("--from {}", quote_for_display(name))));
-        let mut restore = goal.with_source(member);
+        // The next survey may not find a host that the cluster does not list.
+        let is_unlisted = |host: &HostReport| {
+            Some(&*host.name) == member && self.survey.cluster.member_at(&host.peer_urls).is_none()
+        };
+        let named = (self.survey.cluster.id.is_some() && self.survey.reports().any(is_unlisted))
+            .then(|| self.survey.with_present_hosts(goal));
+        let mut restore = named.as_ref().unwrap_or(goal).with_source(member);
         if !goal.options.allow_healthy_cluster && !matches!(self.survey.serving(), Ok(None)) {
             flags.push("--allow-healthy-cluster".to_owned());
             restore = restore.arg("--allow-healthy-cluster");

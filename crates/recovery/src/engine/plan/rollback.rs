@@ -107,7 +107,7 @@ impl Planner<'_> {
     }
 
     /// Whether the host has no old data to return to, but a member of the restored cluster, or a cluster of
-    /// its own in that member's place.
+    /// its own beside the one that returns.
     pub(super) fn stays_stopped(&self, host: &SurveyedHost) -> bool {
         let cluster = self.survey.restored_cluster();
         let is_listed =
@@ -116,8 +116,9 @@ impl Planner<'_> {
             && host.evidence().map_or_else(is_listed, |own| {
                 Some(own.cluster) == cluster || (host.is_alone() && is_listed())
             });
+        let is_stray = || host.is_running && host.is_founded_alone && self.has_rival(host);
         self.lacks_old_data(host)
-            || (host.was_running.is_none() && host.fenced_by.is_none() && is_member)
+            || (host.was_running.is_none() && host.fenced_by.is_none() && (is_member || is_stray()))
     }
 
     /// Whether the data that the recovery moved aside on this host has been deleted.

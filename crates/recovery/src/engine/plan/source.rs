@@ -28,6 +28,9 @@ impl Planner<'_> {
         if !self.survey.reports().any(|report| report.is_running) {
             return Ok(false);
         }
+        // A mistyped name must not stop the cluster.
+        let member = self.goal.chosen_source().filter(|from| !matches!(*from, "backup" | "start"));
+        member.map(|name| self.source_host(name)).transpose()?;
         // If the backup is chosen, the live data is read only to report what will be lost.
         if self.survey.is_backup_chosen(self.goal) || self.goal.options.dry_run {
             self.ask(Question::LiveData)?;
@@ -142,11 +145,7 @@ impl Planner<'_> {
             }
             Some(name) => name,
         };
-        let Some(at) = hosts.iter().position(|host| host.name == name) else {
-            let message =
-                format!("invalid --from {name}: none of the hosts has a member with that name");
-            return Err(Failure::usage(message).into());
-        };
+        let at = self.source_host(name)?;
         let host = &hosts[at];
         if host.is_running || (host.data.is_some() && host.fault.is_none()) {
             return Ok(RecoverySource::Host(at));
@@ -155,6 +154,15 @@ impl Planner<'_> {
         let message =
             format!("cannot use --from {name}, because the member's data is not intact: {why}");
         Err(Failure::refused(message).remedy(REMOVE_FROM).into())
+    }
+
+    /// The index of the host whose member `--from` names.
+    fn source_host(&self, name: &str) -> Result<usize, Failure> {
+        self.survey.hosts.iter().position(|host| host.name == name).ok_or_else(|| {
+            Failure::usage(format!(
+                "invalid --from {name}: none of the hosts has a member with that name"
+            ))
+        })
     }
 
     fn no_source(&self, reason: NoSource) -> Objection {

@@ -4,7 +4,7 @@
 #![cfg(test)]
 
 use super::api::addresses;
-use super::host::address_in;
+use super::host::{Machine, address_in};
 use super::incidents::{BASTION, UNRELATED};
 use super::model::Model;
 use super::world::{ARCHIVE, Countdown, Mishap, QUOTA_EXCEEDED, SimulatedWorld, command};
@@ -109,7 +109,11 @@ impl<'a> Administrator<'a> {
             }
             let result = self.run(&typed, None);
             self.model.lock().configure_password();
-            let Err(failure) = result else { continue };
+            let Err(failure) = result else {
+                // As in the disaster test, the count starts again after a rollback.
+                commands *= usize::from(!typed.1.iter().any(|word| word == "--rollback"));
+                continue;
+            };
             if ["--force-new-cluster", QUOTA_EXCEEDED].iter().any(|it| failure.message.contains(it))
             {
                 commands = 0;
@@ -286,30 +290,25 @@ impl<'a> Administrator<'a> {
         let is_named = |at: &usize| {
             [',', ')'].iter().any(|end| failure.message.contains(&format!("m{at}{end}")))
         };
-        hosts.extend(Vec::from_iter(
-            model
-                .select(|it| it.has_power)
-                .into_iter()
-                .filter(|at| is_named(at) && !hosts.contains(at)),
-        ));
+        let named = Vec::from_iter(model.select(|it| it.has_power).into_iter().filter(is_named));
+        let has_hosts = line.iter().any(|it| it.starts_with("--host"));
+        if has_hosts && !named.is_empty() && failure.message.contains("not on the given hosts") {
+            let more = named.iter().map(|at| format!("--host=h{at}"));
+            return Some((*here, line.iter().cloned().chain(more).collect()));
+        }
+        hosts.extend(Vec::from_iter(named.into_iter().filter(|at| !hosts.contains(at))));
         let hosts: Vec<_> = hosts
             .iter()
             .map(|at| if at == here { "here".to_owned() } else { format!("h{at}") })
             .collect();
-        let best = model.best_copy(|_| true);
-        let has_best = |at: &usize| {
-            model.machines[*at]
-                .live_copies()
-                .any(|it| !it.is_corrupt && model.true_part(&it.writes) == best)
-        };
         let keeper = model
             .select(|it| it.has_power && !it.is_unrelated)
             .into_iter()
-            .find(|at| has_best(at) && failure.message.contains(&format!("m{at} ")));
-        let named = failure
-            .message
-            .split_once("the data of m")
-            .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+            .find(|at| model.has_best_copy(*at) && failure.message.contains(&format!("m{at} ")));
+        let has_moved = |it: &Machine| {
+            it.moved_to.is_some_and(|at| at != *here && model.machines[at].has_power)
+        };
+        let is_renumbered = model.machines.iter().any(has_moved) && !has_hosts;
         let mut suggestions = failure
             .remedy
             .iter()
@@ -318,7 +317,7 @@ impl<'a> Administrator<'a> {
                 let word = |argument: &Argument| match (argument, &*argument.text()) {
                     (Argument::Literal(word), _) => Some(word.clone()),
                     (_, "HOSTS")
-                        if !failure.message.contains("could not be asked")
+                        if (is_renumbered || !failure.message.contains("could not be asked"))
                             && !line.contains(&"--host".to_owned()) =>
                     {
                         Some(hosts.join(","))
@@ -332,27 +331,7 @@ impl<'a> Administrator<'a> {
                 let typed =
                     words(&suggestion.argv.iter().map(word).collect::<Option<Vec<_>>>()?.join(" "));
                 let there = suggestion.host.as_ref().map_or(*here, |host| address_in(&host.text()));
-                let is_true = |word: &str| match word.split_once('=') {
-                    Some(("--exclude-member", name)) => {
-                        let machine = &model.machines[address_in(name.trim_start_matches('m'))];
-                        machine.is_gone || machine.is_retired
-                    }
-                    Some(("--from", name)) if name.starts_with('m') => {
-                        has_best(&name[1..].parse().unwrap())
-                    }
-                    Some(("--from", "backup"))
-                        if failure.message.contains("different clusters") =>
-                    {
-                        model.archived_part() == best
-                    }
-                    _ if word != "--accept-loss" || line.iter().any(|it| it == word) => true,
-                    _ if line.contains(&"--rollback".to_owned()) => {
-                        let id = line.iter().find_map(|it| it.strip_prefix("--resume="));
-                        let earlier = id.and_then(|id| model.earlier_truth.get(id));
-                        earlier.is_some_and(|it| it.starts_with(&model.truth))
-                    }
-                    _ => named.is_some_and(|at| !has_best(&at)),
-                };
+                let is_true = |word: &str| model.is_true(word, line, &failure.message);
                 let is_gone = |id: u64| {
                     let mut listed = model
                         .machines
@@ -515,12 +494,48 @@ impl Model {
         (!self.one_in(3)).then_some(mishap)
     }
 
+    fn has_best_copy(&self, at: usize) -> bool {
+        let best = self.best_copy(|_| true);
+        self.machines[at]
+            .live_copies()
+            .any(|it| !it.is_corrupt && self.true_part(&it.writes) == best)
+    }
+
+    /// Whether a word of a suggestion states the truth. The command `line` has failed with `message`.
+    fn is_true(&self, word: &str, line: &[String], message: &str) -> bool {
+        match word.split_once('=') {
+            Some(("--exclude-member", name)) => {
+                let at = address_in(name.trim_start_matches('m'));
+                let machine = &self.machines[self.machines[at].moved_to.unwrap_or(at)];
+                machine.is_gone || machine.is_retired
+            }
+            Some(("--from", name)) if name.starts_with('m') => {
+                self.has_best_copy(name[1..].parse().unwrap())
+            }
+            Some(("--from", "backup")) if message.contains("different clusters") => {
+                self.archived_part() == self.best_copy(|_| true)
+            }
+            _ if word != "--accept-loss" || line.iter().any(|it| it == word) => true,
+            _ if line.iter().any(|it| it == "--rollback") => {
+                let id = line.iter().find_map(|it| it.strip_prefix("--resume="));
+                id.and_then(|id| self.earlier_truth.get(id))
+                    .is_some_and(|it| it.starts_with(&self.truth))
+            }
+            _ => {
+                let named = message
+                    .split_once("the data of m")
+                    .and_then(|(_, rest)| rest.split(' ').next());
+                named.and_then(|at| at.parse().ok()).is_some_and(|at| !self.has_best_copy(at))
+            }
+        }
+    }
+
     /// The hosts that are meant to have members.
     fn hosts_with_power(&self) -> Vec<usize> {
         let copies = self
             .machines
             .iter()
-            .flat_map(super::host::Machine::live_copies)
+            .flat_map(Machine::live_copies)
             .filter(|it| it.cluster != self.data(UNRELATED).cluster);
         let newest = copies
             .max_by_key(|data| (self.true_part(&data.writes), data.is_restored, data.log.len()));
@@ -536,6 +551,7 @@ impl Model {
         let mut hosts: Vec<_> =
             members.into_iter().flatten().map(|member| member.address).collect();
         hosts.extend(self.select(|it| it.fence.is_some() || (it.is_running && !it.is_unrelated)));
+        hosts.extend(self.machines.iter().filter_map(|it| it.moved_to));
         hosts.sort_unstable();
         hosts.dedup();
         hosts.retain(|at| self.machines[*at].has_power);
@@ -568,7 +584,7 @@ impl Model {
             .machines
             .iter()
             .filter(|it| !it.is_gone && !it.is_unrelated && !it.is_retired)
-            .flat_map(super::host::Machine::live_copies);
+            .flat_map(Machine::live_copies);
         let is_false = |data: &&super::etcd::Data| {
             !data.is_corrupt && self.true_part(&data.writes) < best && data.writes.len() >= best
         };
@@ -587,8 +603,9 @@ impl Model {
             .filter(|it| it.members.len() > 1 || self.true_part(&it.writes) > 0)
             .map(|data| &data.members)
             .chain(archived.map(|it| &it.members));
-        let is_hidden =
-            lists.any(|list| !list.iter().any(|member| holders.contains(&member.address)));
+        let is_hidden = lists
+            .any(|list| !list.iter().any(|member| holders.contains(&member.address)))
+            && !self.machines.iter().any(|it| it.moved_to.is_some());
         (is_hidden && archived.is_none_or(|it| self.true_part(&it.writes) < best))
             || self.truth.is_empty()
             || self.hosts_with_power().is_empty()
@@ -663,9 +680,14 @@ impl Model {
             return self.fail("exit code 0, but no cluster serves", "");
         };
         // What only a host without power has, and what only another host has in a replacement, is unknown.
-        // Without an archive, nothing on the host of an emptied founder knows the others.
-        let is_blind = self.archive.is_none() && data.members.len() == 1 && !data.is_restored;
-        let is_known = |it: &super::host::Machine| {
+        // Without an archive, nothing on the hosts of an emptied cluster knows the members that joined later.
+        let mut settings =
+            data.members.iter().flat_map(|it| &self.machines[it.address].initial_cluster);
+        let knows_best_copy = settings.any(|at| self.has_best_copy(*at));
+        let is_blind = self.archive.is_none()
+            && !data.is_restored
+            && (data.members.len() == 1 || !knows_best_copy);
+        let is_known = |it: &Machine| {
             !is_blind
                 && !goal.accepts_loss()
                 && it.has_power

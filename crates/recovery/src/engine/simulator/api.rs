@@ -16,8 +16,10 @@ impl Model {
     /// Observes the cluster at `endpoints` from the machine `from`.
     pub(super) fn observe(&self, from: usize, endpoints: &[usize]) -> ObservedCluster {
         let is_barred = self.machines[from].is_bastion;
-        let running: Vec<_> =
-            endpoints.iter().copied().filter(|at| self.machines[*at].is_running).collect();
+        // After a start, etcd serves no client until it has reached a quorum.
+        let listens =
+            |at: &usize| self.machines[*at].is_running && !self.data(*at).has_moved_to(*at);
+        let running: Vec<_> = endpoints.iter().copied().filter(listens).collect();
         let answers = running
             .iter()
             .copied()
@@ -86,7 +88,7 @@ impl Model {
     /// Queries one endpoint. `expected` has the machine that lists its member, and that member's ID.
     fn probe(&self, at: usize, expected: Option<(usize, u64)>) -> EndpointProbe {
         let mut probe = EndpointProbe::failed(client_url(at), "connection refused".to_owned());
-        if !self.machines[at].is_running {
+        if !self.machines[at].is_running || self.data(at).has_moved_to(at) {
             return probe;
         }
         let (data, group) = (self.data(at), self.group_of(at));

@@ -63,6 +63,11 @@ impl Data {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
+    /// Whether the data lists its member at another address.
+    pub(super) fn has_moved_to(&self, address: usize) -> bool {
+        self.members.iter().any(|member| member.id == self.member && member.address != address)
+    }
+
     fn lists(&self, id: u64, address: usize) -> bool {
         self.members.iter().any(|member| member.id == id && member.address == address)
     }

@@ -23,6 +23,8 @@ pub(super) struct Machine {
     pub is_gone: bool,
     /// Whether its member was removed on purpose. Its data does not count as a copy.
     pub is_retired: bool,
+    /// The new address of the machine that has left this one.
+    pub moved_to: Option<usize>,
     /// Whether it has no etcd and no client certificate.
     pub is_bastion: bool,
     /// Whether it belongs to a second, unrelated cluster.
@@ -166,6 +168,7 @@ impl Model {
         (report.is_activated, report.fenced_by, report.compacts, report.frames) =
             (is_activated, fenced_by, true, true);
         (report.fault, report.fault_kind) = (fault.map(str::to_owned), fault_kind);
+        report.has_moved = report.data.is_some() && own.is_some_and(|data| data.has_moved_to(at));
         if machine.is_released {
             return report;
         }

@@ -17,9 +17,11 @@ pub(super) fn live(model: &Mutex<Model>) {
     model.lock().set_up();
     let mut administrator = Administrator::new(model);
     let incidents = 1 + model.lock().below(3);
-    for _ in 0..incidents {
+    for left in (0..incidents).rev() {
         model.lock().administer();
-        model.lock().strike();
+        if left > 0 || !model.lock().renumber() {
+            model.lock().strike();
+        }
         if !administrator.handle_incident() || model.lock().fault.is_some() {
             return;
         }
@@ -215,6 +217,32 @@ impl Model {
         }
         self.settle();
         self.accept_destruction();
+    }
+
+    /// May give all members new addresses, at which etcd starts again. Returns whether it has.
+    fn renumber(&mut self) -> bool {
+        let members = self.select(|it| it.is_running && !it.is_unrelated);
+        let is_plain = self.machines.iter().all(|it| !it.forces_new_cluster);
+        if members.iter().any(|at| self.data(*at).voters().count() < 2)
+            || !is_plain
+            || !self.one_in(30)
+        {
+            return false;
+        }
+        let moved = Vec::from_iter(self.machines.len()..self.machines.len() + members.len());
+        for at in members {
+            let left = Machine {
+                is_gone: true,
+                moved_to: Some(self.machines.len()),
+                ..Machine::default()
+            };
+            let machine = std::mem::replace(&mut self.machines[at], left);
+            self.machines.push(Machine { initial_cluster: moved.clone(), ..machine });
+        }
+        self.settle();
+        let state = self.describe();
+        self.tell(format!("All members have new addresses. {state}"));
+        true
     }
 
     /// Damages some of the members.

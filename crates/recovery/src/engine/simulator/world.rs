@@ -253,7 +253,9 @@ impl World for SimulatedWorld<'_> {
             None if seen.is_serving => {
                 Availability::Barred(Availability::NEEDS_PASSWORD.to_owned())
             }
-            None if seen.id.is_none() => Availability::Barred("rejected".to_owned()),
+            None if seen.id.is_none() && !model.data(at).has_moved_to(at) => {
+                Availability::Barred("rejected".to_owned())
+            }
             None => Availability::Silent,
         });
         Ok(report)

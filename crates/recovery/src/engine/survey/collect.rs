@@ -291,7 +291,9 @@ impl Survey {
             let path = options.store.source_path(options.source.as_deref())?;
             let opened = world.open_backup(&path, &options.point, &members);
             opened.inspect_err(|failure| failures.push(failure.clone())).map(Some)
-        } else if options.data.from.is_none() && (has_nothing || goal.all_members() || is_alone) {
+        } else if goal.chosen_source().is_none_or(|it| it == "backup")
+            && (has_nothing || goal.all_members() || is_alone)
+        {
             open_configured_archives(world, goal, &members, &mut failures)
         } else {
             Ok(None)

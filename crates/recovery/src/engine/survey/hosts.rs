@@ -1,10 +1,11 @@
 //! Finds the hosts of a recovery: those that the user named, and those of the other members.
 
+use super::roster::{Roster, voter_at};
 use super::{Survey, SurveyedHost, UnreachedHost, look_step};
 use crate::engine::backup::Backup;
-use crate::engine::goal::{Goal, Intent};
+use crate::engine::goal::Goal;
 use crate::engine::world::{Host, Target, World, for_each};
-use crate::etcd_calls::{ClusterView, MemberState};
+use crate::etcd_calls::MemberState;
 use crate::member::{HostReport, MemberDataReport, REPLACE_FENCE_PREFIX};
 use crate::plan::members::{is_quorum, share_url};
 use crate::plan::recover::{MemberData, Voter};
@@ -13,29 +14,6 @@ use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use rekindle_os::hosts::LOCAL_HOST;
 use std::collections::BTreeSet;
-
-/// The best knowledge of the cluster's members.
-#[derive(Clone, Default)]
-pub(crate) struct Roster {
-    pub voters: Vec<Voter>,
-    learners: Vec<Voter>,
-    /// Whether only the backup lists them. It may belong to another cluster.
-    is_from_backup: bool,
-}
-
-impl Roster {
-    fn of(cluster: &ClusterView) -> Self {
-        let with = |is_voter| {
-            cluster
-                .members
-                .iter()
-                .filter(|it| it.is_voter == is_voter)
-                .map(|it| it.identity.clone())
-                .collect()
-        };
-        Self { voters: with(true), learners: with(false), is_from_backup: false }
-    }
-}
 
 impl Survey {
     /// Connects to the hosts of `--host`. Without any, that is this host, if it has a member.
@@ -213,7 +191,7 @@ impl Survey {
     ) -> Result<(), Failure> {
         let Some(at) = self.hosts.iter().position(|host| host.has(only)) else { return Ok(()) };
         let of_backup = backup.iter().flat_map(|it| &it.voters).flat_map(|at| &at.voters.likely);
-        let of_settings = self.hosts[at].initial_peers.iter().cloned().map(voter_at);
+        let of_settings = self.reports().flat_map(|it| &it.initial_peers).cloned().map(voter_at);
         let mut peers = Vec::<Voter>::new();
         for peer in of_backup.cloned().chain(of_settings) {
             if !peers.iter().any(|it| it.has_any_url(&peer.peer_urls)) {
@@ -280,120 +258,6 @@ impl Survey {
         });
         self.look_at(world, &hosts, &look_step(goal, None, true))
     }
-
-    /// The newest list of members in the running cluster, the hosts' data and the backup.
-    pub(crate) fn roster(&self, goal: &Goal) -> Roster {
-        self.roster_with(goal, self.backup())
-    }
-
-    fn roster_or_peers(&self, world: &dyn World, goal: &Goal, backup: Option<&Backup>) -> Roster {
-        let mut roster = self.roster_with(goal, backup);
-        if roster.voters.is_empty() {
-            roster.voters = world.recorded_peers().into_iter().map(voter_at).collect();
-        }
-        roster
-    }
-
-    fn roster_with(&self, goal: &Goal, backup: Option<&Backup>) -> Roster {
-        let cluster = &self.first_cluster;
-        let roster = |voters: &[Voter], learners: &[Voter], is_from_backup| Roster {
-            voters: voters.to_vec(),
-            learners: learners.to_vec(),
-            is_from_backup,
-        };
-        let mut listed = Roster::of(cluster);
-        if self.is_activated() {
-            if cluster.id.is_none() || cluster.id != self.restored_cluster() {
-                listed = roster(&self.restored_voters(), &[], false);
-            }
-            // A rollback also concerns the members of the old cluster, and a released host reports no others.
-            if goal.intent == Intent::Rollback || listed.voters.is_empty() {
-                for old in
-                    self.reports().filter_map(|it| it.data.as_ref()).flat_map(|it| &it.members)
-                {
-                    if !listed.voters.iter().any(|it| it.has_any_url(&old.peer_urls)) {
-                        listed.voters.push(old.clone());
-                    }
-                }
-            }
-            return listed;
-        }
-        // A single member may have started empty, as a cluster of its own, and a quorum may have been set back.
-        let is_ahead = |data: &MemberDataReport| {
-            let is_predecessor = cluster.is_restored && cluster.id != Some(data.cluster);
-            !is_predecessor && cluster.revision.is_some_and(|revision| data.revision > revision)
-        };
-        if listed.voters.len() > 1
-            && cluster.is_serving
-            && !self.reports().flat_map(|it| &it.data).any(is_ahead)
-        {
-            return listed;
-        }
-        let running = cluster.members.iter().filter_map(|it| it.revision).max().unwrap_or_default();
-        let of_backup = backup.into_iter().flat_map(|backup| &backup.voters).map(|at| {
-            ((at.revision, (0, 0)), roster(&at.voters.likely, &at.voters.learners, true))
-        });
-        let of_hosts = self.reports().filter_map(|report| report.data.as_ref()).map(|data| {
-            let age = (data.revision, (data.last_term, data.last_index));
-            (age, roster(&data.members, &data.learners, false))
-        });
-        // These lists count only if the available cluster is a single member that has left the others.
-        let of_settings = self.reports().filter(|_| listed.voters.len() == 1).map(|host| {
-            let urls = host
-                .initial_peers
-                .iter()
-                .map(|url| vec![url.clone()])
-                .chain([host.peer_urls.clone()]);
-            roster(
-                &Vec::from_iter(urls.map(|peer_urls| Voter { peer_urls, ..Voter::default() })),
-                &[],
-                false,
-            )
-        });
-        let mut of_servers: Vec<_> =
-            of_settings.map(|it| ((0, (0, it.voters.len() as u64)), it)).collect();
-        of_servers
-            .extend([((0, (1, 0)), Roster::of(&self.rival)), ((running, (u64::MAX, 0)), listed)]);
-        let lists: Vec<_> = of_backup
-            .chain(of_hosts)
-            .chain(of_servers)
-            .filter(|(_, it)| !it.voters.is_empty())
-            .collect();
-        // A member that others list has left them if it has started empty, or has kept their cluster ID
-        // through --force-new-cluster.
-        let has_left = |only: &Voter| {
-            let Some(host) = self.hosts.iter().find(|host| host.has(only)) else { return false };
-            let lists_it =
-                |voters: &[Voter]| voters.len() > 1 && voters.iter().any(|it| host.has(it));
-            let mut of_others =
-                self.reports().filter(|it| it.name != host.name).flat_map(|it| &it.data);
-            (host.is_founded_alone && lists.iter().any(|(_, it)| lists_it(&it.voters)))
-                || (!cluster.is_restored && lists_it(&Roster::of(&self.rival).voters))
-                || of_others.any(|data| {
-                    let is_same_cluster =
-                        Some(data.cluster) == host.evidence().map(|it| it.cluster);
-                    let has_started_empty = host.facts().is_some_and(|it| it.has_started_empty());
-                    (is_same_cluster || has_started_empty) && lists_it(&data.members)
-                })
-        };
-        let real = lists.iter().filter(|(_, it)| !matches!(&*it.voters, [only] if has_left(only)));
-        let newest = real.max_by_key(|(age, _)| *age).cloned();
-        newest.map(|(_, roster)| roster).unwrap_or_default()
-    }
-
-    /// The voters of the cluster that this recovery has restored, as far as they are known.
-    pub(crate) fn restored_voters(&self) -> Vec<Voter> {
-        if self.cluster.id.is_some() && self.cluster.id == self.restored_cluster() {
-            return self.cluster.voters().map(|member| member.identity.clone()).collect();
-        }
-        let lists = self.reports().filter_map(|report| Some(&report.restored.as_ref()?.voters));
-        lists.max_by_key(|voters| voters.len()).cloned().unwrap_or_default()
-    }
-}
-
-/// A member of which only the peer URL is known.
-fn voter_at(peer_url: String) -> Voter {
-    Voter { peer_urls: vec![peer_url], ..Voter::default() }
 }
 
 /// If nothing tells the members of this host's cluster, only the user can.

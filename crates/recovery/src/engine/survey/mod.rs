@@ -6,6 +6,7 @@
 mod collect;
 mod hosts;
 mod questions;
+mod roster;
 
 use super::backup::Backup;
 use super::goal::Goal;
@@ -87,9 +88,10 @@ impl SurveyedHost {
         member.is_at(&self.peer_urls, self.data.as_ref().map(|it| it.member), self.is_duplicate)
     }
 
-    /// Whether the member's data lists no other voter.
+    /// Whether the member's data lists no other member. Learners are known only if the data was read.
     pub(super) fn is_alone(&self) -> bool {
         self.evidence().is_some_and(|own| own.voters == 1)
+            && self.data.as_ref().is_none_or(|data| data.learners.is_empty())
     }
 
     /// Whether a recovery on this host may have replaced `cluster` with the cluster of the member's data.
@@ -181,14 +183,24 @@ impl Survey {
     /// Whether the cluster lists a member at the host's address, but the host's data is that of a cluster
     /// of its own.
     pub(super) fn is_stray(&self, host: &SurveyedHost) -> bool {
-        host.is_alone()
-            && self.cluster.members.len() > 1
-            && self.cluster.member_at(&host.peer_urls).is_some()
+        let cluster = &self.cluster;
+        let is_missed = |member: &MemberView| {
+            cluster.voters().count() > 1
+                || (cluster.members.len() > 1 && member.state == MemberState::Down)
+        };
+        host.is_alone() && cluster.member_at(&host.peer_urls).is_some_and(is_missed)
     }
 
     /// Whether this recovery has stopped a host that has no restored data in place.
     pub(super) fn holds_any_host(&self) -> bool {
         self.hosts.iter().any(SurveyedHost::is_held)
+    }
+
+    /// `goal`, for exactly the hosts that take part now.
+    pub(super) fn with_present_hosts(&self, goal: &Goal) -> Goal {
+        let mut goal = goal.clone();
+        goal.options.hosts.targets = self.hosts.iter().map(|it| it.host.target.clone()).collect();
+        goal
     }
 
     /// The backup, if it could be opened.

@@ -39,10 +39,10 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             planner.ask(planner.restored_settings())?;
             match source {
                 Source::Backup(backup) if backup.is_archive() => {
-                    _ = planner.ask(Question::Restorable)?
+                    _ = planner.ask(Question::Restorable)?;
                 }
                 Source::Host(at) if survey.hosts[*at].relays => {
-                    _ = planner.ask(Question::Fits(*at))?
+                    _ = planner.ask(Question::Fits(*at))?;
                 }
                 _ => {}
             }

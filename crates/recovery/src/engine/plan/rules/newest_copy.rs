@@ -15,6 +15,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
+use std::collections::BTreeSet;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
@@ -48,7 +49,11 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     if survey.holds_any_host() || !has_served {
         return Ok(());
     }
-    let has_failed = if survey.cluster.healthy().count() > 0 {
+    // An emptied member founds another cluster in the place of the restored one.
+    let clusters: BTreeSet<_> = survey.reports().filter_map(|it| it.restored_cluster).collect();
+    let has_failed = if clusters.len() > 1 {
+        true
+    } else if survey.cluster.healthy().count() > 0 {
         planner.cluster_revision_below(archived_revision(planner)?)?.is_some()
     } else {
         matches!(survey.serving(), Ok(None))
@@ -139,6 +144,14 @@ fn cluster_is_not_behind(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop
     let mut leads = Vec::new();
     for at in draft.replaced() {
         leads.extend(planner.lead_over_cluster(at)?.map(|lead| (&survey.hosts[at], lead)));
+    }
+    // A learner keeps its data. It is ahead only if the disks of the voters were set back.
+    if matches!(draft.steps[..], [Step::Promote(_), ..] | [Step::Join { has_data: true, .. }, ..])
+        && matches!(draft.kind, Kind::Replace)
+        && let Some(own) = survey.hosts[0].evidence().map(|it| it.revision)
+        && let Some(cluster) = planner.cluster_revision_below(own)?
+    {
+        leads.push((&survey.hosts[0], Lead::Revision { own, cluster }));
     }
     let lead = leads.into_iter().max_by_key(|(host, _)| host.evidence().map(|it| it.revision));
     let is_next_step = goal.intent == Intent::Repair
@@ -383,10 +396,14 @@ fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(), Stop> {
     if !survey.is_activated() || goal.options.allow_healthy_cluster {
         return Ok(());
     }
-    // A released host does not tell, and a recovery that has finished has let clients write.
+    // A member that is lost, or has a released binary, may have had the only copy of a write.
+    let known = survey.reports().flat_map(|it| &it.restored).count();
+    let is_any_unknown = known < survey.restored_voters().len();
     let has_finished = goal.options.interrupted.rollback && !survey.holds_any_host();
     let may_have_writes = |host: &SurveyedHost| {
-        host.restored.as_ref().map_or(host.is_activated && has_finished, |it| it.has_writes)
+        host.restored.as_ref().map_or(host.is_activated && has_finished, |it| {
+            it.has_writes || (it.has_served && has_finished && is_any_unknown)
+        })
     };
     let (state, flag, statement) = match survey.serving()? {
         Some(revision) => (

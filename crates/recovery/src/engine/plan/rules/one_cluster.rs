@@ -52,7 +52,9 @@ fn started_hosts(planner: Planner<'_>, draft: &Draft) -> Vec<usize> {
     let survey = planner.survey;
     let was_one_of_several = |host: &SurveyedHost| {
         let recorded = host.data.as_ref().map(|data| data.members.len() + data.learners.len());
-        recorded.or(host.evidence().map(|own| own.voters)).is_some_and(|members| members > 1)
+        let is_learner = survey.cluster.member_at(&host.peer_urls).is_some_and(|it| !it.is_voter);
+        is_learner
+            || recorded.or(host.evidence().map(|own| own.voters)).is_some_and(|members| members > 1)
     };
     let mut hosts = draft.replaced();
     for step in &draft.steps {

@@ -51,8 +51,17 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let absent = survey.absent(&roster).into_iter().filter(|voter| !goal.is_excluded(voter));
     let names: Vec<_> = absent.map(Voter::label).collect();
     let failure = first.failure.clone();
-    if names.is_empty() {
+    if roster.is_empty() {
         return Err(failure.into());
+    }
+    if names.is_empty() {
+        let without = planner.survey.with_present_hosts(goal).same_command();
+        let remedy = advice!(
+            failure.remedy.clone().unwrap_or_default(),
+            ". If the host has no member, run ",
+            without.purpose("recover without that host")
+        );
+        return Err(failure.remedy(remedy).into());
     }
     let without = goal.same_command().args(names.iter().map(|name| flag("exclude-member", name)));
     let remedy = advice!(
