@@ -72,7 +72,7 @@ impl<'a> Administrator<'a> {
 
     /// Runs at most `limit` suggested commands. The count restarts after an interference.
     pub fn follow(&mut self, limit: usize) -> Result<Outcome, Violation> {
-        let (mut next, mut count) = (None, 0);
+        let (mut next, mut count, mut before_rollback) = (None, 0, None);
         loop {
             let Some(host) = self.seat.or_else(|| self.episode.workplace()) else {
                 return Ok(Outcome::Stuck("all hosts are off".to_owned()));
@@ -107,8 +107,14 @@ impl<'a> Administrator<'a> {
             if ending.kind == "NothingToRecover" {
                 return Ok(Outcome::NoCopy);
             }
+            if ending.output.contains("cannot roll back") {
+                self.decisions = before_rollback.take().unwrap_or(self.decisions);
+            }
             next = match interference {
-                Some((Interference::Rollback, _)) => self.roll_back(step.0, &ending),
+                Some((Interference::Rollback, _)) => {
+                    before_rollback = Some(self.decisions);
+                    self.roll_back(step.0, &ending)
+                }
                 _ => self.first_usable(step.0, &ending.suggestions, &step.1),
             };
             next.take_if(|(_, argv)| argv.get(1).is_some_and(|word| word == "doctor"));
@@ -378,7 +384,9 @@ impl<'a> Administrator<'a> {
         let gives_up_hosts = argv.iter().any(|word| word.starts_with(STATEMENTS[0]))
             || ending.output.contains("excluded members:");
         let has_removed = is_confirmed && ending.output.contains("remove member ");
-        if gives_up_hosts && (has_removed || ending.output.contains("Recovered in")) {
+        let has_recovered =
+            ["Recovered in", "The old data was moved"].iter().any(|it| ending.output.contains(it));
+        if gives_up_hosts && (has_removed || has_recovered) {
             let Episode { world, disaster, .. } = self.episode;
             let gone = (0..world.hosts.len()).filter(|it| disaster.hosts[*it].power == Power::Gone);
             gone.for_each(|host| forget_host(world, host));

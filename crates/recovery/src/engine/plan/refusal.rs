@@ -165,8 +165,8 @@ impl Planner<'_> {
     ) -> Objection {
         const DISCARD: &str = ". To continue without those writes, add --accept-loss";
         let goal = self.goal;
-        let discard =
-            ShellCommand::again().arg("--accept-loss").purpose("continue without those writes");
+        let discard_purpose = "continue without those writes";
+        let discard = ShellCommand::again().arg("--accept-loss").purpose(discard_purpose);
         if goal.intent == Intent::Replace {
             let remedy = remedy![
                 if member.is_some() { compare_data_remedy() } else { keep_data_remedy() },
@@ -188,6 +188,17 @@ impl Planner<'_> {
             restore = restore.arg("--allow-healthy-cluster");
         }
         let text = format!("add {} to restore the cluster from {source}{DISCARD}", flags.join(" "));
+        // The members that were stopped for inspection may serve again. That must not decide which writes are lost.
+        let (text, discard) = if self.survey.holds_any_host() && !goal.options.allow_healthy_cluster
+        {
+            let flags = ["--accept-loss", "--allow-healthy-cluster"];
+            (
+                text + " --allow-healthy-cluster",
+                ShellCommand::again().args(flags).purpose(discard_purpose),
+            )
+        } else {
+            (text, discard)
+        };
         let advice = Advice::from(text)
             .describing([restore.purpose(Action::RecoverNewest.purpose()), discard]);
         let objection = Objection::from(failure.remedy(advice));

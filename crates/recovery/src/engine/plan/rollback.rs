@@ -71,8 +71,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether another cluster will be available after the rollback: one that lists the host's member, or a
-    /// single member with a higher revision.
+    /// Whether another cluster will be available after the rollback: that of another recovery, one that
+    /// lists the host's member, or a single member with a higher revision.
     fn has_rival(&self, host: &SurveyedHost) -> bool {
         let Survey { hosts, cluster, .. } = self.survey;
         let will_run = |it: &&SurveyedHost| {
@@ -89,10 +89,14 @@ impl Planner<'_> {
         let listed = cluster.voters().map(|member| member.identity.clone()).collect();
         let lists = others.clone().flat_map(|it| &it.data).map(|data| data.members.clone());
         let rank = |it: &SurveyedHost| (it.evidence().map(|own| own.revision), it.name.clone());
-        lists
-            .chain((!host.is_activated).then_some(listed))
-            .filter(|list| list.iter().any(|it| host.has(it)))
-            .any(|list| is_quorum(list.iter().filter(is_up).count(), list.len()))
+        let is_other_serving = cluster.id != self.survey.restored_cluster()
+            && cluster.is_restored
+            && cluster.healthy().any(|member| !host.has(&member.identity));
+        is_other_serving
+            || lists
+                .chain((!host.is_activated).then_some(listed))
+                .filter(|list| list.iter().any(|it| host.has(it)))
+                .any(|list| is_quorum(list.iter().filter(is_up).count(), list.len()))
             || others
                 .clone()
                 .any(|it| it.was_running.is_some() && it.is_alone() && rank(it) > rank(host))

@@ -180,7 +180,7 @@ impl Survey {
         self.ensure_distinct()
     }
 
-    /// Adds the hosts that have other data than the cluster's `only` member, and that list it. If a member
+    /// Adds the hosts that list the cluster's `only` member, and have other data or have started empty. If a member
     /// starts empty with `--force-new-cluster`, its own list looks like that of a cluster that was reduced.
     fn connect_to_dropped_peers(
         &mut self,
@@ -212,7 +212,9 @@ impl Survey {
         let is_other = |data: &MemberDataReport| {
             let facts = data.to_facts();
             data.members.iter().any(|it| it.has_any_url(&only.peer_urls))
-                && (facts.revision > own.revision || !facts.shares_history(&own))
+                && (facts.revision == 1
+                    || facts.revision > own.revision
+                    || !facts.shares_history(&own))
         };
         let found = for_each(world, &peers, |it| world.connect(Target::Member(it, &peers), &look));
         for found in found.into_iter().flatten() {

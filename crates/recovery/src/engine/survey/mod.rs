@@ -239,8 +239,9 @@ impl Survey {
     pub(super) fn restored_cluster(&self) -> Option<u64> {
         let activated = self.reports().filter(|report| report.is_activated);
         let mut old = activated.clone().filter_map(|report| report.data.as_ref());
-        let mut running = activated.clone().filter(|report| report.is_running);
-        let answers = running.any(|it| self.cluster.member_at(&it.peer_urls).is_some());
+        // A host that has lost the restored data is still listed.
+        let mut members = activated.clone().filter(|it| it.is_running || self.cluster.is_restored);
+        let answers = members.any(|it| self.cluster.member_at(&it.peer_urls).is_some());
         let observed = self.cluster.id.filter(|id| answers && old.all(|it| it.cluster != *id));
         activated.filter_map(|report| report.restored_cluster).next().or(observed)
     }

@@ -3,6 +3,7 @@
 
 use super::super::{Draft, Kind, Objection, Planner, Source, Stop};
 use crate::engine::goal::{Intent, Statement};
+use crate::engine::survey::SurveyedHost;
 use crate::member::data_dir::DataDirState;
 use crate::plan::members::share_url;
 use crate::remedy::Action;
@@ -137,10 +138,17 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
     }
     // A replacement that has begun has passed this check, and has removed the old member since.
     let own = host.evidence();
+    let is_healthy = |host: &SurveyedHost| cluster.healthy().any(|it| host.has(&it.identity));
     if goal.accepts_loss()
         || goal.intent == Intent::Repair
         || host.contents == Some(DataDirState::Fenced)
-        || own.as_ref().is_some_and(|own| Some(own.cluster) == cluster.id)
+        || own.as_ref().is_some_and(|own| {
+            Some(own.cluster) == cluster.id
+                || survey
+                    .hosts
+                    .iter()
+                    .any(|it| is_healthy(it) && it.predecessors.contains(&own.cluster))
+        })
     {
         return Ok(());
     }

@@ -209,8 +209,8 @@ fn started_history_is_the_only_one(planner: Planner<'_>, draft: &Draft) -> Resul
     leads.next().map_or(Ok(()), |(at, lead)| Err(is_ahead(planner, &survey.hosts[at], lead).into()))
 }
 
-/// Of two histories with the same IDs, the one with the higher revision is the real one only if the other is
-/// that of a quorum, which was then emptied or set back.
+/// Of two histories with the same IDs, the one with the higher revision is the real one only if the other alone
+/// is that of a quorum, which was then emptied or set back.
 fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     let Source::Host(at) = source else { return Ok(()) };
@@ -230,21 +230,19 @@ fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Re
     else {
         return Ok(());
     };
+    let is_own_quorum = |host: &SurveyedHost| {
+        host.facts().is_some_and(|data| {
+            let all = survey.hosts.iter().filter_map(SurveyedHost::facts);
+            let voting = all.filter(|it| it.is_intact && data.voters.contains(&it.member));
+            let sharing = voting.filter(|it| it.revision > 1 && it.shares_history(&data));
+            is_quorum(sharing.count(), data.voters.len())
+        })
+    };
     let [mut own, mut other] = [at, rival].map(|at| &survey.hosts[*at]);
     if kept.voters.len() == 1 && kept.has_started_empty() {
         // A member that starts empty and alone needs no quorum to accept writes.
         (own, other) = (other, own);
-    } else if other.facts().is_some_and(|data| {
-        is_quorum(
-            rivals
-                .iter()
-                .filter(|it| {
-                    survey.hosts[**it].facts().is_some_and(|own| data.voters.contains(&own.member))
-                })
-                .count(),
-            data.voters.len(),
-        )
-    }) {
+    } else if is_own_quorum(other) && !is_own_quorum(own) {
         return Ok(());
     }
     let choose = |host: &SurveyedHost| {
