@@ -30,7 +30,7 @@ pub enum Outcome {
 }
 
 /// What the administrator has agreed to, which limits the data that can be expected.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Decisions {
     pub has_accepted_loss: bool,
     pub has_rolled_back: bool,
