@@ -361,7 +361,7 @@ impl<'a> Administrator<'a> {
     }
 
     /// Runs a command, and checks that it has lost nothing and that its exit code is true.
-    fn run(
+    pub(super) fn run(
         &mut self,
         (here, line): &Typed,
         mishap: Option<(usize, Mishap)>,

@@ -168,6 +168,9 @@ impl Model {
         (report.is_activated, report.fenced_by, report.compacts, report.frames) =
             (is_activated, fenced_by, true, true);
         (report.fault, report.fault_kind) = (fault.map(str::to_owned), fault_kind);
+        for data in report.data.iter_mut().filter(|_| self.has_stale_lists) {
+            data.members.push(Voter { id: u64::MAX, ..Voter::default() });
+        }
         report.has_moved = report.data.is_some() && own.is_some_and(|data| data.has_moved_to(at));
         if machine.is_released {
             return report;

@@ -319,3 +319,19 @@ impl Model {
         }
     }
 }
+
+/// The data of a running member is read after the cluster's revision, so it may seem to be ahead.
+#[test]
+fn a_stale_list_in_a_running_member_does_not_overrule_the_cluster() {
+    for seed in 1..40 {
+        let model = Mutex::new(Model::new(seed));
+        model.lock().set_up();
+        if model.lock().archive.is_none() || model.lock().data(2).members.len() < 3 {
+            continue;
+        }
+        model.lock().has_stale_lists = true;
+        let line = ["recover", "archive@0", "--all-members", "--allow-healthy-cluster"];
+        let result = Administrator::new(&model).run(&(2, line.map(str::to_owned).into()), None);
+        assert!(result.is_ok(), "seed {seed}: {result:?}");
+    }
+}

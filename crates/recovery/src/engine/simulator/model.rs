@@ -36,6 +36,8 @@ pub(super) struct Model {
     pub is_old_etcd: bool,
     /// Whether the archive's password is no longer that of the configuration.
     pub has_old_password: bool,
+    /// Whether each database still lists a member that was removed, as that of etcd 3.4 can.
+    pub has_stale_lists: bool,
     /// Whether only a compacted database fits the quota.
     pub is_near_quota: bool,
     /// The restored clusters that reject the configured password.
