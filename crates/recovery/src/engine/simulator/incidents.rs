@@ -320,18 +320,62 @@ impl Model {
     }
 }
 
+/// The models of some seeds that have an archive and three or more members.
+fn clusters() -> impl Iterator<Item = Mutex<Model>> {
+    let models = (1..40).map(|seed| Mutex::new(Model::new(seed)));
+    let models = models.inspect(|model| model.lock().set_up());
+    models.filter(|model| {
+        let model = model.lock();
+        model.archive.is_some() && model.data(2).members.len() > 2
+    })
+}
+
+fn succeeds(model: &Mutex<Model>, here: usize, line: &str) -> bool {
+    let words = line.split(' ').map(str::to_owned).collect();
+    Administrator::new(model).run(&(here, words), None).is_ok()
+}
+
 /// The data of a running member is read after the cluster's revision, so it may seem to be ahead.
 #[test]
 fn a_stale_list_in_a_running_member_does_not_overrule_the_cluster() {
-    for seed in 1..40 {
-        let model = Mutex::new(Model::new(seed));
-        model.lock().set_up();
-        if model.lock().archive.is_none() || model.lock().data(2).members.len() < 3 {
-            continue;
-        }
+    for model in clusters() {
         model.lock().has_stale_lists = true;
-        let line = ["recover", "archive@0", "--all-members", "--allow-healthy-cluster"];
-        let result = Administrator::new(&model).run(&(2, line.map(str::to_owned).into()), None);
-        assert!(result.is_ok(), "seed {seed}: {result:?}");
+        assert!(succeeds(&model, 2, "recover archive@0 --all-members --allow-healthy-cluster"));
+    }
+}
+
+#[test]
+fn running_members_at_new_addresses_need_no_exclusion() {
+    for model in clusters() {
+        let first = model.lock().machines.len();
+        while !model.lock().renumber() {}
+        let hosts = (first + 1..model.lock().machines.len()).map(|at| format!(",h{at}"));
+        let line = format!(
+            "recover --all-members --from=m{first} --host=here{}",
+            String::from_iter(hosts)
+        );
+        assert!(succeeds(&model, first, &line), "{}", model.lock().story.join("\n"));
+    }
+}
+
+#[test]
+fn a_rollback_does_not_give_up_writes_that_only_the_archive_has() {
+    for model in clusters() {
+        let restore = "recover archive@0 --all-members --allow-healthy-cluster --resume=recover-7";
+        assert!(succeeds(&model, 2, restore));
+        {
+            let mut model = model.lock();
+            model.write();
+            model.back_up();
+            for at in model.select(|it| it.is_running && !it.is_unrelated) {
+                model.damage(at, 0, 0);
+                model.machines[at].is_enabled = false;
+            }
+            model.settle();
+            model.accept_destruction();
+        }
+        succeeds(&model, 2, "recover --resume=recover-7 --rollback");
+        let fault = model.lock().fault.clone();
+        assert!(fault.is_none(), "{fault:?}");
     }
 }
