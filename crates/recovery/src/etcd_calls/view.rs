@@ -26,7 +26,7 @@ pub(crate) struct ClusterView {
     /// Whether etcd adds a member only while all voters are connected.
     pub needs_all_voters: bool,
     pub has_corrupt_alarm: bool,
-    /// Whether the members that serve follow different leaders, as two clusters with the same IDs do.
+    /// Whether the available members follow different leaders, as two clusters with the same IDs do.
     pub is_split: bool,
     /// How the data of the members differs, if it does.
     pub divergence: Option<String>,

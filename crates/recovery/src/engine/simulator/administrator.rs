@@ -737,7 +737,7 @@ impl Model {
         } else {
             let members = group.clone();
             self.truth = data.writes.clone();
-            // The plan of a recovery has said that the data of the others must not be used again.
+            // The data of members that a recovery has excluded must not be used again.
             for at in self.select(|it| it.data.is_some() && !it.is_running) {
                 self.machines[at].is_retired |= !members.contains(&at);
             }
