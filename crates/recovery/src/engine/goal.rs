@@ -162,10 +162,7 @@ impl Goal {
     pub(super) fn with_named_hosts(&self) -> Suggestion {
         let mut goal = self.clone();
         goal.options.hosts.targets.clear();
-        // With --host alone, the configured archives would no longer be read.
-        goal.options.hosts.all_members |= !self.archives.is_empty()
-            && self.options.source.is_none()
-            && self.intent == Intent::Recover;
+
         let command = goal.same_command().input_flag("--host", input::HOSTS);
         command.purpose("recover the members on these hosts")
     }

@@ -99,9 +99,9 @@ pub struct RecoverOptions {
 /// The hosts of the members, and how to reach them.
 #[derive(Clone, Debug, Args)]
 pub struct HostOptions {
-    /// Recover every member: find the hosts that --host does not name, consider the configuration's
-    /// archives, and replace members whose data is lost. Without --host and --exclude-member, this
-    /// is the default if the other members could form a quorum
+    /// Recover every member: find the hosts that --host does not name, and replace members whose
+    /// data is lost. Without --host and --exclude-member, this is the default if the other members
+    /// could form a quorum
     #[arg(long, help_heading = "Hosts")]
     pub all_members: bool,
     /// ssh destination of a member's host, or `here` for this host. Repeat it for each host, or

@@ -1,7 +1,8 @@
 //! Incidents in a cluster that an earlier recovery has changed.
 
 use crate::harness::{done, failed, rekindle};
-use crate::recovery::all_members::{make_unreachable, recover};
+use crate::recovery::all_members::{advised, make_unreachable, recover};
+use crate::recovery::harness::pasted;
 use crate::recovery::scene::Scene;
 use crate::recovery::wrong_commands::served_by;
 use rekindle_testkit::etcd::Host;
@@ -28,12 +29,25 @@ fn a_finished_recovery_is_not_resumed_after_its_cluster_has_failed() {
     scene.save();
     done(restore(&scene, "r1"));
     done(recover(&scene, &["--resume=r1"]));
+    let image = |host: &Host| scene.path(&format!("{}.image", host.name));
+    for host in scene.hosts.iter() {
+        host.end();
+        done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(image(host)));
+    }
+    scene.hosts.iter().for_each(Host::begin);
+    scene.hosts.wait_until_they_serve();
     scene.fill(5, 7);
-    scene.hosts.iter().for_each(Host::end);
+    scene.save();
+    for host in scene.hosts.iter() {
+        host.lose();
+        done(Command::new("cp").arg("-a").arg(image(host)).arg(&host.data_dir));
+    }
 
     let refusal = failed(4, recover(&scene, &["--resume=r1"]));
     assert!(refusal.contains("start a new recovery"), "{refusal}");
-    done(recover(&scene, &["--all-members"]));
+    let again = advised(&refusal, "recover");
+    assert!(!again.contains("--all-members"), "{again}");
+    done(pasted(&format!("{again} --yes"), scene.path("").as_ref()));
     scene.has(7);
 }
 

@@ -651,6 +651,8 @@ impl Model {
         let is_rollback = goal.intent == Intent::Rollback;
         let earlier = self.earlier_truth.get(&goal.id).cloned().filter(|_| is_rollback);
         let is_lost = self.best_copy(|_| true) < self.truth.len();
+        // The stored choice of a recovery's source is no consent to its rollback.
+        let has_consent = if is_rollback { goal.accepts_loss() } else { goal.is_choice() };
         if let Some(earlier) = earlier.filter(|it| {
             (is_lost && goal.options.allow_healthy_cluster)
                 || (has_succeeded && it.starts_with(&self.truth))
@@ -660,7 +662,7 @@ impl Model {
                 if has_succeeded { earlier } else { earlier[..self.true_part(&earlier)].to_vec() };
             self.back_up();
             self.accept_destruction();
-        } else if is_lost && goal.is_choice() {
+        } else if is_lost && has_consent {
             self.accept_destruction();
         } else if is_lost {
             return self.fail(

@@ -8,6 +8,7 @@ use super::host::Machine;
 use super::model::{Model, Point};
 use crate::etcd_calls::{Change, ClusterView};
 use parking_lot::Mutex;
+use rekindle_archive::points::{Decision, DecisionSource};
 
 /// The machine without etcd, and the one with the unrelated cluster.
 pub(super) const BASTION: usize = 0;
@@ -94,10 +95,17 @@ impl Model {
         });
     }
 
-    /// Makes the latest restore point one of a cluster that was not rolled back, as `cluster` is now.
-    pub(super) fn give_up_backups(&mut self, cluster: u64) {
-        self.rolled_back.insert(cluster);
+    /// Makes the latest restore point one of a cluster that was not rolled back. If the hosts have lost the
+    /// restored data, the record of the rollback names only the history that continues.
+    pub(super) fn give_up_backups(&mut self, rollback: &Decision) {
         let Some(points) = &mut self.archive else { return };
+        let continued = match &rollback.source {
+            Some(DecisionSource::Member(old)) if old.revision > 0 => Some(old.cluster),
+            _ => None,
+        };
+        let latest = points.last().map(|it| it.cluster);
+        let superseded = latest.filter(|it| continued.is_some_and(|old| old != *it));
+        self.rolled_back.extend(rollback.cluster.map(|it| it.0).or(superseded));
         let latest = points.iter().rev().find(|it| !self.rolled_back.contains(&it.cluster));
         points.extend(latest.cloned());
     }
@@ -344,16 +352,21 @@ fn a_stale_list_in_a_running_member_does_not_overrule_the_cluster() {
     }
 }
 
+/// The archive and the data of a stopped member list the old addresses.
 #[test]
 fn running_members_at_new_addresses_need_no_exclusion() {
-    for model in clusters() {
+    for (model, stops) in clusters().zip([false, true].into_iter().cycle()) {
         let first = model.lock().machines.len();
         while !model.lock().renumber() {}
+        if stops {
+            model.lock().damage(first, 6, 0);
+        }
         let hosts = (first + 1..model.lock().machines.len()).map(|at| format!(",h{at}"));
-        let line = format!(
-            "recover --all-members --from=m{first} --host=here{}",
-            String::from_iter(hosts)
-        );
+        let line = format!("recover --all-members --host=here{}", String::from_iter(hosts));
+        let words = line.split(' ').map(str::to_owned).collect();
+        let refusal = Administrator::new(&model).run(&(first, words), None).unwrap_err();
+        assert!(refusal.message.contains("differ from those in the members' data"), "{refusal}");
+        let line = format!("{line} --from=m{first}");
         assert!(succeeds(&model, first, &line), "{}", model.lock().story.join("\n"));
     }
 }

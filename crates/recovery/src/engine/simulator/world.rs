@@ -472,7 +472,7 @@ impl World for SimulatedWorld<'_> {
             // With the history record, the latest point is the one that the cluster continues.
             Note::Decided(decision, ..) => {
                 if decision.event == HistoryEvent::Rollback {
-                    model.give_up_backups(decision.cluster.unwrap_or_default().0);
+                    model.give_up_backups(decision);
                 }
                 model.back_up();
             }

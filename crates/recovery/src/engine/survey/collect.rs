@@ -224,13 +224,9 @@ impl Survey {
         goal: &mut Goal,
     ) -> Result<(), Failure> {
         self.find_backup(world, goal)?;
-        let mut likely = self.likely_backup(world);
-        if !goal.all_members() && self.implies_all_members(world, goal, likely.as_ref()) {
-            goal.options.hosts.all_members = true;
-            if matches!(self.backup, Ok(None)) {
-                self.find_backup(world, goal)?;
-                likely = self.likely_backup(world);
-            }
+        let likely = self.likely_backup(world);
+        if !goal.all_members() {
+            goal.options.hosts.all_members = self.implies_all_members(world, goal, likely.as_ref());
         }
         let known_hosts = self.hosts.len();
         if goal.all_members() {
@@ -284,7 +280,7 @@ impl Survey {
         let has_nothing = self
             .reports()
             .all(|report| !report.is_running && report.data.as_ref().is_none_or(|it| !it.sound));
-        let is_alone = options.hosts.targets.is_empty() && !options.copy;
+
         let is_named = options.source.is_some() || options.store.storage_provider.is_some();
         let mut failures = Vec::new();
         self.backup = if is_named {
@@ -292,7 +288,7 @@ impl Survey {
             let opened = world.open_backup(&path, &options.point, &members);
             opened.inspect_err(|failure| failures.push(failure.clone())).map(Some)
         } else if goal.chosen_source().is_none_or(|it| it == "backup")
-            && (has_nothing || goal.all_members() || is_alone)
+            && (has_nothing || goal.all_members() || !options.copy)
         {
             open_configured_archives(world, goal, &members, &mut failures)
         } else {
@@ -364,9 +360,6 @@ fn open_configured_archives(
     members: &[MemberEvidence],
     failures: &mut Vec<Failure>,
 ) -> Result<Option<Backup>, Failure> {
-    if goal.archives.len() > 1 && !goal.all_members() {
-        return Ok(None);
-    }
     let mut newest = None::<Backup>;
     for archive in &goal.archives {
         match world.open_backup(Path::new(archive), &goal.options.point, members) {

@@ -61,10 +61,7 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     if !has_failed {
         return Ok(());
     }
-    // With the stored --host flags alone, the new recovery would not read the configured archives.
-    let mut new = goal.clone();
-    new.options.hosts.all_members |= !goal.archives.is_empty();
-    let again = new.same_hosts().purpose(Action::Recover.purpose());
+    let again = goal.same_hosts().purpose(Action::Recover.purpose());
     let failure = Failure::refused(format!(
         "cannot resume {}: that recovery has finished, and its cluster has failed again since",
         goal.id
