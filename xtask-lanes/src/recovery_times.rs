@@ -15,8 +15,9 @@ Usage: cargo xtask recovery-times
 
 Builds rekindle in release mode, starts real etcd clusters of 3 and 5 members on this machine, and
 writes 1 GB to one of them. Prints how long it takes to check the clusters, to replace a member
-(alternating with the manual etcdctl procedure), and to recover all three members from an archive
-(alternating with the manual etcdutl procedure).
+(alternating with the manual etcdctl procedure), to recover all three members from an archive
+(alternating with the manual etcdutl procedure), and how long clients cannot write while a healthy
+cluster returns to its backup (alternating with a restart of all members).
 Takes about fifteen minutes and 15 GB. Run it on an otherwise idle machine.",
     run,
 };

@@ -7,13 +7,14 @@
 
 use bytes::Bytes;
 use rekindle_client::{Client, Config, Op, Put, Txn};
+use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
-use rekindle_testkit::{Version, poll_again};
+
 use rustix::process::Signal;
 use std::fs::{self, File};
-use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Bytes per value. A transaction of `OPS` values writes one megabyte.
@@ -24,8 +25,14 @@ const MEGABYTES: usize = 1000;
 const RUNS: usize = 5;
 /// Number of replacements per method. etcd's copy time varies by a factor of two between runs.
 const REPLACED: usize = 9;
-/// Timeout for a restored member to listen for clients.
-const START_TIMEOUT: Duration = Duration::from_mins(2);
+/// Timeout for one recovery.
+const TIMEOUT: Duration = Duration::from_mins(5);
+/// A write that reaches a member without a leader may wait for seconds after the election.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+/// The names of the archive and of its private key.
+const ARCHIVE: &str = "archive";
+const IDENTITY: &str = "identity";
 
 fn main() {
     let mut args = std::env::args().skip(1);
@@ -37,15 +44,16 @@ fn main() {
         check(program);
     }
     let directory = tempfile::tempdir().unwrap();
-    let archive = directory.path().join("archive").display().to_string();
+    let archive = directory.path().join(ARCHIVE).display().to_string();
+    let identity = directory.path().join(IDENTITY).display().to_string();
     let hosts = Hosts::start(Version::LATEST, Members(3), true);
     fill(&hosts, megabytes);
-    run(program, &["archive", "init", &archive, "--unencrypted"]);
+    run(program, &["archive", "init", &archive, "--generate-keys", &identity]);
     run(program, &["save", &archive, "--endpoints", &hosts.endpoints()]);
     if is_complete {
         replace(program, &hosts);
     }
-    recover(program, &hosts, &archive, megabytes);
+    recover(program, &hosts, directory.path(), megabytes);
 }
 
 fn row(what: &str, took: Duration, beside: Option<(&str, Duration)>) {
@@ -83,10 +91,13 @@ fn check(program: &str) {
     hosts.iter().for_each(|host| host.signal(Signal::CONT));
 }
 
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
 fn fill(hosts: &Hosts, megabytes: usize) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     rekindle_testkit::install_crypto_provider();
-    runtime.block_on(async {
+    runtime().block_on(async {
         let client = Client::new(Config::new([hosts.endpoints()])).unwrap();
         let mut state = 1_u64;
         for number in 0..megabytes {
@@ -160,71 +171,163 @@ fn by_hand(hosts: &Hosts, host: &Host) -> Duration {
     began.elapsed()
 }
 
-/// Times `rekindle recover` and the manual etcdutl procedure in turn, each after the loss of all
-/// three disks. Both reach all hosts through the same stand-in for ssh.
-fn recover(program: &str, hosts: &Hosts, archive: &str, megabytes: usize) {
-    let directory = tempfile::tempdir().unwrap();
-    let snapshot = directory.path().join("snapshot.db");
-    run(program, &["save", snapshot.to_str().unwrap(), "--endpoints", &hosts.endpoints()]);
+/// Writes a configuration for each host. Returns a stand-in for ssh, whose target selects one of them, and
+/// the arguments of a recovery on all hosts.
+fn recover_command(program: &str, hosts: &Hosts, directory: &Path) -> (PathBuf, Vec<String>) {
     for host in hosts.iter() {
         let own = serde_json::json!({
             "name": host.name, "peerUrls": [host.peer_url], "dataDir": host.data_dir,
-            "start": host.start, "stop": host.stop,
+            "start": host.start, "stop": stop_command(host),
         });
-        let text = format!(
-            "clusters:\n- name: prod\n  endpoints: [{}]\n  member: {own}\n  archives: [{{place: {archive}}}]\n",
-            hosts.endpoints()
-        );
-        fs::write(directory.path().join(format!("{}.yaml", host.name)), text).unwrap();
+        let endpoints = hosts.endpoints();
+        let text =
+            format!("clusters:\n- name: prod\n  endpoints: [{endpoints}]\n  member: {own}\n");
+        fs::write(directory.join(format!("{}.yaml", host.name)), text).unwrap();
     }
-    // A stand-in for ssh, whose target selects a configuration file.
-    let remote = format!("{program} --config {}/$HOST.yaml", directory.path().display());
-    let ssh = directory.path().join("ssh");
+    let ssh = directory.join("ssh");
     fs::write(&ssh, "export HOST=$1\nexec /bin/sh -c \"$2\"\n").unwrap();
-    let words = [
+    let words = vec![
         "recover".to_owned(),
         "--yes".to_owned(),
         format!("--endpoints={}", hosts.endpoints()),
         format!("--ssh=/bin/sh {}", ssh.display()),
-        format!("--remote-command={remote}"),
-        "--host=m0".to_owned(),
-        "--host=m1".to_owned(),
-        "--host=m2".to_owned(),
-        archive.to_owned(),
+        format!("--remote-command={program} --config {}/$HOST.yaml", directory.display()),
+        format!("--identity={}", directory.join(IDENTITY).display()),
+        "--host=m0,m1,m2".to_owned(),
     ];
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let after_loss = |method: &dyn Fn() -> Duration| {
-        hosts.iter().for_each(Host::lose);
+    (ssh, words)
+}
+
+/// Like a service manager, this command waits for etcd to exit by itself.
+fn stop_command(host: &Host) -> String {
+    format!("PATIENCE=100000 {}", host.stop)
+}
+
+/// Times `rekindle recover` and the manual procedures in turn. All reach the hosts through the same
+/// stand-in for ssh.
+fn recover(program: &str, hosts: &Hosts, directory: &Path, megabytes: usize) {
+    let snapshot = directory.join("snapshot.db");
+    run(program, &["save", snapshot.to_str().unwrap(), "--endpoints", &hosts.endpoints()]);
+    let (ssh, words) = recover_command(program, hosts, directory);
+    let archive = format!("{}@latest", directory.join(ARCHIVE).display());
+    let recover = |more: &[&str]| {
+        let words = words.iter().map(String::as_str).chain([&*archive]).chain(more.iter().copied());
+        run(program, &Vec::from_iter(words))
+    };
+    let measure = |method: &dyn Fn()| {
         // No method pays for the unwritten pages of the previous one.
         rustix::fs::sync();
-        let took = method();
+        let pauses = pauses_during(hosts, method);
         hosts.wait_until_they_serve();
         let count = hosts.etcdctl(&["get", "--prefix", "/", "--count-only", "-w=fields"]);
         assert!(count.contains(&format!("\"Count\" : {}\n", megabytes * OPS)), "{count}");
-        took
+        hosts.iter().for_each(delete_old_data);
+        pauses
     };
-    let (mut ours, mut parallel, mut serial) = (Vec::new(), Vec::new(), Vec::new());
+    let after_loss = |method: &dyn Fn()| {
+        hosts.iter().for_each(Host::lose);
+        measure(method)[0]
+    };
+    let [mut ours, mut parallel, mut outage, mut stall, mut restart] = [(); 5].map(|()| Vec::new());
     for _ in 0..RUNS {
-        ours.push(after_loss(&|| run(program, &words)));
-        parallel.push(after_loss(&|| with_etcdutl(hosts, &ssh, &snapshot, hosts.iter().len())));
-        serial.push(after_loss(&|| with_etcdutl(hosts, &ssh, &snapshot, 1)));
+        ours.push(after_loss(&|| _ = recover(&[])));
+        parallel.push(after_loss(&|| with_etcdutl(hosts, &ssh, &snapshot)));
+        let pauses = measure(&|| _ = recover(&["--allow-healthy-cluster"]));
+        let longest = (0..pauses.len()).max_by_key(|at| pauses[*at]).unwrap();
+        outage.push(pauses[longest]);
+        stall.push(pauses[..longest].iter().copied().max().unwrap_or_default());
+        let leader = leader(hosts);
+        restart.push(measure(&|| restart_all(hosts, leader)).into_iter().max().unwrap());
     }
-    let (what, ours) = (format!("recover three lost members, {megabytes} MB"), median(ours));
-    row(&what, ours, Some(("etcdutl, all hosts at once", median(parallel))));
-    row(&what, ours, Some(("etcdutl, one host after another", median(serial))));
-    let target = directory.path().join("restored").display().to_string();
-    let times = (0..3).map(|number| {
-        run(program, &["restore", archive, "--yes", "--data-dir", &format!("{target}{number}")])
-    });
-    row("of which restoring one of them, alone on this machine", median(times.collect()), None);
+    let what = format!("three lost members, {megabytes} MB, until the first write");
+    row(&what, median(ours), Some(("etcdutl, all hosts at once", median(parallel))));
+    let what = format!("a healthy cluster of {megabytes} MB returns to its backup, without writes");
+    row(&what, median(outage), Some(("restart of all members", median(restart))));
+    row("the longest pause between two writes before that", median(stall), None);
 }
 
-/// Copies the snapshot to each host, restores it and starts etcd, on `at_once` hosts at a time.
-/// Returns the time until the first write is accepted, for which two members are enough.
-fn with_etcdutl(hosts: &Hosts, ssh: &Path, snapshot: &Path, at_once: usize) -> Duration {
+fn delete_old_data(host: &Host) {
+    for entry in host.data_dir.parent().unwrap().read_dir().unwrap().map(Result::unwrap) {
+        match entry.file_name().to_str().unwrap() {
+            "snapshot.db" => fs::remove_file(entry.path()).unwrap(),
+            name if name.contains(".fenced-") => fs::remove_dir_all(entry.path()).unwrap(),
+            _ => {}
+        }
+    }
+}
+
+/// Runs `method` while a client writes to every member. Returns the times between the accepted writes, from
+/// the start of `method` until the first write after its end.
+fn pauses_during(hosts: &Hosts, method: &dyn Fn()) -> Vec<Duration> {
+    let (began, has_ended) = (Instant::now(), &AtomicBool::new(false));
+    let write = |endpoint: String| async move {
+        let mut accepted = Vec::new();
+        loop {
+            let is_last = has_ended.load(Ordering::Relaxed);
+            // A new client does not back off.
+            let client = Client::new(Config::new([endpoint.clone()])).unwrap();
+            let put = client.txn(Txn::default().then(Op::Put(Put::new("accepted", "1"))));
+            if let Ok(Ok(_)) = tokio::time::timeout(WRITE_TIMEOUT, put).await {
+                accepted.push(Instant::now());
+                if is_last {
+                    return accepted;
+                }
+            }
+            assert!(began.elapsed() < TIMEOUT, "{endpoint} accepts no writes");
+            tokio::time::sleep(WRITE_INTERVAL).await;
+        }
+    };
+    let mut accepted = std::thread::scope(|threads| {
+        let start = |host: &Host| {
+            let writes = write(host.client_url.clone());
+            threads.spawn(|| runtime().block_on(writes))
+        };
+        let writers: Vec<_> = hosts.iter().map(start).collect();
+        method();
+        has_ended.store(true, Ordering::Relaxed);
+        Vec::from_iter(writers.into_iter().flat_map(|writer| writer.join().unwrap()))
+    });
+    accepted.push(began);
+    accepted.sort_unstable();
+    accepted.windows(2).map(|pair| pair[1] - pair[0]).collect()
+}
+
+/// Runs a shell command for each of `hosts` at the same time.
+fn on_all<'a>(hosts: impl Iterator<Item = &'a Host>, command: impl Fn(&Host) -> Command + Sync) {
+    std::thread::scope(|threads| {
+        for host in hosts {
+            threads.spawn(|| {
+                let output = command(host).output().unwrap();
+                assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            });
+        }
+    });
+}
+
+fn leader(hosts: &Hosts) -> &Host {
+    let statuses = hosts.etcdctl_json(&["endpoint", "status"]);
+    let is_leader =
+        |it: &&serde_json::Value| it["Status"]["leader"] == it["Status"]["header"]["member_id"];
+    let endpoint = &statuses.as_array().unwrap().iter().find(is_leader).unwrap()["Endpoint"];
+    hosts.iter().find(|host| *endpoint == host.client_url).unwrap()
+}
+
+/// Stops the followers and then the leader, which is the fastest order, and starts all members.
+fn restart_all(hosts: &Hosts, leader: &Host) {
+    let shell = |line: &str| {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", line]);
+        command
+    };
+    on_all(hosts.iter().filter(|host| host.name != leader.name), |host| shell(&stop_command(host)));
+    on_all([leader].into_iter(), |host| shell(&stop_command(host)));
+    on_all(hosts.iter(), |host| shell(&host.start));
+}
+
+/// Copies the snapshot to each host, restores it and starts etcd, on all hosts at once.
+fn with_etcdutl(hosts: &Hosts, ssh: &Path, snapshot: &Path) {
     let initial = hosts.iter().map(Host::initial).collect::<Vec<_>>().join(",");
-    let copy_on = |host: &Host| host.data_dir.with_file_name("snapshot.db");
-    let restore = |host: &Host| {
+    on_all(hosts.iter(), |host| {
         let script = format!(
             "cat >{copy} && {etcdutl} snapshot restore {copy} --name={} --data-dir={} \
              --initial-cluster={initial} --initial-advertise-peer-urls={} && {}",
@@ -232,29 +335,11 @@ fn with_etcdutl(hosts: &Hosts, ssh: &Path, snapshot: &Path, at_once: usize) -> D
             host.data_dir.display(),
             host.peer_url,
             host.start,
-            copy = copy_on(host).display(),
+            copy = host.data_dir.with_file_name("snapshot.db").display(),
             etcdutl = Version::LATEST.binary("etcdutl").display(),
         );
         let mut command = Command::new("/bin/sh");
         command.arg(ssh).args([&host.name, &script]).stdin(File::open(snapshot).unwrap());
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    };
-    let began = Instant::now();
-    for group in hosts.iter().as_slice().chunks(at_once) {
-        std::thread::scope(|threads| {
-            for host in group {
-                threads.spawn(|| restore(host));
-            }
-        });
-    }
-    // A request waits at a listening member until it is ready, whereas etcdctl would back off.
-    let deadline = Instant::now() + START_TIMEOUT;
-    while TcpStream::connect(hosts.host(0).client_url.trim_start_matches("http://")).is_err() {
-        assert!(poll_again(deadline), "etcd did not start");
-    }
-    hosts.put("accepted", "1");
-    let took = began.elapsed();
-    hosts.iter().for_each(|host| fs::remove_file(copy_on(host)).unwrap());
-    took
+        command
+    });
 }

@@ -5,6 +5,7 @@
 //! <data-dir>.fenced-<id>     the previous data; never deleted
 //! <data-dir>.staged-<id>     the new data, while it is being built
 //! <data-dir>.undone-<id>     the new data, after a rollback
+//! <data-dir>.recovery-<id>.json   what a resume or a rollback must know
 //! ```
 //!
 //! Renaming a directory does not stop a running etcd from writing to it, so the directory's locks
@@ -94,6 +95,12 @@ impl<'a> Fence<'a> {
             "" => self.beside(&self.place.swapped, "staged"),
             _ => self.place.data_dir.join(format!("staged-{}", self.id)),
         }
+    }
+
+    /// The path of the file in which the caller records what its operation has done.
+    #[must_use]
+    pub fn record(&self) -> PathBuf {
+        self.beside(&self.place.swapped, "recovery").with_added_extension("json")
     }
 
     /// The path at which to build the new WAL directory, if the member has a separate one.
@@ -355,9 +362,9 @@ impl<'a> Fence<'a> {
         remove_tree_if_exists(disk, &fenced)
     }
 
-    /// Removes the staged directories. The data directory goes last, because its existence shows
-    /// that something was staged.
-    fn remove_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
+    /// Removes the staged directories, whatever the state of the fence. The data directory goes last,
+    /// because its existence shows that something was staged.
+    pub fn remove_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
         if let Some(log) = self.staged_wal_dir() {
             unblock(disk, &log)?;
             remove_tree_if_exists(disk, &log)?;

@@ -10,6 +10,7 @@
 //! directory is installed only when it is complete and durable. etcd cannot start while old and new
 //! files are mixed.
 
+mod assemble;
 mod digest;
 mod disk;
 mod error;
@@ -25,6 +26,7 @@ mod snapshot;
 mod source;
 mod swap;
 
+pub use assemble::assemble;
 pub use digest::SnapshotDigest;
 pub use disk::{Disk, Identity, Lock, NewFile, Stat};
 pub use error::Error;
@@ -32,8 +34,8 @@ pub use fence::{Fence, Fenced, fence_at};
 pub use paths::{Place, WalPlace};
 pub use real::{RealDisk, free_space};
 pub use restore::{
-    Ended, Job, Progress, Restored, Target, Undo, check_resume, check_target, plan_roll_back,
-    restore, resume, roll_back,
+    Ended, Job, Progress, ProgressWriter, Restored, Target, Undo, check_resume, check_target,
+    plan_roll_back, restore, resume, roll_back,
 };
 pub use snapshot::{Database, NewSnapshot, file_digest, is_in_use};
 pub use source::FileSource;

@@ -166,7 +166,8 @@ impl Place {
             return Ok(current);
         }
         let name = file_name(&self.data_dir).to_string_lossy().into_owned();
-        let stems = ["fenced", "staged", "undone"].map(|word| format!("{name}.{word}-{id}"));
+        let stems =
+            ["fenced", "staged", "undone", "recovery"].map(|word| format!("{name}.{word}-{id}"));
         let is_of_fence = |sibling: &String| {
             let mut rests = stems.iter().filter_map(|stem| sibling.strip_prefix(stem));
             rests.any(|rest| rest.is_empty() || rest.starts_with('.'))

@@ -4,7 +4,7 @@
 //! Existing data is not touched until the new directories are complete and durable, and the caller
 //! has verified the source. Existing data is never deleted.
 
-use crate::disk::{Disk, Lock, NewFile};
+use crate::disk::{Disk, Lock};
 use crate::error::{At, Error};
 use crate::journal::{Journal, Made, State};
 use crate::owner::{Owner, Owners};
@@ -399,12 +399,12 @@ fn write_databases<S: ReadAt>(
     for (owners, path) in owners.iter().zip(&paths) {
         owners.data.give(disk, path)?;
     }
-    let rebuilt = rebuild(source, job.plan, job.layout, ProgressWriter { files, progress });
+    let rebuilt = rebuild(source, job.plan, job.layout, ProgressWriter { out: files, progress });
     if progress.stop.load(Ordering::Relaxed) {
         return Err(Error::Interrupted);
     }
     let rebuilt = rebuilt?;
-    let mut files = rebuilt.file.out.files;
+    let mut files = rebuilt.file.out.out;
     // The file is not a database without its meta pages, so they are written after the rest is
     // durable.
     files.sync().at("syncing", first)?;
@@ -420,23 +420,26 @@ fn write_databases<S: ReadAt>(
 }
 
 /// A writer that counts the written bytes, and fails when the operation is cancelled.
-pub(crate) struct ProgressWriter<'f, 'p> {
-    pub files: Box<dyn NewFile + 'f>,
+#[derive(Debug)]
+pub struct ProgressWriter<'p, W> {
+    /// The destination.
+    pub out: W,
+    /// The counter and the cancellation flag.
     pub progress: &'p Progress,
 }
 
-impl Write for ProgressWriter<'_, '_> {
+impl<W: Write> Write for ProgressWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.progress.stop.load(Ordering::Relaxed) {
             return Err(io::Error::other("interrupted"));
         }
-        let written = self.files.write(bytes)?;
+        let written = self.out.write(bytes)?;
         self.progress.written.fetch_add(written as u64, Ordering::Relaxed);
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.files.flush()
+        self.out.flush()
     }
 }
 
@@ -703,7 +706,7 @@ fn found(disk: &dyn Disk, path: &Path) -> Result<Option<crate::Identity>, Error>
 }
 
 /// Syncs the directories of a tree, the deepest first.
-fn sync_tree(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+pub(crate) fn sync_tree(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     for name in disk.list(path).at("listing", path)? {
         let below = path.join(name);
         if disk.stat(&below).at("inspecting", &below)?.is_some_and(|found| found.is_directory) {

@@ -185,15 +185,14 @@ impl<'a> NewSnapshot<'a> {
         progress: &Progress,
         write: impl FnOnce(&mut dyn Write) -> Result<(Vec<u8>, T), E>,
     ) -> Result<Result<T, E>, Error> {
-        let Some(files) = self.file.take() else { return Err(Error::Interrupted) };
-        let mut out = ProgressWriter { files, progress };
-        let written = write(&mut out);
+        let Some(mut files) = self.file.take() else { return Err(Error::Interrupted) };
+        let written = write(&mut ProgressWriter { out: &mut files, progress });
         if progress.stop.load(Ordering::Relaxed) {
             return Err(Error::Interrupted);
         }
         if let Ok((metas, _)) = &written {
-            out.files.write_at(metas, 0).at("writing", &self.part)?;
-            self.file = Some(out.files);
+            files.write_at(metas, 0).at("writing", &self.part)?;
+            self.file = Some(files);
         }
         Ok(written.map(|(_, result)| result))
     }

@@ -123,6 +123,8 @@ mod tests {
         }
         // These are sent only to hosts that report support for them.
         assert_round_trip("deliver");
+        assert_round_trip("fence --id r --chosen f --prepared");
+        assert_round_trip("stage --id r --from f --initial-cluster c --built --beside-etcd -- -");
         assert_round_trip(&format!("{stage} - --compact --compact-revision=5"));
         // These flags are sent only if the user gave them.
         assert_round_trip("read -- s3://b/p --old-versions --versions-before 2026-11-20T10:00:00Z");

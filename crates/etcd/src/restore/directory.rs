@@ -108,21 +108,12 @@ fn first_segment(plan: &Plan, member: &Member, mark: &SnapshotMark) -> Vec<u8> {
 mod tests {
     use super::*;
     use crate::membership::InitialCluster;
-    use crate::revision::Revision;
+
     use crate::wal::{Chain, SegmentReader};
 
     fn a_plan() -> Plan {
         let text = "n1=http://127.0.0.1:32380,n2=http://127.0.0.1:32480";
-        Plan {
-            cluster: InitialCluster::parse(text).unwrap().with_token("tok").unwrap(),
-            revision: Revision::FIRST,
-            bump: None,
-            not_above: None,
-            alarms: Vec::new(),
-            kubernetes_unexpected: false,
-            downgrade_dropped: None,
-            leases: crate::restore::LeaseFate::Restore,
-        }
+        Plan::unchanged(InitialCluster::parse(text).unwrap().with_token("tok").unwrap())
     }
 
     fn bytes(file: &PlannedFile) -> &[u8] {

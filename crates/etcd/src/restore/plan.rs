@@ -175,6 +175,21 @@ pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpToo
 }
 
 impl Plan {
+    /// The plan for the other files of `cluster`, whose database needs no change.
+    #[must_use]
+    pub fn unchanged(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            revision: Revision::FIRST,
+            bump: None,
+            not_above: None,
+            alarms: Vec::new(),
+            kubernetes_unexpected: false,
+            downgrade_dropped: None,
+            leases: LeaseFate::Restore,
+        }
+    }
+
     /// The revision after the restore.
     #[must_use]
     pub fn final_revision(&self) -> Revision {

@@ -35,10 +35,18 @@ impl EtcdProcess {
     /// Whether the process uses a different data directory. Directories are compared by inode,
     /// because a container may use another path. Returns false if this cannot be determined.
     pub fn has_other_data_than(&self, data_dir: &Path) -> bool {
-        let Some(own) = self.flags.get("data-dir") else { return false };
+        self.compare_data_dir(data_dir) == Some(false)
+    }
+
+    /// Whether the process certainly uses this data directory.
+    pub fn has_data_dir(&self, data_dir: &Path) -> bool {
+        self.compare_data_dir(data_dir) == Some(true)
+    }
+
+    fn compare_data_dir(&self, data_dir: &Path) -> Option<bool> {
         let host = Host::local();
-        let own = host.file_id(through_proc(self.pid, Path::new(own)));
-        own.is_some() && own != host.file_id(data_dir)
+        let own = host.file_id(through_proc(self.pid, Path::new(self.flags.get("data-dir")?)))?;
+        Some(Some(own) == host.file_id(data_dir))
     }
 }
 

@@ -11,10 +11,19 @@ pub const RESTART_ADVICE: &str = "restart kube-apiserver, kube-controller-manage
      kube-proxy, network plugins and other controllers, so that none keeps cached objects from \
      before the restore";
 
+/// Like [`RESTART_ADVICE`], if the control-plane components have been restarted.
+pub const RESTART_NODES_ADVICE: &str = "restart the kubelet on every node (systemctl restart kubelet), then \
+     kube-proxy, network plugins and other controllers, so that none keeps cached objects from \
+     before the restore";
+
 /// Number of records that are sampled from an archive. An API server writes its bootstrap objects first.
 const SAMPLED_RECORDS: usize = 1000;
 
-pub(crate) fn is_kubernetes(source: &Source, backend: &Backend<&Source>) -> Result<bool, Failure> {
+/// Whether `source`, whose database is `backend`, holds Kubernetes objects.
+///
+/// # Errors
+/// The database is corrupt.
+pub fn is_kubernetes(source: &Source, backend: &Backend<&Source>) -> Result<bool, Failure> {
     match &source.kind {
         // Earlier releases marked a base backup only by its keys, and so missed another `--etcd-prefix`.
         SourceKind::Base(base) => Ok(base.base.is_kubernetes || has_kubernetes_records(source)),

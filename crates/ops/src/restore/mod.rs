@@ -30,8 +30,8 @@ use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::time::{self, format_time, now};
 pub use copy::Original;
 pub use history::{CompactedSource, KeepHistory};
-pub use kubernetes::RESTART_ADVICE;
-pub(crate) use kubernetes::is_kubernetes;
+pub use kubernetes::{RESTART_ADVICE, RESTART_NODES_ADVICE, is_kubernetes};
+pub use note::leave as leave_note;
 pub use options::{RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions};
 use prepared::PreparedRestore;
 pub use prepared::{max_database_size, page_layout};
@@ -48,7 +48,7 @@ pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
 use target::{RestoreSettings, TargetDirectories};
 pub use target::{is_same_path, parse_bump, real_path, resolve_directories};
-pub use transfer::{check_transfer, write_for_transfer};
+pub use transfer::{BuiltDatabase, build_for_transfer, check_transfer, write_for_transfer};
 
 /// Maximum number of attempts if the restore point is pruned or replaced during the restore.
 const MAX_ATTEMPTS: usize = 3;
@@ -204,7 +204,7 @@ fn restore_from(
     }
     let places = prepared.targets.iter().map(|target| &target.place);
     let written: Vec<_> = places.flat_map(local::written_directories).collect();
-    let restored = prepared.execute(context, source, &now)?;
+    let restored = prepared.execute(context, &now)?;
     note::leave(
         context,
         options.spool.directory(),
@@ -284,7 +284,7 @@ pub(crate) fn restore_for_drill(
     let prepared = PreparedRestore::new(context, &options, source, &settings)?;
     match prepared.refusal {
         Some(refusal) => Err(refusal),
-        None => Ok(prepared.execute(context, source, &time::filename_timestamp())?.size),
+        None => Ok(prepared.execute(context, &time::filename_timestamp())?.size),
     }
 }
 

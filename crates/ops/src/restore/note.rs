@@ -33,7 +33,7 @@ pub(super) fn of(
 
 /// Leaves a note about a restore where this host's next backup finds it. `spool` is the command's
 /// own.
-pub(super) fn leave(context: &Context, spool: Option<&Path>, note: &RestoreNote) {
+pub fn leave(context: &Context, spool: Option<&Path>, note: &RestoreNote) {
     // The restore of a snapshot may have nothing to do with an archive, and then needs no spool.
     let needs_spool = note.source.is_some() || note.copy_of.is_some();
     let mut spools = host_spools(context, spool.filter(|_| needs_spool)).into_iter();

@@ -17,7 +17,7 @@ use rekindle_datadir::{
     Disk, Job, Place, Progress, RealDisk, Restored, SnapshotDigest, Target, check_target, restore,
 };
 use rekindle_etcd::digest::Sha256Digest;
-use rekindle_etcd::restore::{Plan, Request, SourceFacts, default_token, plan};
+use rekindle_etcd::restore::{Plan, Request, Source as Content, SourceFacts, default_token, plan};
 use rekindle_etcd::{Backend, Facts, wal};
 use rekindle_protocol::exit::Code;
 use std::cell::RefCell;
@@ -36,6 +36,8 @@ const SPACE_MARGIN: u64 = 16 << 20;
 pub(super) struct PreparedRestore<'a> {
     pub facts: Facts,
     pub plan: Plan,
+    /// The token from which the plan's IDs are derived.
+    pub token: String,
     pub history: CompactedSource<'a>,
     pub quota: Quota,
     pub targets: Vec<Target>,
@@ -48,7 +50,8 @@ pub(super) struct PreparedRestore<'a> {
 }
 
 impl<'a> PreparedRestore<'a> {
-    pub(super) fn new(
+    /// Plans only the database.
+    pub(super) fn without_targets(
         context: &Context,
         options: &RestoreOptions,
         source: &'a Source,
@@ -66,13 +69,36 @@ impl<'a> PreparedRestore<'a> {
         let facts = backend.facts().map_err(at)?;
         let quota = Quota::for_source(settings.quota, source, &facts);
         let is_kubernetes = is_kubernetes(source, &backend)?;
-        let plan = build_plan(source, &backend, &facts, settings, is_kubernetes)?;
+        let (plan, token) = build_plan(source, &backend, &facts, settings, is_kubernetes)?;
         let compact_revision = match plan.bump {
             Some(bump) => Some(bump.to),
             None => settings.keep_history.compact_revision(source, &facts)?,
         };
         let history = CompactedSource::new(context, source, compact_revision);
-        let mut targets = resolve_targets(&plan, &settings.directories)?;
+        let (targets, replaced, refusal) = Default::default();
+        Ok(Self {
+            facts,
+            plan,
+            token,
+            history,
+            quota,
+            targets,
+            replaced,
+            checks_digest,
+            is_kubernetes,
+            refusal,
+        })
+    }
+
+    pub(super) fn new(
+        context: &Context,
+        options: &RestoreOptions,
+        source: &'a Source,
+        settings: &RestoreSettings,
+    ) -> Result<Self, Failure> {
+        let database = Self::without_targets(context, options, source, settings)?;
+        let (Self { plan, history, quota, .. }, backend) = (&database, source.backend()?);
+        let mut targets = resolve_targets(plan, &settings.directories)?;
         for Target { place, .. } in &mut targets {
             // `check_target` refuses any other directory that is not empty as a mistyped path.
             if settings.has_local_etcd || place.may_be_data_dir(&RealDisk)? {
@@ -90,27 +116,17 @@ impl<'a> PreparedRestore<'a> {
                 }
                 checked => checked?,
             }
-            ensure_never_joined(&plan, target)?;
+            ensure_never_joined(plan, target)?;
         }
-        match quota.check_estimate(&history) {
+        match quota.check_estimate(history) {
             Err(too_large) if too_large.code == Code::Refused => refusal = Some(too_large),
             Err(failure) => return Err(failure),
             Ok(()) if options.checks.skip_space_check => {}
-            Ok(()) => check_space(&backend, &history, &targets)?,
+            Ok(()) => check_space(&backend, history, &targets)?,
         }
         let replaced = targets.iter().map(|target| has_contents(&target.place));
         let replaced = replaced.collect::<Result<_, _>>()?;
-        Ok(Self {
-            facts,
-            plan,
-            history,
-            quota,
-            targets,
-            replaced,
-            checks_digest,
-            is_kubernetes,
-            refusal,
-        })
+        Ok(Self { targets, replaced, refusal, ..database })
     }
 
     /// Refuses a copy whose members have a peer URL or the data of its original.
@@ -126,18 +142,29 @@ impl<'a> PreparedRestore<'a> {
         Ok(())
     }
 
-    /// Builds the data directories while another thread verifies the SHA-256. Nothing is moved into
-    /// place until both succeed.
-    pub(super) fn execute(
+    /// Builds the data directories. Nothing is moved into place until the source is verified.
+    pub(super) fn execute(&self, context: &Context, now: &str) -> Result<Restored, Failure> {
+        self.write(context, |content, layout, progress, verify| {
+            let job = Job { plan: &self.plan, layout, targets: &self.targets, time: now };
+            restore(&RealDisk, content, &job, progress, verify)
+        })
+    }
+
+    /// Calls `write` while another thread verifies the SHA-256. `write` reports its progress, and calls
+    /// its last argument to check the source and the size before the result is used.
+    pub(super) fn write<T>(
         &self,
         context: &Context,
-        source: &Source,
-        now: &str,
-    ) -> Result<Restored, Failure> {
+        write: impl FnOnce(
+            Content<'_, &Source>,
+            Layout,
+            &Progress,
+            &dyn Fn() -> Result<(), Failure>,
+        ) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let source = self.history.source;
         let backend = source.backend()?;
-        let db = backend.db();
-        let layout = page_layout(db.page_size())?;
-        let job = Job { plan: &self.plan, layout, targets: &self.targets, time: now };
+        let layout = page_layout(backend.db().page_size())?;
         let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
         std::thread::scope(|threads| {
             let digest = DigestCheck::start(threads, self.checks_digest, source, &progress.stop);
@@ -146,7 +173,7 @@ impl<'a> PreparedRestore<'a> {
                 || digest.verdict().and_then(|()| self.quota.check(written(), &self.history));
             let work = || {
                 self.history.write(&backend, &progress.stop, |content| {
-                    restore(&RealDisk, content, &job, &progress, verify)
+                    write(content, layout, &progress, &verify)
                 })
             };
             let result = context.with_progress("restoring", None, written, work);
@@ -242,7 +269,7 @@ fn build_plan(
     facts: &Facts,
     settings: &RestoreSettings,
     kubernetes: bool,
-) -> Result<Plan, Failure> {
+) -> Result<(Plan, String), Failure> {
     let own = SourceFacts { facts, kubernetes, highest: facts.revision() };
     // The highest known revision matters only if the revision is bumped.
     let highest = match settings.bump.amount(&own) {
@@ -269,7 +296,7 @@ fn build_plan(
     let request = Request { cluster, bump: settings.bump, leases: settings.leases };
     let plan = plan(&source_facts, &request).map_err(|error| Failure::usage(error.to_string()))?;
     highest_revision::ensure_consistent_bump(&plan, highest, settings)?;
-    Ok(plan)
+    Ok((plan, token))
 }
 
 /// An upper bound of the restored database's size in bytes, computed without reading the records.

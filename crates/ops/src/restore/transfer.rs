@@ -1,16 +1,63 @@
-//! Writes an archive's restore point as a snapshot, which other hosts restore without the archive.
+//! Provides a source for other hosts, which need neither its storage nor its keys: as the database of the
+//! restored cluster, or as a snapshot that each of them restores.
 
+use super::prepared::PreparedRestore;
 use super::target::RestoreSettings;
-use super::{RestoreOptions, max_database_size, open_source, page_layout, planned_history};
+use super::{
+    Original, RestoreOptions, max_database_size, note, open_source, page_layout, planned_history,
+};
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::restore::CompactedSource;
-use rekindle_datadir::{NewSnapshot, Progress, file_digest};
+use rekindle_archive::RestoreNote;
+use rekindle_datadir::{Error, NewSnapshot, Progress, ProgressWriter, file_digest};
+use rekindle_etcd::restore::rebuild;
+use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Name of the snapshot in the staging directory.
 const FILE_NAME: &str = "recover.db";
+
+/// What completes the pages that [`build_for_transfer`] has written.
+#[derive(Debug)]
+pub struct BuiltDatabase {
+    /// The meta pages, which belong at the start of the file.
+    pub metas: Vec<u8>,
+    /// The token from which the IDs of the cluster and its members are derived.
+    pub token: String,
+    /// What the first backup of the cluster records about its origin.
+    pub note: RestoreNote,
+}
+
+/// Writes the pages of the database that every member of `--initial-cluster` starts with to `out`.
+///
+/// # Errors
+/// The source is unusable or corrupt, the database exceeds the quota, or `out` fails. The pages that
+/// were written must then be discarded.
+pub fn build_for_transfer(
+    context: &Context,
+    options: &RestoreOptions,
+    out: impl Write,
+) -> Result<BuiltDatabase, Failure> {
+    let source = open_source(context, options)?;
+    let settings = RestoreSettings::new(context, options, None)?;
+    let prepared = PreparedRestore::without_targets(context, options, &source, &settings)?;
+    let original = options.copy.then(|| Original::of(&source)).transpose()?;
+    original.iter().try_for_each(|original| prepared.ensure_apart_from(original))?;
+    prepared.quota.check_estimate(&prepared.history)?;
+    let metas = prepared.write(context, |content, layout, progress, verify| {
+        let rebuilt = rebuild(content, &prepared.plan, layout, ProgressWriter { out, progress });
+        if progress.stop.load(Ordering::Relaxed) {
+            return Err(Error::Interrupted.into());
+        }
+        let metas = rebuilt.map_err(Error::from)?.file.metas;
+        verify().map(|()| metas)
+    });
+    let metas = metas.map_err(|failure| source.suggest_intact_point(context, failure))?;
+    let note = note::of(&source, &prepared, original.as_ref());
+    Ok(BuiltDatabase { metas, token: prepared.token.clone(), note })
+}
 
 /// Checks everything that [`write_for_transfer`] needs, and writes nothing.
 ///

@@ -26,6 +26,10 @@ pub(crate) struct Backup {
     /// Whether the user selected this exact source, so that it takes precedence over the hosts'
     /// data.
     pub is_explicit: bool,
+    /// An upper bound of the restored database's size in bytes, or 0 if that is unknown.
+    pub size_max: u64,
+    /// Whether the data is that of Kubernetes, if that is known.
+    pub is_kubernetes: Option<bool>,
     /// Whether the backup was made from a member's corrupt data.
     pub is_salvaged: bool,
     /// Time of the restore point. Only an archive has one.

@@ -101,6 +101,15 @@ pub(crate) trait World: Sync {
         host: &Host,
         change: HostChange<'_>,
     ) -> Result<Vec<u8>, Failure>;
+    /// Builds the database of `restore` on this host, as the input of `step` on all of `hosts`. Returns
+    /// their standard outputs.
+    fn build_on(
+        &self,
+        permit: &Permit,
+        hosts: &[&Host],
+        step: &HostStep,
+        restore: &RestoreOptions,
+    ) -> Result<Vec<Vec<u8>>, Failure>;
     /// Whether a server accepts connections at one of these peer URLs.
     fn is_listening(&self, peer_urls: &[String]) -> bool;
     /// The peers that this host's data names, even if it is too damaged for a report.
@@ -132,8 +141,9 @@ pub(crate) trait World: Sync {
     ) -> Result<Backup, Failure>;
     /// The revision that `cluster` has at least, according to the configured archives that answer.
     fn archived_revision(&self, cluster: &ClusterView, members: &[MemberEvidence]) -> Option<i64>;
-    /// Checks that this host can read a restore point, and that it fits the quota.
-    fn check_archive(&self, restore: &RestoreOptions) -> Result<(), Failure>;
+    /// Checks that this host can read a restore point, and that it fits the quota. If it `is_exported`, it
+    /// must also fit the spool.
+    fn check_archive(&self, restore: &RestoreOptions, is_exported: bool) -> Result<(), Failure>;
     /// Returns a backup with the label `name`, whose file exists until it is dropped.
     fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure>;
     /// Whether automatic recovery has registered a successor of this cluster.

@@ -44,6 +44,7 @@ pub(crate) struct MemberView {
     /// The endpoint at which the member answered best.
     pub endpoint: Option<String>,
     pub is_voter: bool,
+    pub is_leader: bool,
     pub state: MemberState,
     pub revision: Option<i64>,
     /// Whether a CORRUPT alarm names the member, and fewer than half of the voters in all.
@@ -171,6 +172,7 @@ impl MemberView {
             client_urls: member.client_urls.clone(),
             endpoint: member.best_probe().map(|probe| probe.endpoint.clone()),
             is_voter: member.is_voter,
+            is_leader: status.is_some_and(|status| !is_foreign && status.leader == id),
             state,
             revision: status.filter(|_| !is_foreign).map(|status| status.header.revision),
             is_named_corrupt: corrupt.contains(&id),

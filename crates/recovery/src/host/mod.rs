@@ -276,6 +276,12 @@ impl ServiceManager {
         }
     }
 
+    /// Whether Kubernetes's control-plane components are stopped and started together with etcd.
+    #[must_use]
+    pub(crate) fn restarts_control_plane(&self) -> bool {
+        matches!(self, Self::StaticPod { manifest } if static_pod::has_dependents(manifest))
+    }
+
     /// Descriptions of the stop action and the start action, for plans.
     #[must_use]
     pub(crate) fn describe_actions(&self) -> (String, String) {

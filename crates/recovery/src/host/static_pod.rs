@@ -4,6 +4,7 @@ use super::{HostError, START_STOP_TIMEOUT, StartSettings, io_error, patch};
 use rekindle_config::static_pod::{HELD_DIR, current_manifest_path, diff_lines, held_path};
 use rekindle_ops::local_etcd::hold::original_path;
 use rekindle_os::fs::remove_if_exists;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -13,6 +14,10 @@ use std::time::{Duration, Instant};
 /// Manifests of the control-plane components that depend on etcd and are stopped with it.
 const DEPENDENT_MANIFESTS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
+
+/// How long kube-apiserver may finish its requests. It would wait for its watches until the kubelet kills it
+/// after 30 s. It keeps no state outside etcd, which is stopping too.
+const APISERVER_GRACE: Duration = Duration::from_millis(500);
 
 /// Polling interval while waiting for processes to start or exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -70,8 +75,14 @@ pub(crate) fn kubelet_state() -> KubeletState {
     }
 }
 
-/// Moves the manifests away and waits for their processes to exit. kube-apiserver uses its whole
-/// grace period.
+/// Whether all components that depend on etcd are static pods beside it.
+pub(super) fn has_dependents(manifest: &Path) -> bool {
+    DEPENDENT_MANIFESTS
+        .iter()
+        .all(|name| current_manifest_path(&manifest.with_file_name(name)).exists())
+}
+
+/// Moves the manifests away and waits for their processes to exit.
 pub(super) fn stop(manifest: &Path) -> Result<(), HostError> {
     let directory = held_path(manifest).parent().unwrap_or(Path::new("/")).to_owned();
     std::fs::create_dir_all(&directory).map_err(io_error("creating", &directory))?;
@@ -92,6 +103,8 @@ pub(super) fn stop(manifest: &Path) -> Result<(), HostError> {
 pub(super) fn start(manifest: &Path, settings: &StartSettings) -> Result<(), HostError> {
     let held = held_path(manifest);
     if held.exists() {
+        // The kubelet may have restarted a component before it noticed the move. Its cache would be stale.
+        wait_for(&held_manifests(manifest), false, START_STOP_TIMEOUT)?;
         let before = std::fs::read_to_string(&held).map_err(io_error("reading", &held))?;
         let after = patch(&before, settings).map_err(|why| {
             HostError::UnexpectedState(format!("cannot edit manifest {}: {why}", held.display()))
@@ -186,15 +199,25 @@ fn command_lines(manifest: &Path) -> Vec<Vec<String>> {
 }
 
 /// Waits until the manifests' processes are running, or have exited. It checks processes because a
-/// container runtime stops listing a container before it exits.
+/// container runtime stops listing a container before it exits. kube-apiserver is killed if it does not exit.
 fn wait_for(manifests: &[PathBuf], should_run: bool, timeout: Duration) -> Result<(), HostError> {
-    let until = Instant::now() + timeout;
-    for manifest in manifests {
+    let (began, until) = (Instant::now(), Instant::now() + timeout);
+    let is_apiserver = |manifest: &PathBuf| manifest.ends_with(DEPENDENT_MANIFESTS[0]);
+    // etcd waits for kube-apiserver's watches, so that comes first.
+    let (first, others): (Vec<_>, Vec<_>) = manifests.iter().partition(|it| is_apiserver(it));
+    for manifest in first.into_iter().chain(others) {
         for line in command_lines(manifest) {
             loop {
                 let found = find_pid(&line);
                 if found.is_some() == should_run {
                     break;
+                }
+                if let Some(pid) =
+                    found.filter(|_| is_apiserver(manifest) && began.elapsed() >= APISERVER_GRACE)
+                {
+                    // Without the permission, the kubelet ends it.
+                    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+                    let _ = pid.map(|pid| kill_process(pid, Signal::KILL));
                 }
                 if Instant::now() >= until {
                     let is = found.map_or("is not running".to_owned(), |pid| {
@@ -318,7 +341,34 @@ mod tests {
         assert_eq!(left, 1, "the kubelet would run any leftover file");
     }
 
-    /// kube-apiserver keeps serving during its grace period.
+    #[test]
+    fn only_kube_apiserver_is_killed() {
+        use std::os::unix::process::ExitStatusExt;
+        let directory = tempfile::tempdir().unwrap();
+        let run = |name: &str| {
+            let manifest = directory.path().join(name);
+            let path = manifest.display().to_string();
+            std::fs::write(
+                &manifest,
+                format!("spec: {{containers: [{{command: [cat, '-', {path}]}}]}}"),
+            )
+            .unwrap();
+            let mut cat = std::process::Command::new("cat");
+            (
+                cat.args(["-", &path]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap(),
+                manifest,
+            )
+        };
+        let ((mut etcd, first), (mut apiserver, second)) =
+            (run("etcd.yaml"), run("kube-apiserver.yaml"));
+        let manifests = [first, second];
+        wait_for(&manifests, true, Duration::from_secs(60)).unwrap();
+        wait_for(&manifests, false, 4 * APISERVER_GRACE).unwrap_err();
+        assert_eq!(apiserver.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
+        assert!(etcd.wait().unwrap().success());
+    }
+
+    /// A process keeps running during its grace period.
     #[test]
     fn waits_for_running_processes() {
         let directory = tempfile::tempdir().unwrap();

@@ -18,6 +18,9 @@ const MAGIC: &[u8] = b"\0rekindle frames 1\n";
 /// Maximum number of bytes that may precede [`MAGIC`].
 const GREETING_BYTES_MAX: u64 = 1 << 20;
 
+/// Maximum number of bytes that a reader holds at a time.
+const PART_BYTES: usize = 256 << 10;
+
 /// Writes each buffer as one frame.
 pub(super) struct FrameWriter<W>(W);
 
@@ -27,10 +30,10 @@ impl<W: Write> FrameWriter<W> {
         Ok(Self(output))
     }
 
-    /// Marks the data as complete.
-    pub(super) fn finish(mut self) -> io::Result<()> {
+    /// Marks the data as complete, and returns the output.
+    pub(super) fn finish(mut self) -> io::Result<W> {
         self.0.write_all(&0_u32.to_be_bytes())?;
-        self.0.flush()
+        self.0.flush().map(|()| self.0)
     }
 }
 
@@ -51,23 +54,42 @@ impl<W: Write> Write for FrameWriter<W> {
 
 /// Copies the framed data, and discards the text around it.
 pub(crate) fn copy_frames(mut input: impl BufRead, output: &mut impl Write) -> io::Result<()> {
+    read_frames(&mut input, |error| error, |part| output.write_all(part))?;
+    io::copy(&mut input, &mut io::sink()).map(drop)
+}
+
+/// Passes the next framed data to `take`, in parts. `cut` converts an error of the input.
+pub(super) fn read_frames<E>(
+    input: &mut impl BufRead,
+    cut: impl Fn(io::Error) -> E,
+    mut take: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
     let incomplete = || io::Error::new(io::ErrorKind::UnexpectedEof, "the data is incomplete");
     let mut greeting = Vec::new();
     let mut start = input.by_ref().take(GREETING_BYTES_MAX);
     while !greeting.ends_with(MAGIC) {
-        if start.read_until(b'\n', &mut greeting)? == 0 {
-            return Err(incomplete());
+        if start.read_until(b'\n', &mut greeting).map_err(&cut)? == 0 {
+            return Err(cut(incomplete()));
         }
     }
+    let mut read = |bytes: &mut [u8]| {
+        input.read_exact(bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => cut(incomplete()),
+            _ => cut(error),
+        })
+    };
+    let (mut length, mut buffer) = ([0; 4], vec![0; PART_BYTES]);
     loop {
-        let mut length = [0; 4];
-        input.read_exact(&mut length)?;
-        let length = u64::from(u32::from_be_bytes(length));
-        if length == 0 {
-            return io::copy(&mut input, &mut io::sink()).map(drop);
+        read(&mut length)?;
+        let mut left = u32::from_be_bytes(length) as usize;
+        if left == 0 {
+            return Ok(());
         }
-        if io::copy(&mut input.by_ref().take(length), output)? < length {
-            return Err(incomplete());
+        while left > 0 {
+            let part = &mut buffer[..left.min(PART_BYTES)];
+            read(part)?;
+            take(part)?;
+            left -= part.len();
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The requests that a coordinating host sends to each host, and their execution.
 
+use super::built;
 use super::framing::FrameWriter;
 use super::report::{Depth, InspectOptions, inspect_host, query_availability};
 use super::steps::{self, StateAfterUndo};
@@ -70,6 +71,10 @@ pub enum HostStep {
         /// The backup that the user chose. Older releases do not know this flag.
         #[arg(long)]
         chosen: Option<String>,
+        /// Use the data that was staged beside etcd, and print the state of the old data as JSON. Older
+        /// releases do not know this flag.
+        #[arg(long, requires = "chosen")]
+        prepared: bool,
     },
     /// Check that this host can open the backup
     Read {
@@ -118,6 +123,8 @@ pub enum HostStep {
         #[arg(long)]
         initial_cluster: String,
         #[command(flatten)]
+        options: StageOptions,
+        #[command(flatten)]
         restore: StepRestore,
     },
     /// Move the restored data into place and start etcd
@@ -151,6 +158,17 @@ pub enum HostStep {
     },
 }
 
+/// The flags of `on-host stage` that older releases do not know.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct StageOptions {
+    /// Read the finished database from standard input, instead of restoring one
+    #[arg(long)]
+    pub built: bool,
+    /// etcd is still running, so leave disk space and disk time for it
+    #[arg(long, requires = "built")]
+    pub beside_etcd: bool,
+}
+
 /// The flags keep their released names for every audience.
 impl ToArgs for HostStep {
     fn write_args(&self, args: &mut Arguments) {
@@ -166,9 +184,11 @@ impl ToArgs for HostStep {
                 .switch("--join", *join),
             Self::Etcd { request } => args.arg("etcd").flag("--request", request),
             Self::Deliver => args.arg("deliver"),
-            Self::Fence { id, chosen } => {
-                args.arg("fence").flag("--id", id).optional("--chosen", chosen.as_ref())
-            }
+            Self::Fence { id, chosen, prepared } => args
+                .arg("fence")
+                .flag("--id", id)
+                .optional("--chosen", chosen.as_ref())
+                .switch("--prepared", *prepared),
             Self::Read { restore } => args.arg("read").group(restore),
             Self::Measure { id, restore } => args.arg("measure").flag("--id", id).group(restore),
             Self::Send { id, etcd, ready_timeout } => args
@@ -180,11 +200,13 @@ impl ToArgs for HostStep {
                 args.arg("salvage").flag("--id", id).switch("--accept-loss", *accept_loss)
             }
             Self::Receive { id } => args.arg("receive").flag("--id", id),
-            Self::Stage { id, from, initial_cluster, restore } => args
+            Self::Stage { id, from, initial_cluster, options, restore } => args
                 .arg("stage")
                 .flag("--id", id)
                 .flag("--from", from)
                 .flag("--initial-cluster", initial_cluster)
+                .switch("--built", options.built)
+                .switch("--beside-etcd", options.beside_etcd)
                 .group(restore),
             Self::Open { id, initial_cluster, ready_timeout } => args
                 .arg("open")
@@ -316,7 +338,8 @@ pub fn run_step(
     let local = member.resolve(context, connect, "recover")?;
     // A transfer changes no member, and blocks for good if its coordinator loses power.
     let is_transfer =
-        matches!(step, HostStep::Send { .. } | HostStep::Salvage { .. } | HostStep::Receive { .. });
+        matches!(step, HostStep::Send { .. } | HostStep::Salvage { .. } | HostStep::Receive { .. })
+            || matches!(step, HostStep::Stage { options, .. } if options.built);
     let _lock = (!is_transfer).then(|| step_lock::acquire(context, &local)).transpose()?;
     match step {
         HostStep::Look { id, since, allow_running } => {
@@ -340,14 +363,17 @@ pub fn run_step(
             print_reply(context, &etcd_calls::call(&context.calls()?, &client, &request)?)
         }
         HostStep::Deliver => Journals::find(context).deliver().ensure_complete(),
-        HostStep::Fence { id, chosen } => {
+        HostStep::Fence { id, chosen, prepared } => {
             let why = format!(
                 "A recovery of the cluster is in progress. If it was interrupted, run `rekindle \
                  recover --resume {id}` on the host that started it. To roll it back, add \
                  --rollback."
             );
-            steps::note_choice(&local, id, chosen.as_deref())?;
-            steps::fence(&local, id, &why)
+            steps::fence_for(&local, id, &why, chosen.as_deref())?;
+            match chosen.as_ref().filter(|_| *prepared) {
+                Some(from) => print_reply(context, &built::adopt(&local, id, from)?),
+                None => Ok(()),
+            }
         }
         HostStep::Read { restore } => {
             check_source(context, &steps::with_host_defaults(&local, &restore.0))
@@ -362,7 +388,11 @@ pub fn run_step(
             salvage::send(context, &local, id, *accept_loss, output)
         }),
         HostStep::Receive { id } => steps::receive(&local, id, input),
-        HostStep::Stage { id, from, initial_cluster, restore } => {
+        HostStep::Stage { id, from, initial_cluster, options, .. } if options.built => {
+            let from = (!options.beside_etcd).then_some(&**from);
+            print_reply(context, &built::stage(context, &local, id, from, initial_cluster, input)?)
+        }
+        HostStep::Stage { id, from, initial_cluster, restore, .. } => {
             let summary = steps::stage(context, &local, id, from, initial_cluster, &restore.0)?;
             print_reply(context, &summary)
         }
@@ -389,7 +419,7 @@ fn write_data(
     let failed = |error| Failure::io("sending", &local.paths.data_dir, &error);
     let mut frames = FrameWriter::start(output).map_err(failed)?;
     write(&mut frames)?;
-    frames.finish().map_err(failed)
+    frames.finish().map(drop).map_err(failed)
 }
 
 fn print_reply(context: &Context, reply: &impl Serialize) -> Result<(), Failure> {

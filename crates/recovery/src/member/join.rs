@@ -22,6 +22,10 @@ pub(crate) fn can_take_over(fence: &str) -> bool {
     fence.starts_with(REPLACE_FENCE_PREFIX) || fence.starts_with(auto_recovery::FENCE_PREFIX)
 }
 
+pub(crate) fn new_replacement_id() -> String {
+    format!("{REPLACE_FENCE_PREFIX}{}", filename_timestamp())
+}
+
 /// Starts this host's etcd as one particular member.
 pub(crate) struct Joiner<'a> {
     pub local: &'a LocalMember,
@@ -31,10 +35,13 @@ pub(crate) struct Joiner<'a> {
 }
 
 impl LocalMember {
-    /// The ID of an existing fence that a replacement may take over, or else a new ID.
-    pub(crate) fn replacement_id(&self) -> Result<String, Failure> {
-        let existing = fence_at(&RealDisk, &self.paths)?.filter(|id| can_take_over(id));
-        Ok(existing.unwrap_or_else(|| format!("{REPLACE_FENCE_PREFIX}{}", filename_timestamp())))
+    /// The ID of an existing fence that a replacement may take over.
+    pub(crate) fn unfinished_replacement(&self) -> Result<Option<String>, Failure> {
+        Ok(fence_at(&RealDisk, &self.paths)?.filter(|id| can_take_over(id)))
+    }
+
+    fn replacement_id(&self) -> Result<String, Failure> {
+        Ok(self.unfinished_replacement()?.unwrap_or_else(new_replacement_id))
     }
 
     /// Refuses if etcd could not be started as a member of `initial_cluster`. Returns the lines that
@@ -54,10 +61,10 @@ impl LocalMember {
         Ok(changes)
     }
 
-    /// Stops etcd, moves its data aside, and fences the data directory.
-    pub(crate) fn set_aside(&self) -> Result<(), Failure> {
+    /// Stops etcd, moves its data aside, and fences the data directory for the replacement `id`.
+    pub(crate) fn set_aside(&self, id: &str) -> Result<(), Failure> {
         let why = format!("This member is being replaced. {RESUME_ADVICE}");
-        self.fence(&self.replacement_id()?, &why)
+        self.fence(id, &why)
     }
 }
 

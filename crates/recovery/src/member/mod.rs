@@ -1,8 +1,10 @@
 //! This host's etcd member: its data directory, and how to start and stop it.
 
 pub(crate) mod addresses;
+pub(crate) mod built;
 mod corruption;
 pub mod data_dir;
+mod drain;
 pub(crate) mod evidence;
 mod flag_sources;
 pub mod framing;
@@ -11,6 +13,7 @@ pub(crate) mod join;
 pub(crate) mod known_peers;
 mod obstacles;
 pub(crate) mod raft_log;
+mod record;
 pub(crate) mod recorded_peers;
 mod report;
 mod resolve;
@@ -26,7 +29,7 @@ pub mod wal_replay;
 pub(crate) use corruption::Corruption;
 pub use data_dir::{MemberDataReport, NewerKeyCounts, ReplayReport};
 pub(crate) use flag_sources::{FlagSource, MUST_MATCH_FLAGS, check_flag_sources};
-pub use host_step::{HostStep, StepRestore, run_step};
+pub use host_step::{HostStep, StageOptions, StepRestore, run_step};
 pub use obstacles::Obstacle;
 pub use report::{Availability, HostReport};
 pub(crate) use report::{Depth, InspectOptions, inspect_host};
@@ -60,7 +63,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the peer URLs to stop accepting connections after a stop request.
 const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Polling interval while waiting for etcd to stop.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Flags that should have the same value on all hosts of a cluster.
 const CLUSTER_WIDE_FLAGS: [&str; 4] =
     ["quota-backend-bytes", "auto-compaction-mode", "auto-compaction-retention", "max-learners"];

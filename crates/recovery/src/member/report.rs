@@ -1,7 +1,8 @@
 //! The state that a host reports before and during a cluster recovery.
 
 use super::data_dir::{self, DataDirState, MemberDataReport};
-use super::steps::{WAS_RUNNING, data_paths, source_label_path, was_running_path};
+use super::record::Record;
+use super::steps::data_paths;
 use super::{LocalMember, Obstacle, RestoredData, evidence};
 use crate::etcd_calls::Write;
 use crate::health::{ObservedMember, observe};
@@ -166,6 +167,16 @@ pub struct HostReport {
     /// The present state of the restored data, once that is in place.
     #[serde(default)]
     pub(crate) restored: Option<RestoredData>,
+    /// The free space that a running etcd will not need. Only a host that accepts `on-host stage --built` and
+    /// `on-host fence --prepared` reports it, and the following fields.
+    #[serde(default)]
+    pub(crate) spare_bytes: Option<u64>,
+    /// Whether this recovery has staged data beside etcd, and has not stopped etcd since.
+    #[serde(default)]
+    pub(crate) is_prepared: bool,
+    /// Whether kube-apiserver is stopped and started together with etcd.
+    #[serde(default)]
+    pub(crate) restarts_control_plane: bool,
 }
 
 impl HostReport {
@@ -242,9 +253,9 @@ pub(crate) fn inspect_host(
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let (stops, starts) = local.host.describe_actions();
     let runs = data_dir::is_running(&local.paths)?;
-    let restored_from = std::fs::read_to_string(source_label_path(&fence)).ok();
+    let record = Record::read(&fence);
     let fenced_by = fence_at(&RealDisk, &local.paths)?;
-    let opened = restored_from.is_some() && fenced_by.is_none();
+    let opened = record.source.is_some() && fenced_by.is_none();
     let facts = if runs { data_dir::inspect_running } else { data_dir::inspect_stopped };
     let is_skipped = match depth {
         Depth::InPlace => runs || fenced_by.is_some(),
@@ -286,11 +297,11 @@ pub(crate) fn inspect_host(
         stops,
         starts,
         is_running: runs,
-        was_running: std::fs::read_to_string(was_running_path(&fence))
-            .ok()
-            .map(|text| text == WAS_RUNNING),
+        was_running: record.was_running,
+        is_prepared: record.is_only_prepared(),
+        spare_bytes: Some(super::built::spare_bytes(local)),
         availability: None,
-        restored_from,
+        restored_from: record.source,
         is_activated: opened,
         fenced_by: fenced_by.filter(|other| other != id),
         data,
@@ -320,7 +331,7 @@ pub(crate) fn inspect_host(
         writes: data_paths(local, &fence)
             .map(|(data, _)| evidence::sample_writes(&data))
             .unwrap_or_default(),
-        chosen_backup: std::fs::read_to_string(super::steps::chosen_backup_path(&fence)).ok(),
+        chosen_backup: record.chosen,
         is_founded_alone: data_paths(local, &fence)
             .is_ok_and(|(data, _)| evidence::is_founded_alone(&data)),
         predecessors: predecessors(local),
@@ -328,7 +339,8 @@ pub(crate) fn inspect_host(
         initial_peers: local.initial_peers(),
         forces_new_cluster: local.forces_new_cluster(),
         has_stopped_clients: local.host.is_unfinished(),
-        restored: opened.then(|| RestoredData::read(local, &fence)),
+        restarts_control_plane: local.host.restarts_control_plane(),
+        restored: opened.then(|| RestoredData::read(local, &fence, id)),
         unit_state: local.host.unit_state(),
         obstacles,
     })

@@ -1,13 +1,12 @@
 //! What has become of the data that a recovery moved into place on this host.
 
 use super::LocalMember;
-use super::steps::{StagedSummary, source_label_path, summary_path};
+use super::record::Record;
 use super::voters::VoterSets;
 use crate::plan::recover::Voter;
 use rekindle_datadir::{Fence, Fenced, FileSource, RealDisk};
 use rekindle_etcd::Backend;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
 
 /// The facts that a resume or a rollback needs, possibly days after the recovery.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -27,7 +26,7 @@ pub(crate) struct RestoredData {
 
 impl RestoredData {
     /// Reads a few pages of the database, also while etcd is running.
-    pub(super) fn read(local: &LocalMember, fence: &Fence<'_>) -> Self {
+    pub(super) fn read(local: &LocalMember, fence: &Fence<'_>, id: &str) -> Self {
         let file = FileSource::open(&local.paths.data_dir.join("member/snap/db")).ok();
         let backend = file.and_then(|file| Backend::open(file).ok());
         let facts = backend.as_ref().and_then(|it| it.facts().ok());
@@ -36,27 +35,22 @@ impl RestoredData {
         let has_applied = facts
             .is_some_and(|it| it.consistent_index.unwrap_or_default().0 > it.members.len() as u64);
         let roster = backend.and_then(|backend| backend.roster().ok());
-        let summary = std::fs::read(summary_path(fence)).ok();
-        let staged = summary.and_then(|text| serde_json::from_slice::<StagedSummary>(&text).ok());
+        let staged = Record::read(fence).summary;
         let has_writes = staged.is_some_and(|staged| revision != Some(staged.revision));
         Self {
             voters: roster.map(|it| VoterSets::from_roster(&it).likely).unwrap_or_default(),
             has_writes,
             has_served: has_writes || has_applied,
             lacks_old_data: matches!(fence.state(&RealDisk), Ok(Fenced::No)),
-            later_recovery: later_recovery(&source_label_path(fence)),
+            later_recovery: later_recovery(fence, id),
         }
     }
 }
 
-/// The ID in the name of the newest source label beside `own`, if that is another one.
-fn later_recovery(own: &Path) -> Option<String> {
-    let (prefix, _) = own.file_name()?.to_str()?.rsplit_once("staged-")?;
-    let since = own.metadata().ok()?.modified().ok()?;
-    let labels = own.parent()?.read_dir().ok()?.flatten().filter_map(|entry| {
-        let name = entry.file_name().into_string().ok()?;
-        let id = name.strip_prefix(prefix)?.strip_prefix("staged-")?.strip_suffix(".from")?;
-        Some((entry.metadata().ok()?.modified().ok()?, id.to_owned()))
-    });
-    labels.filter(|(written, _)| *written > since).max().map(|(_, id)| id)
+/// The ID of the last recovery that has restored this member, if that was after the recovery `id`.
+fn later_recovery(fence: &Fence<'_>, id: &str) -> Option<String> {
+    let records = Record::list(fence);
+    let (since, ..) = records.iter().find(|(_, other, _)| other == id)?;
+    let later = records.iter().filter(|(time, _, record)| time > since && record.source.is_some());
+    later.map(|(time, id, _)| (time, id)).max().map(|(_, id)| id.clone())
 }

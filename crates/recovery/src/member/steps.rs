@@ -3,6 +3,8 @@
 
 use super::LocalMember;
 use super::data_dir::{self, DataDirState};
+use super::drain::without_drain;
+use super::record::Record;
 use super::wal_replay::replay;
 use crate::host::{ServiceManager, StartSettings};
 use crate::remedy::Action;
@@ -106,38 +108,43 @@ pub struct StagedSummary {
 
 /// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
 pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
-    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
-    match fence.state(&RealDisk)? {
-        Fenced::Opened => Ok(()),
-        Fenced::No | Fenced::Yes => {
-            let note = was_running_path(&fence);
-            if !note.exists() {
-                let runs = match local.host.should_be_running()? {
-                    Some(runs) => runs,
-                    None => data_dir::is_running(&local.paths)?,
-                };
-                write_marker(&note, if runs { WAS_RUNNING } else { "" })?;
-            }
-            create_missing_dirs(local, &fence)?;
-            local.fence(id, why)
-        }
-    }
+    fence_for(local, id, why, None)
 }
 
-/// Records the backup that the user chose, so that a resume from another host does not use other data.
-pub(super) fn note_choice(
+/// Like [`fence`], and records the backup that the user has `chosen`. The member's data is then no source of
+/// the recovery, so etcd need not exit cleanly.
+pub(super) fn fence_for(
     local: &LocalMember,
     id: &str,
+    why: &str,
     chosen: Option<&str>,
 ) -> Result<(), Failure> {
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
-    // Fails if another operation has fenced this member.
-    fence.state(&RealDisk)?;
-    chosen.map_or(Ok(()), |label| write_marker(&chosen_backup_path(&fence), label))
+    if fence.state(&RealDisk)? == Fenced::Opened {
+        return Ok(());
+    }
+    let was_running = match Record::read(&fence).was_running {
+        Some(was_running) => was_running,
+        None => local
+            .host
+            .should_be_running()?
+            .map_or_else(|| data_dir::is_running(&local.paths), Ok)?,
+    };
+    create_parent(local, &fence)?;
+    Record::update(&fence, |record| {
+        record.was_running = Some(was_running);
+        record.chosen = chosen.map(str::to_owned).or(record.chosen.take());
+    })?;
+    create_missing_dirs(local, &fence)?;
+    match chosen {
+        Some(_) => without_drain(local, || local.fence(id, why)),
+        None => local.fence(id, why),
+    }
 }
 
-pub(super) fn chosen_backup_path(fence: &Fence<'_>) -> PathBuf {
-    fence.staged_data_dir().with_added_extension("chosen")
+/// Creates the directory that holds the record and the staged data, if it was lost too.
+pub(super) fn create_parent(local: &LocalMember, fence: &Fence<'_>) -> Result<(), Failure> {
+    fence.exchanged().parent().map_or(Ok(()), |parent| create_missing_dir(local, parent))
 }
 
 /// Creates empty directories in place of missing ones. Otherwise a rollback would take the restored
@@ -170,39 +177,21 @@ pub(crate) fn clear_excluded_marker(paths: &Place) -> Result<(), Failure> {
 }
 
 /// Writes a marker file so that a power loss leaves it complete or absent.
-fn write_marker(path: &Path, text: &str) -> Result<(), Failure> {
+pub(super) fn write_marker(path: &Path, text: &str) -> Result<(), Failure> {
     write_atomic_as(Owner::Creator, path, text.as_bytes(), 0o600, Durability::Synced)
         .map_err(|error| Failure::io("writing", path, &error))
 }
 
 /// Removes a marker file so that it does not return after a power loss.
-fn remove_marker(path: &Path) -> Result<(), Failure> {
+pub(super) fn remove_marker(path: &Path) -> Result<(), Failure> {
     let Some(directory) = path.parent().filter(|_| path.exists()) else { return Ok(()) };
     remove_if_exists(path)
         .and_then(|()| RealDisk.sync_directory(directory))
         .map_err(|error| Failure::io("removing", path, &error))
 }
 
-/// Path of the file that records whether etcd was running before the recovery. It contains [`WAS_RUNNING`]
-/// if so, and is empty otherwise.
-pub(super) fn was_running_path(fence: &Fence<'_>) -> PathBuf {
-    fence.staged_data_dir().with_added_extension("ran")
-}
-
-pub(super) const WAS_RUNNING: &str = "it ran";
-
-/// Path of the file that holds the [`StagedSummary`].
-pub(super) fn summary_path(fence: &Fence<'_>) -> PathBuf {
-    fence.staged_data_dir().with_added_extension("proof")
-}
-
-/// Path of the file that holds the label of the restore source.
-pub(super) fn source_label_path(fence: &Fence<'_>) -> PathBuf {
-    fence.staged_data_dir().with_added_extension("from")
-}
-
 /// Path of a database received from the coordinating host.
-fn received_db_path(fence: &Fence<'_>) -> PathBuf {
+pub(super) fn received_db_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("db")
 }
 
@@ -277,13 +266,8 @@ pub(crate) fn staged_from(
     id: &str,
     from: &str,
 ) -> Result<Option<StagedSummary>, Failure> {
-    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
-    let is_same_source =
-        std::fs::read_to_string(source_label_path(&fence)).is_ok_and(|text| text == from);
-    Ok(std::fs::read(summary_path(&fence))
-        .ok()
-        .filter(|_| is_same_source)
-        .and_then(|text| serde_json::from_slice(&text).ok()))
+    let record = Record::read(&Fence::locate(&RealDisk, &local.paths, id)?);
+    Ok(record.summary.filter(|_| record.source.as_deref() == Some(from)))
 }
 
 /// Restores the member next to its fenced data directory. Without a source in `options`, the
@@ -298,16 +282,9 @@ pub fn stage(
     options: &RestoreOptions,
 ) -> Result<StagedSummary, Failure> {
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
-    if fence.state(&RealDisk)? == Fenced::Opened {
-        let path = summary_path(&fence);
-        let summary =
-            std::fs::read(&path).map_err(|error| Failure::io("reading", &path, &error))?;
-        return serde_json::from_slice(&summary)
-            .map_err(|error| Failure::new(Code::BadData, format!("{}: {error}", path.display())));
+    if let Some(in_place) = discard_staged(&fence)? {
+        return Ok(in_place);
     }
-    // Remove the source label first, so that partial data never counts as staged.
-    remove_marker(&source_label_path(&fence))?;
-    fence.clear_staged(&RealDisk)?;
     let received = received_db_path(&fence);
     let mut options = with_host_defaults(local, options);
     options.source.get_or_insert_with(|| received.clone());
@@ -321,16 +298,40 @@ pub fn stage(
         ..options.target
     };
     restore(context, &options)?;
+    let staged = record_staged(local, &fence, Some(from))?;
+    let _ = std::fs::remove_file(received);
+    Ok(staged)
+}
+
+/// Removes the data that an earlier attempt has staged. Returns its summary instead if it is in place.
+pub(super) fn discard_staged(fence: &Fence<'_>) -> Result<Option<StagedSummary>, Failure> {
+    if fence.state(&RealDisk)? == Fenced::Opened {
+        let lost = || {
+            let message = format!("{} is missing or invalid", fence.record().display());
+            Failure::new(Code::BadData, message)
+        };
+        return Record::read(fence).summary.map(Some).ok_or_else(lost);
+    }
+    // The record changes first, so that partial data never counts as staged.
+    Record::update(fence, |record| (record.summary, record.source) = (None, None))?;
+    fence.clear_staged(&RealDisk)?;
+    Ok(None)
+}
+
+/// Records that the staged data is complete, with the label of its `source` if it is behind the fence.
+pub(super) fn record_staged(
+    local: &LocalMember,
+    fence: &Fence<'_>,
+    source: Option<&str>,
+) -> Result<StagedSummary, Failure> {
     if !fence.set_aside().exists() {
         local.host.chown_to_etcd(&fence.staged_data_dir())?;
         fence.staged_wal_dir().map(|wal| local.host.chown_to_etcd(&wal)).transpose()?;
     }
-    let staged = summarize_staged(&fence)?;
-    let text = serde_json::to_string(&staged).unwrap_or_default() + "\n";
-    // The source label is written last, because it marks the restore as complete.
-    write_marker(&summary_path(&fence), &text)?;
-    write_marker(&source_label_path(&fence), from)?;
-    let _ = std::fs::remove_file(received);
+    let staged = summarize_staged(fence)?;
+    Record::update(fence, |record| {
+        (record.summary, record.source) = (Some(staged.clone()), source.map(str::to_owned));
+    })?;
     Ok(staged)
 }
 
@@ -462,8 +463,7 @@ pub fn undo(
     then: StateAfterUndo,
 ) -> Result<(), Failure> {
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
-    let ran_note = was_running_path(&fence);
-    let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == WAS_RUNNING);
+    let ran = Record::read(&fence).was_running;
     let is_foreign = fence_at(&RealDisk, &local.paths)?.is_some_and(|other| other != id);
     if ran.is_none() && then == StateAfterUndo::AsBefore && is_foreign {
         // Another operation fenced this host first.
@@ -474,14 +474,8 @@ pub fn undo(
         Fenced::Opened => local.stop_then(|| fence.undo(&RealDisk))?,
         Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
     }
-    for path in [
-        source_label_path(&fence),
-        summary_path(&fence),
-        received_db_path(&fence),
-        chosen_backup_path(&fence),
-    ] {
-        let _ = std::fs::remove_file(path);
-    }
+    let _ = std::fs::remove_file(received_db_path(&fence));
+    Record::update(&fence, |record| *record = Record { was_running: ran, ..Record::default() })?;
     let runs = match (then, ran) {
         (StateAfterUndo::Started, _) | (StateAfterUndo::AsBefore, Some(true)) => true,
         (StateAfterUndo::Stopped, _) => {
@@ -528,6 +522,6 @@ pub fn undo(
             local.name
         ));
     }
-    // Removed last, because this file marks that there is something to roll back.
-    remove_marker(&ran_note)
+    // The record is removed last, because it shows that there is something to roll back.
+    Record::update(&fence, |record| record.was_running = None)
 }

@@ -39,7 +39,7 @@ fn other_hosts_need_neither_the_archive_nor_its_key() {
     let text = done(recover(&scene, &[&sealed, "--identity", &identity]));
     assert!(text.contains("3 of 3 members report this HashKV"), "{text}");
     let sent = fs::read_to_string(log).unwrap();
-    assert!(sent.contains("on-host receive") && !sent.contains(&identity), "{sent}");
+    assert!(sent.contains("--built") && !sent.contains(&identity), "{sent}");
     assert!(!sent.contains("on-host read") && !sent.contains(&format!("-- {sealed}")), "{sent}");
     scene.has(5);
 }

@@ -16,6 +16,7 @@ mod learners;
 mod lies;
 mod membership;
 mod one_command;
+mod outage;
 mod outcomes;
 mod over_ssh;
 mod owners;

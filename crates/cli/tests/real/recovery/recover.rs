@@ -346,7 +346,7 @@ fn rolls_back_if_a_host_fails_before_activation() {
     let words = ["--id=r1", "--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let failed = scene.run(&words);
     assert!(!failed.status.success(), "{}", told(&failed));
-    assert!(told(&failed).contains("all hosts were rolled back"), "{}", told(&failed));
+    assert!(told(&failed).contains("etcd was not stopped"), "{}", told(&failed));
     scene.has(7);
     let left: Vec<_> =
         fs::read_dir(scene.hosts.host(0).data_dir.parent().unwrap()).unwrap().collect();

@@ -10,7 +10,7 @@ use crate::host::log_advice;
 use crate::member::StagedSummary;
 use crate::remedy::Action;
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::RESTART_ADVICE;
+use rekindle_ops::restore::{RESTART_ADVICE, RESTART_NODES_ADVICE};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
@@ -220,7 +220,9 @@ impl Executor<'_> {
             self.print(&format_restored(staged, cluster.members.len(), &unverified))?;
             self.print(&format!("The old data was moved to *.fenced-{}\n", self.goal.id))?;
             if staged.kinds.keys().any(|kind| !kind.is_empty()) {
-                self.print(&format!("Next, {RESTART_ADVICE}.\n"))?;
+                let is_restarted = self.survey.reports().all(|it| it.restarts_control_plane);
+                let advice = if is_restarted { RESTART_NODES_ADVICE } else { RESTART_ADVICE };
+                self.print(&format!("Next, {advice}.\n"))?;
             }
         }
         accepted?;

@@ -37,6 +37,8 @@ pub(crate) struct Permit(());
 enum Phase {
     /// There is nothing to resume or roll back.
     Unchanged,
+    /// Hosts may have restored data next to the data that is in use.
+    Prepared,
     /// Hosts may be fenced. All of them still have only their old data.
     Fenced,
     /// Restored data may be in place, so clients may have written to it.
@@ -55,6 +57,8 @@ struct Executor<'a> {
     /// The file that is sent to the hosts, and its label.
     transfer: Option<Backup>,
     staged: Option<StagedSummary>,
+    /// What the staged data was built for, if that was done before the fence.
+    prepared: Option<restore::Prepared>,
     /// The IDs of the members that were removed with their data.
     discarded: Vec<u64>,
 }
@@ -68,7 +72,7 @@ pub(super) fn run(
     let has_begun = survey.reports().any(|report| report.was_running.is_some());
     goal.was_serving = (has_begun && goal.was_serving)
         || (!survey.is_activated() && matches!(survey.serving(), Ok(Some(_))));
-    let (last_step, transfer, staged, discarded) = Default::default();
+    let (last_step, transfer, staged, prepared, discarded) = Default::default();
     let mut executor = Executor {
         world,
         ui,
@@ -78,6 +82,7 @@ pub(super) fn run(
         last_step,
         transfer,
         staged,
+        prepared,
         discarded,
     };
     executor.run().map_err(|failure| executor.with_way_out(failure))
@@ -162,7 +167,16 @@ impl Executor<'_> {
         if self.world.elapsed().saturating_sub(self.survey.observed_at) < SURVEY_LIFETIME {
             return Ok(());
         }
+        self.check_again(approved)
+    }
+
+    /// Surveys and plans again, and refuses unless the result is the approved plan.
+    fn check_again(&mut self, approved: &Plan) -> Result<(), Failure> {
         self.survey.refresh(self.world, &self.goal)?;
+        if self.phase < Phase::Fenced && self.survey.cluster.is_serving {
+            // A member may have joined.
+            self.survey.first_cluster = self.survey.cluster.clone();
+        }
         let plan = self.plan(&self.goal.clone(), false)?;
         if approved.is_same(&plan) { Ok(()) } else { Err(state_changed("the plan")) }
     }
@@ -228,6 +242,7 @@ impl Executor<'_> {
         unverified: &mut Vec<String>,
     ) -> Result<(), Failure> {
         match step {
+            Step::Prepare => self.prepare(plan),
             Step::Fence if self.phase == Phase::Fenced => Ok(()),
             Step::Fence => self.fence(),
             Step::Stage => self.stage(plan),
@@ -252,16 +267,31 @@ impl Executor<'_> {
     }
 
     fn fence(&mut self) -> Result<(), Failure> {
+        const DONE: &str = "stopped etcd and fenced its data directory";
         self.phase = Phase::Fenced;
         let can_note =
             self.survey.is_backup_chosen(&self.goal) && self.survey.reports().all(|it| it.relays);
         let chosen = self.survey.backup().filter(|_| can_note).map(|backup| backup.name.clone());
-        let step = HostStep::Fence { id: self.goal.id.clone(), chosen };
-        self.run_on_all("stopped etcd and fenced its data directory", &step, None).map(drop)
+        let prepared = self.prepared.is_some();
+        let step = HostStep::Fence { id: self.goal.id.clone(), chosen, prepared };
+        let mut replies = Vec::new();
+        for hosts in self.leader_last(self.survey.select(|_| true), |at| *at) {
+            replies.extend(self.run_on(&hosts, Some((DONE, None)), |_| step.clone())?);
+        }
+        self.last_step = Some(format!("last step completed on all hosts: {DONE}"));
+        self.prepared.iter_mut().try_for_each(|prepared| prepared.add_stopped(&replies))
+    }
+
+    /// Splits items into those of the other hosts, and that of the leader's. A leader that stops together with
+    /// its followers waits 7 s for one of them to take over.
+    fn leader_last<T>(&self, items: Vec<T>, host: impl Fn(&T) -> usize) -> [Vec<T>; 2] {
+        let follows = |item: &T| self.survey.member_of(host(item)).is_none_or(|it| !it.is_leader);
+        let (followers, leader) = items.into_iter().partition(follows);
+        [followers, leader]
     }
 
     fn release(&mut self, hosts: &[(usize, StateAfterUndo)]) -> Result<(), Failure> {
-        let released = for_each(self.world, hosts, |(at, then)| {
+        let release = |(at, then): &(usize, StateAfterUndo)| {
             let host = &self.survey.hosts[*at].host;
             let step = HostStep::Undo { id: self.goal.id.clone(), then: *then };
             self.world.change_host(&Permit(()), host, HostChange::Step(step, None))?;
@@ -273,8 +303,14 @@ impl Executor<'_> {
             };
             self.ui.info(format!("{}: {done}", host.name()));
             Ok(())
-        });
-        released.into_iter().collect::<Result<(), _>>()?;
+        };
+        let groups = if self.survey.is_activated() {
+            self.leader_last(hosts.to_vec(), |(at, _)| *at)
+        } else {
+            [hosts.to_vec(), Vec::new()]
+        };
+        let released = groups.map(|hosts| for_each(self.world, &hosts, release));
+        released.into_iter().flatten().collect::<Result<(), _>>()?;
         for (at, then) in hosts {
             let host = &mut self.survey.hosts[*at];
             host.report.was_running = None;
@@ -330,6 +366,9 @@ impl Executor<'_> {
 
     /// Rolls back after `failure`, if the planner finds that this loses nothing.
     fn roll_back(&mut self, failure: Failure) -> Failure {
+        if self.phase == Phase::Prepared {
+            return self.discard_prepared(failure);
+        }
         let mut intent = Intent::Abandon;
         if self.phase == Phase::Activated {
             intent = Intent::Rollback;

@@ -1,22 +1,46 @@
 //! The steps that restore all members: sends the data, restores it, and moves it into place.
 
-use super::{Executor, Phase};
+use super::{Executor, Permit, Phase};
 use crate::engine::Backup;
 use crate::engine::plan::{Expected, Plan, Source, member_source_label};
-use crate::engine::world::Fetch;
+use crate::engine::world::{Fetch, Note};
+use crate::etcd_calls::ClusterView;
+use crate::member::built::Stopped;
 use crate::member::framing::parse_reply;
-use crate::member::{HostStep, MemberIdentity, StagedSummary, StepRestore};
+use crate::member::{
+    HostStep, MemberIdentity, StageOptions, StagedSummary, StateAfterUndo, StepRestore,
+};
+use rekindle_etcd::Revision;
+use rekindle_etcd::restore::bump_above;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::RestoreOptions;
 use rekindle_protocol::exit::Code;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// Data that the hosts have staged while the cluster served requests.
+pub(super) struct Prepared {
+    /// The members that the data lists.
+    initial_cluster: String,
+    /// What each host has found after it stopped etcd.
+    stopped: Vec<Stopped>,
+}
+
+impl Prepared {
+    /// Stores the replies to `on-host fence --prepared`.
+    pub(super) fn add_stopped(&mut self, replies: &[Vec<u8>]) -> Result<(), Failure> {
+        self.stopped = parse_replies(replies)?;
+        Ok(())
+    }
+}
+
 impl Executor<'_> {
-    /// Writes a restore point of an archive to the file that the hosts will receive.
+    /// Writes a restore point of an archive to the file that the hosts' data will come from.
     pub(super) fn read_archive(&mut self, source: &Source) -> Result<(), Failure> {
         if let Source::Backup(backup) = source
             && backup.is_archive()
-            && self.survey.sends_archive()
+            && self.survey.exports_archive(&self.goal)
         {
             let options = backup.transfer_options(&self.goal.options, self.survey.reports());
             self.transfer = Some(self.world.fetch(backup.name.clone(), Fetch::Archive(&options))?);
@@ -24,33 +48,112 @@ impl Executor<'_> {
         Ok(())
     }
 
-    /// Restores the plan's source on all hosts, next to their fences.
+    /// Restores the plan's source on all hosts, and leaves etcd running.
+    pub(super) fn prepare(&mut self, plan: &Plan) -> Result<(), Failure> {
+        self.phase = Phase::Prepared;
+        let initial_cluster = self.survey.initial_cluster();
+        self.restore(plan, 0)?;
+        self.prepared = Some(Prepared { initial_cluster, stopped: Vec::new() });
+        self.ensure_still_valid(plan)
+    }
+
+    /// Ends a recovery that has stopped no etcd.
+    pub(super) fn discard_prepared(&mut self, failure: Failure) -> Failure {
+        self.phase = Phase::Unchanged;
+        let undo = HostStep::Undo { id: self.goal.id.clone(), then: StateAfterUndo::AsBefore };
+        let failure =
+            failure.with_progress("etcd was not stopped, and the cluster has kept its data");
+        match self.run_on(&self.survey.select(|_| true), None, |_| undo.clone()) {
+            Ok(_) => {
+                self.world.note(Note::Ended);
+                failure
+            }
+            Err(undo) => failure.with_progress(&format!(
+                "the next recovery deletes the restored data (*staged-{}) that may be left: {}",
+                self.goal.id, undo.message
+            )),
+        }
+    }
+
+    /// Restores the plan's source on all hosts, next to their fences, unless the prepared data is still right.
     pub(super) fn stage(&mut self, plan: &Plan) -> Result<(), Failure> {
+        let Some(Prepared { initial_cluster, stopped }) = self.prepared.take() else {
+            return self.restore(plan, 0);
+        };
+        let listed = self.survey.first_cluster.members.iter().map(|member| member.identity.id);
+        let listed: BTreeSet<_> = listed.collect();
+        if stopped.iter().any(|old| !old.members.is_empty() && old.members != listed) {
+            // Only the stopped members' data has the final list.
+            self.survey.first_cluster = ClusterView::default();
+            self.check_again(plan)?;
+        }
+        let highest = stopped.iter().map(|old| old.revision).max().unwrap_or_default();
+        let why = if initial_cluster != self.survey.initial_cluster() {
+            "the members have changed"
+        } else if stopped.iter().any(|old| old.staged != self.staged) {
+            "a host has lost the restored data"
+        } else if !self.is_bump_enough(plan.expected.revision, highest) {
+            "the cluster's revision has come too close to the bumped revision"
+        } else {
+            return Ok(());
+        };
+        self.ui.info(format!("restoring the data again, because {why}"));
+        self.restore(plan, highest)
+    }
+
+    /// Whether the staged data, whose source has the revision `own`, has the bump that it would get now.
+    fn is_bump_enough(&self, own: i64, highest: i64) -> bool {
+        let bump = self.staged.as_ref().map_or(0, |staged| staged.revision.abs_diff(own));
+        let [own, highest] = [own, highest].map(|it| Revision::new(it).unwrap_or_default());
+        bump == 0 || self.goal.options.bump_revision.is_some() || bump >= bump_above(own, highest)
+    }
+
+    /// Gives every host the restored data. The old cluster has reached at least the revision `highest`.
+    fn restore(&mut self, plan: &Plan, highest: i64) -> Result<(), Failure> {
+        const DONE: &str = "restored the data into a staging directory";
         self.world.pause(Duration::ZERO)?;
         let source = self.fetch_source(plan)?;
         let transfer = self.transfer.take();
-        let id = self.goal.id.clone();
-        if let Some(file) = transfer.as_ref().unwrap_or(&source).file.as_deref() {
-            self.run_on_all(
-                "received the database to restore",
-                &HostStep::Receive { id: id.clone() },
-                Some(file),
-            )?;
-        }
-        let mut restore = source.host_options(&self.goal.options, self.survey.reports());
+        let file = transfer.as_ref().unwrap_or(&source).file.clone();
+        let (options, is_built) = (&self.goal.options, self.survey.builds_database());
+        let mut restore = if is_built {
+            source.transfer_options(options, self.survey.reports())
+        } else {
+            source.host_options(options, self.survey.reports())
+        };
         if transfer.is_some() && source.is_archive() {
-            // The hosts get nothing that names the archive or its keys.
+            // The file is compacted already. A host gets nothing that names the archive or its keys.
             let RestoreOptions { mut revisions, checks, copy, .. } = restore;
             revisions.compact_revision = None;
             restore = RestoreOptions { revisions, checks, copy, ..RestoreOptions::default() };
         }
-        drop(transfer);
         // All hosts get the same value, so that they bump the revision by the same amount.
         let on_disks =
             self.survey.reports().filter_map(|it| it.data.as_ref()).map(|data| data.revision);
-        restore.revisions.highest_revision = on_disks.chain([source.highest_revision]).max();
-        let step = self.stage_step(source.name, restore);
-        let replies = self.run_on_all("restored the data into a staging directory", &step, None)?;
+        restore.revisions.highest_revision =
+            on_disks.chain([source.highest_revision, highest]).max();
+        let id = self.goal.id.clone();
+        let replies = if is_built {
+            restore.source = file.or(restore.source);
+            restore.target.name = self.survey.reports().next().map(|it| it.name.clone());
+            restore.target.initial_cluster = Some(self.survey.initial_cluster());
+            restore.target.initial_cluster_token = Some(id);
+            let options = StageOptions { built: true, beside_etcd: self.phase == Phase::Prepared };
+            let step = self.stage_step(&source.name, options, RestoreOptions::default());
+            let hosts: Vec<_> = self.survey.hosts.iter().map(|it| &it.host).collect();
+            let replies = self.world.build_on(&Permit(()), &hosts, &step, &restore)?;
+            hosts.iter().for_each(|host| self.ui.info(format!("{}: {DONE}", host.name())));
+            self.last_step = Some(format!("last step completed on all hosts: {DONE}"));
+            replies
+        } else {
+            if let Some(file) = file.as_deref() {
+                let receive = HostStep::Receive { id };
+                self.run_on_all("received the database to restore", &receive, Some(file))?;
+            }
+            drop(transfer);
+            let step = self.stage_step(&source.name, StageOptions::default(), restore);
+            self.run_on_all(DONE, &step, None)?
+        };
         self.staged = Some(only_summary(&replies)?);
         self.world.pause(Duration::ZERO)
     }
@@ -77,9 +180,10 @@ impl Executor<'_> {
         }
     }
 
-    fn stage_step(&self, from: String, restore: RestoreOptions) -> HostStep {
+    fn stage_step(&self, from: &str, options: StageOptions, restore: RestoreOptions) -> HostStep {
         let (id, initial_cluster) = (self.goal.id.clone(), self.survey.initial_cluster());
-        HostStep::Stage { id, from, initial_cluster, restore: StepRestore(Box::new(restore)) }
+        let (from, restore) = (from.to_owned(), StepRestore(Box::new(restore)));
+        HostStep::Stage { id, from, initial_cluster, options, restore }
     }
 
     /// Moves the restored data into place, and starts the members. Sets the expected cluster and revision.
@@ -92,8 +196,8 @@ impl Executor<'_> {
         let first_activated = hosts.iter().find(|at| self.survey.hosts[**at].is_activated);
         if let Some(at) = first_activated.filter(|_| self.staged.is_none()) {
             // Such a host replies with the summary that it has stored.
-            let from = self.survey.restored_from().unwrap_or_default().to_owned();
-            let step = self.stage_step(from, RestoreOptions::default());
+            let from = self.survey.restored_from().unwrap_or_default();
+            let step = self.stage_step(from, StageOptions::default(), RestoreOptions::default());
             self.staged = Some(only_summary(&self.run_on(&[*at], None, |_| step.clone())?)?);
         }
         let done = if hosts.iter().all(|at| self.survey.hosts[*at].is_activated) {
@@ -121,14 +225,16 @@ impl Executor<'_> {
     }
 }
 
-/// Fails unless all hosts have restored identical data.
-fn only_summary(replies: &[Vec<u8>]) -> Result<StagedSummary, Failure> {
-    let summaries: Result<Vec<StagedSummary>, _> =
-        replies.iter().map(|reply| parse_reply(reply)).collect();
-    let mut summaries = summaries.map_err(|error| {
+fn parse_replies<T: DeserializeOwned>(replies: &[Vec<u8>]) -> Result<Vec<T>, Failure> {
+    replies.iter().map(|reply| parse_reply(reply)).collect::<Result<_, _>>().map_err(|error| {
         Failure::new(Code::Failed, format!("invalid reply from `rekindle on-host`: {error}"))
             .remedy("install the same version of rekindle on all hosts")
-    })?;
+    })
+}
+
+/// Fails unless all hosts have restored identical data.
+fn only_summary(replies: &[Vec<u8>]) -> Result<StagedSummary, Failure> {
+    let mut summaries: Vec<StagedSummary> = parse_replies(replies)?;
     summaries.dedup();
     match (summaries.pop(), summaries.is_empty()) {
         (Some(summary), true) => Ok(summary),

@@ -75,6 +75,7 @@ impl Planner<'_> {
         let all = || names(&self.survey.select(|_| true));
         let step = |step: &Step| {
             let (name, members) = match step {
+                Step::Prepare => ("prepare", all()),
                 Step::Fence => ("fence", all()),
                 Step::Stage => ("stage", all()),
                 Step::Activate(at) => ("activate", names(at)),

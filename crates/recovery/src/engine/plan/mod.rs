@@ -76,9 +76,11 @@ pub(crate) enum Source {
 /// One step of a plan. A `usize` is the index of a host in the survey.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Step {
+    /// Restores the source on all hosts, next to the data that is in use.
+    Prepare,
     /// Stops etcd on all hosts, and moves its data aside.
     Fence,
-    /// Restores the source on all hosts, next to the fence.
+    /// Restores the source on all hosts, next to the fence, unless the prepared data is still right.
     Stage,
     /// Moves the restored data into place, and starts etcd.
     Activate(Vec<usize>),
@@ -260,7 +262,10 @@ impl Plan {
             Some(Source::Backup(backup)) => Some(backup.name.clone()),
             None => None,
         };
-        self.steps == other.steps && name(self) == name(other)
+        // Data that is prepared has taken the room that its preparation required.
+        let is_later = |step: &&Step| **step != Step::Prepare;
+        self.steps.iter().filter(is_later).eq(other.steps.iter().filter(is_later))
+            && name(self) == name(other)
     }
 }
 
@@ -291,7 +296,8 @@ impl Step {
     pub(crate) fn is_for_one_member(&self) -> bool {
         !matches!(
             self,
-            Self::Fence
+            Self::Prepare
+                | Self::Fence
                 | Self::Stage
                 | Self::Activate(_)
                 | Self::Release(_)

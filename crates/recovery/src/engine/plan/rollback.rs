@@ -15,7 +15,7 @@ impl Planner<'_> {
     /// Stops the restored cluster, including the members that joined it later, and moves the old data back.
     pub(super) fn rollback(&self) -> Result<Draft, Stop> {
         let Self { survey, goal } = *self;
-        if survey.reports().all(|report| report.was_running.is_none())
+        if survey.reports().all(|report| report.was_running.is_none() && !report.is_prepared)
             && survey.later_recovery.is_none()
         {
             if let Some(named) = survey.unreached(goal).iter().find(|host| host.member.is_none()) {
@@ -43,6 +43,8 @@ impl Planner<'_> {
                     Reverse(host.data.as_ref().map_or(usize::MAX, |it| it.members.len())),
                 );
                 groups.entry(Some(order)).or_default().push((at, self.state_after_undo(host)));
+            } else if host.is_prepared {
+                groups.entry(None).or_default().push((at, StateAfterUndo::AsBefore));
             }
         }
         Ok(Draft {

@@ -63,12 +63,13 @@ impl Planner<'_> {
             }
         };
         let all = survey.select(|_| true);
-        let steps = vec![
+        let mut steps = Vec::from_iter(survey.prepares(self.goal).then_some(Step::Prepare));
+        steps.extend([
             Step::Fence,
             Step::Stage,
             Step::Activate(all.clone()),
             Step::StartClients(all.clone()),
-        ];
+        ]);
         let expected = Expected { serving: all, are_voters: true, revision, ..Expected::default() };
         Ok(Draft { kind: Kind::Restore(source), steps, expected })
     }

@@ -5,6 +5,7 @@ use crate::engine::backup::Backup;
 use crate::engine::survey::{Answer, Question, SurveyedHost};
 use crate::member::{HostReport, NewerKeyCounts, Obstacle, StateAfterUndo};
 use crate::plan::recover::{Voter, is_older_than_backup};
+use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::text::group_digits;
 use rekindle_os::text::escape_controls;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +63,13 @@ impl Planner<'_> {
         let names = |at: &[usize]| at.iter().map(name).collect::<Vec<_>>().join(", ");
         let label = |member: &Voter| escape_controls(&member.label()).into_owned();
         match step {
+            Step::Prepare => {
+                "restore the data on every host while the cluster still serves requests".to_owned()
+            }
             Step::Fence => "stop etcd on every host, and move its data aside".to_owned(),
+            Step::Stage if self.survey.prepares(self.goal) => {
+                "restore the data again if the members or the revision bump have changed".to_owned()
+            }
             Step::Stage => "restore the data on every host".to_owned(),
             Step::Activate(at) => format!("start {} with the restored data", names(at)),
             Step::Release(released) => {
@@ -234,9 +241,7 @@ impl Planner<'_> {
             ),
         };
         if goal.options.bump_revision.is_none() {
-            text += "  only the revision of Kubernetes data is bumped. With other data, \
-                     clients that watch keys (such as APISIX or Patroni) can miss changes. Restart \
-                     them afterwards, or add --bump-revision 1000000000 --mark-compacted\n";
+            text += &self.bump_text(source);
         }
         let sets = self.voter_sets(source);
         let omitted: BTreeSet<_> =
@@ -249,15 +254,43 @@ impl Planner<'_> {
                 Vec::from_iter(omitted).join(", ")
             );
         }
+        let (before, after) = if survey.prepares(goal) {
+            text += "  the cluster will serve requests until every host has the restored data. Its writes \
+                     until then will be lost too\n";
+            ("restore, ", "")
+        } else {
+            ("", "restore, ")
+        };
         for (at, host) in survey.hosts.iter().enumerate() {
             let _ = writeln!(
                 text,
-                "  {}: will stop etcd ({}), move the data directory aside, restore, and start etcd ({})",
+                "  {}: will {before}stop etcd ({}), move the data directory aside, {after}and start etcd ({})",
                 host.name, host.stops, host.starts
             );
             text += &self.changed_lines(&self.restored_settings(), at, "    ");
         }
         text
+    }
+
+    /// What happens to the revision if the user has not chosen a bump.
+    fn bump_text(&self, source: &Source) -> String {
+        let known = match source {
+            Source::Backup(backup) => backup.is_kubernetes,
+            Source::Host(_) => self.survey.backup().and_then(|backup| backup.is_kubernetes),
+        };
+        let is_control_plane = self.survey.reports().any(|it| it.restarts_control_plane);
+        let rule = match known.or(is_control_plane.then_some(true)) {
+            Some(true) => {
+                return "  the revision will be bumped, so that Kubernetes reloads its caches\n"
+                    .to_owned();
+            }
+            Some(false) => "the revision will not be bumped, so",
+            None => "only the revision of Kubernetes data is bumped. With other data,",
+        };
+        format!(
+            "  {rule} clients that watch keys (such as APISIX or Patroni) can miss changes. Restart them \
+             afterwards, or add --bump-revision 1000000000 --mark-compacted\n"
+        )
     }
 
     fn host_loss(&self, at: usize, wal: &str) -> String {
@@ -268,10 +301,14 @@ impl Planner<'_> {
             member_source_label(&host.name)
         );
         if let Some((backup, own)) = self.survey.backup().zip(host.data.as_ref()) {
-            let lost = own.replayed_revision() - backup.revision;
+            let lost = revisions_after(backup, own.cluster, own.replayed_revision());
             let _ = writeln!(
                 text,
-                "  restoring the backup instead would lose {lost} more revisions{}",
+                "  restoring the backup instead would lose {}{}",
+                lost.map_or_else(
+                    || "more writes".to_owned(),
+                    |lost| format!("{lost} more revisions")
+                ),
                 format_newer_keys(host)
             );
         }
@@ -282,8 +319,8 @@ impl Planner<'_> {
     fn backup_loss(&self, backup: &Backup) -> String {
         let survey = self.survey;
         let is_running = survey.reports().any(|it| it.is_running);
-        let revisions = survey.hosts.iter().filter_map(|host| Some((host, host.facts()?.revision)));
-        let newest = revisions.max_by_key(|(_, revision)| *revision);
+        let revisions = survey.hosts.iter().filter_map(|host| Some((host, host.facts()?)));
+        let newest = revisions.max_by_key(|(_, data)| data.revision);
         if self.goal.options.copy {
             let own =
                 "  none of the hosts' own data is kept in the cluster. It will be moved aside\n";
@@ -304,9 +341,10 @@ impl Planner<'_> {
             None => "  any writes after this backup will be lost. Their number is unknown, because no \
                  member has data left\n"
                 .to_owned(),
-            Some((host, revision)) if revision > backup.revision => {
-                let lost = revision - backup.revision;
-                format!("  {lost} revisions on {} will be lost{}\n", host.name, format_newer_keys(host))
+            Some((host, data)) if data.revision > backup.revision => {
+                let lost = revisions_after(backup, data.cluster, data.revision);
+                let lost = lost.map_or_else(|| "the later writes".to_owned(), |lost| format!("{lost} revisions"));
+                format!("  {lost} on {} will be lost{}\n", host.name, format_newer_keys(host))
             }
             Some(_) => String::new(),
         };
@@ -386,6 +424,9 @@ impl Planner<'_> {
                      again with its data. Replace the member afterwards"
                         .to_owned()
                 }
+                None if host.is_prepared => {
+                    "will delete the data that was restored beside etcd".to_owned()
+                }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
                     "{first}will move the old data back. etcd will stay stopped, because that data does not belong to the cluster"
@@ -407,6 +448,15 @@ impl Planner<'_> {
         );
         text
     }
+}
+
+/// The number of revisions by which data of `cluster` is ahead of the backup. `None` if a restore lies
+/// between them, which may have bumped the revision.
+fn revisions_after(backup: &Backup, cluster: u64, revision: i64) -> Option<i64> {
+    let ahead = revision - backup.revision;
+    let is_continued =
+        backup.cluster.map_or(ahead.unsigned_abs() < DEFAULT_BUMP / 2, |own| own == cluster);
+    is_continued.then_some(ahead)
 }
 
 fn format_host(host: &SurveyedHost) -> String {

@@ -11,7 +11,9 @@ use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::PointOptions;
-use rekindle_ops::restore::{KeepHistory, Original, RestoreOptions, later_changes};
+use rekindle_ops::restore::{
+    KeepHistory, Original, RestoreOptions, is_kubernetes, later_changes, max_database_size,
+};
 use rekindle_ops::source::point::{parse_source, selector_from_options};
 use rekindle_ops::source::{
     ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
@@ -102,7 +104,10 @@ impl Backup {
         if !options.data.skip_hash_check {
             source.require_hash()?;
         }
-        let facts = source.backend()?.facts().map_err(Failure::from)?;
+        let backend = source.backend()?;
+        let facts = backend.facts().map_err(Failure::from)?;
+        let (size_max, is_kubernetes) =
+            (max_database_size(&backend), is_kubernetes(&source, &backend).ok());
         let original = options.copy.then(|| Original::of(&source)).transpose()?;
         let voters = if options.copy { Vec::new() } else { VotersAt::from_source(&source)? };
         if let Some(warning) = rekindle_ops::at_rest::restore_warning(context, &source) {
@@ -118,6 +123,8 @@ impl Backup {
                 cluster: Some(base.entry.cluster().0),
                 highest_revision: base.archive.highest_revision()?.get(),
                 is_explicit: names_point(context, options)?,
+                size_max,
+                is_kubernetes,
                 is_salvaged: false,
                 time: Some(time),
                 later_changes: later_changes::describe(context, base),
@@ -140,8 +147,15 @@ impl Backup {
             let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
             // With this flag, the user wants the snapshot instead of the data of the cluster.
             let is_explicit = options.allow_healthy_cluster;
-            let backup =
-                Self { is_explicit, restore, voters, original, ..Self::new(name, revision) };
+            let backup = Self {
+                is_explicit,
+                size_max,
+                is_kubernetes,
+                restore,
+                voters,
+                original,
+                ..Self::new(name, revision)
+            };
             // The open file is a plain snapshot, however the source was packed.
             return Ok(opened.into_iter().fold(backup, Self::with_file));
         };
@@ -166,6 +180,8 @@ impl Backup {
         // Giving a data directory always means that exactly this data should be restored.
         Ok(Self {
             is_explicit: true,
+            size_max,
+            is_kubernetes,
             restore,
             voters,
             original,

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod backup;
+mod broadcast;
 mod peers;
 mod record;
 mod routes;
@@ -18,7 +19,7 @@ use crate::etcd_calls::{self, Change, ClusterView, Query, Reply, Request};
 use crate::health::{ObservedCluster, evaluate, observe};
 use crate::health_report::health_text;
 use crate::member::addresses::accepts_connections;
-use crate::member::join::Joiner;
+use crate::member::join::{Joiner, new_replacement_id};
 use crate::member::restore_source::storage_for_restore;
 use crate::member::{
     Depth, HostReport, HostStep, InspectOptions, LocalMember, data_dir, inspect_host,
@@ -36,7 +37,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::history_records;
 use rekindle_ops::options::PointOptions;
-use rekindle_ops::restore::{RestoreOptions, check_transfer, write_for_transfer};
+use rekindle_ops::restore::{RestoreOptions, check_source, check_transfer, write_for_transfer};
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::{LOCAL_HOST, is_loopback};
@@ -64,6 +65,8 @@ pub(crate) struct RealWorld {
     knows_only_itself: bool,
     /// The last observation that this host made itself.
     observed: Mutex<ObservedCluster>,
+    /// The ID with which the plan has named the directory for the old data, until that is moved there.
+    replacement_id: Mutex<Option<String>>,
     began: Instant,
 }
 
@@ -77,11 +80,17 @@ impl RealWorld {
     }
 
     fn own_report(&self) -> Result<HostReport, Failure> {
+        let id = &self.replacement_id()?;
+        inspect_host(self.own_member()?, InspectOptions { id, since: None, depth: Depth::InPlace })
+    }
+
+    /// A new ID has the present time, so it is chosen only once.
+    fn replacement_id(&self) -> Result<String, Failure> {
         let local = self.own_member()?;
-        inspect_host(
-            local,
-            InspectOptions { id: &local.replacement_id()?, since: None, depth: Depth::InPlace },
-        )
+        if let Some(existing) = local.unfinished_replacement()? {
+            return Ok(existing);
+        }
+        Ok(self.replacement_id.lock().get_or_insert_with(new_replacement_id).clone())
     }
 
     fn call(&self, via: Option<&Host>, request: &Request) -> Result<Reply, Failure> {
@@ -189,7 +198,10 @@ impl World for RealWorld {
             }
             HostChange::Step(step, input) => return self.transport(host).run(&step, input),
             HostChange::Replace(client_urls) => self.replace_on(host, &client_urls)?,
-            HostChange::SetAside => self.own_member()?.set_aside()?,
+            HostChange::SetAside => {
+                self.own_member()?.set_aside(&self.replacement_id()?)?;
+                self.replacement_id.lock().take();
+            }
             HostChange::Join(member, initial_cluster) => {
                 // This may fail, so it runs before the fence is lifted. Without the fence, etcd could start on
                 // an empty directory.
@@ -199,6 +211,17 @@ impl World for RealWorld {
             HostChange::PutBack(member) => joiner()?.put_back(member)?,
         }
         Ok(Vec::new())
+    }
+
+    fn build_on(
+        &self,
+        _: &Permit,
+        hosts: &[&Host],
+        step: &HostStep,
+        restore: &RestoreOptions,
+    ) -> Result<Vec<Vec<u8>>, Failure> {
+        let hosts: Vec<_> = hosts.iter().map(|host| self.transport(host)).collect();
+        broadcast::build_on(&self.context, &hosts, step, restore)
     }
 
     fn is_listening(&self, peer_urls: &[String]) -> bool {
@@ -266,8 +289,12 @@ impl World for RealWorld {
         backup::archived_revision(&self.context, cluster, members)
     }
 
-    fn check_archive(&self, restore: &RestoreOptions) -> Result<(), Failure> {
-        check_transfer(&self.context, restore)
+    fn check_archive(&self, restore: &RestoreOptions, is_exported: bool) -> Result<(), Failure> {
+        if is_exported {
+            check_transfer(&self.context, restore)
+        } else {
+            check_source(&self.context, restore)
+        }
     }
 
     fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure> {

@@ -39,6 +39,7 @@ impl RealWorld {
             client: Arc::new(client).into(),
             knows_only_itself: false,
             observed: Default::default(),
+            replacement_id: Default::default(),
             began: Instant::now(),
         })
     }

@@ -151,6 +151,11 @@ impl Transport {
             }
             None => Stdio::null(),
         };
+        self.run_with(step, stdin)
+    }
+
+    /// Like [`Self::run`], with any standard input.
+    pub(super) fn run_with(&self, step: &HostStep, stdin: Stdio) -> Result<Vec<u8>, Failure> {
         self.execute(step, stdin, read_all)
     }
 
@@ -406,12 +411,15 @@ mod tests {
         Transport::new(&RecordingUi::with_context(Answer::No).1, route)
     }
 
+    fn fence(id: &str) -> HostStep {
+        HostStep::Fence { id: id.to_owned(), chosen: None, prepared: false }
+    }
+
     #[test]
     fn ssh_preserves_arguments() {
         let transport = over_ssh(&["/bin/sh", "-c", "eval \"$1\""], "printf '%s\\n'");
         for id in ["it's; true", "", "a b", "$HOME"] {
-            let printed =
-                transport.run(&HostStep::Fence { id: id.to_owned(), chosen: None }, None).unwrap();
+            let printed = transport.run(&fence(id), None).unwrap();
             assert_eq!(String::from_utf8(printed).unwrap(), format!("on-host\nfence\n--id={id}\n"));
         }
     }
@@ -420,8 +428,7 @@ mod tests {
     fn a_host_that_falls_silent_is_unreachable() {
         let script = "echo \"$0\" >&2; exec tail -f /dev/null";
         let transport = over_ssh(&["/bin/sh", "-c", script, HEARTBEAT], "");
-        let failure =
-            transport.run(&HostStep::Fence { id: "r".to_owned(), chosen: None }, None).unwrap_err();
+        let failure = transport.run(&fence("r"), None).unwrap_err();
         assert_eq!(failure.kind, FailureKind::HostUnreachable, "{failure:?}");
     }
 
@@ -429,8 +436,7 @@ mod tests {
     fn a_prompt_on_a_remote_terminal_ends_the_step() {
         let script = "printf '[sudo] password for admin: '; exec tail -f /dev/null";
         let transport = over_ssh(&["/bin/sh", "-c", script], "");
-        let failure =
-            transport.run(&HostStep::Fence { id: "r".to_owned(), chosen: None }, None).unwrap_err();
+        let failure = transport.run(&fence("r"), None).unwrap_err();
         assert!(failure.message.contains("asked for a password"), "{failure:?}");
     }
 
@@ -439,9 +445,7 @@ mod tests {
         let json = r#"{"rekindle":"failure","code":4,"message":"busy","remedy":"wait"}"#;
         for stderr in [&format!("{json}\nerror: reworded"), "error: busy\nwhat to do: wait"] {
             let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", stderr], "");
-            let failure = transport
-                .run(&HostStep::Fence { id: "r".to_owned(), chosen: None }, None)
-                .unwrap_err();
+            let failure = transport.run(&fence("r"), None).unwrap_err();
             let expected = Failure::refused("h1: busy").of_kind(FailureKind::Unknown);
             assert_eq!(failure, expected.remedy("wait"));
         }

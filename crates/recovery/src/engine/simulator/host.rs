@@ -5,6 +5,7 @@
 use super::etcd::{Data, Listed};
 use super::model::{Model, Point};
 use crate::etcd_calls::Write;
+use crate::member::built::Stopped;
 use crate::member::data_dir::DataDirState;
 use crate::member::join::can_take_over;
 use crate::member::{
@@ -61,6 +62,8 @@ pub(super) struct Operation {
     pub chosen_backup: Option<String>,
     pub received: Option<Point>,
     pub staged: Option<Data>,
+    /// The summary of data that was staged beside etcd.
+    pub prepared: Option<StagedSummary>,
     /// The label of the source, the summary, and a number that orders the operations.
     pub restored: Option<(String, StagedSummary, u32)>,
 }
@@ -177,6 +180,8 @@ impl Model {
         }
         let in_place = machine.data.as_ref();
         (report.relays, report.is_left_out) = (true, machine.is_left_out);
+        report.spare_bytes = Some(if self.is_near_quota { 0 } else { u64::MAX });
+        report.is_prepared = operation.prepared.is_some() && operation.was_running.is_none();
         report.restored_cluster = in_place.filter(|_| is_activated).map(|data| data.cluster);
         report.evidence = own.map(|data| MemberEvidence {
             member: data.member,
@@ -243,12 +248,27 @@ impl Model {
         machine.put_fence(id)
     }
 
-    /// Restores `source`, or else the received data. `members` are the addresses of the new cluster.
+    /// The second half of `on-host fence --prepared`.
+    pub(super) fn adopt_step(&mut self, at: usize, id: &str, from: &str) -> Stopped {
+        let order = self.unique();
+        let operation = self.machines[at].operations.entry(id.to_owned()).or_default();
+        let staged = operation.prepared.take();
+        operation.restored = staged.clone().map(|summary| (from.to_owned(), summary, order));
+        let old = operation.set_aside.iter().flatten().next();
+        Stopped {
+            staged,
+            revision: old.map_or(0, Data::revision),
+            members: old.iter().flat_map(|data| &data.members).map(|member| member.id).collect(),
+        }
+    }
+
+    /// Restores `source`, or else the received data. `members` are the addresses of the new cluster. Without
+    /// the label `from`, the host is not fenced.
     pub(super) fn stage_step(
         &mut self,
         at: usize,
         id: &str,
-        from: &str,
+        from: Option<&str>,
         members: &[usize],
         source: Option<Point>,
     ) -> Result<StagedSummary, Failure> {
@@ -272,8 +292,9 @@ impl Model {
             hash: hash(&data.writes),
             kinds: BTreeMap::new(),
         };
-        (operation.staged, operation.restored) =
-            (Some(data), Some((from.to_owned(), summary.clone(), order)));
+        (operation.staged, operation.prepared) =
+            (Some(data), from.is_none().then(|| summary.clone()));
+        operation.restored = from.map(|from| (from.to_owned(), summary.clone(), order));
         Ok(summary)
     }
 
@@ -329,6 +350,7 @@ impl Model {
             && then == StateAfterUndo::AsBefore
             && machine.fence.as_deref() != Some(id)
         {
+            machine.operations.retain(|other, it| other != id || it.prepared.is_none());
             return Ok(());
         }
         machine.check_fence(id)?;

@@ -6,7 +6,7 @@ use super::api::addresses;
 use super::host::{address_in, voter};
 use super::model::{Model, Point};
 use crate::engine::execute::Permit;
-use crate::engine::world::{Fetch, Host, HostChange, Note, Target, World};
+use crate::engine::world::{Fetch, Host, HostChange, Note, Target, World, for_each};
 use crate::engine::{self, Backup, Goal, Intent, RecoverOptions};
 use crate::etcd_calls::{Change, ClusterView, Query, Reply};
 use crate::member::{Availability, HostReport, HostStep, VoterSets, VotersAt};
@@ -134,7 +134,7 @@ impl SimulatedWorld<'_> {
         input: Option<&Path>,
     ) -> Result<Vec<u8>, Failure> {
         match step {
-            HostStep::Fence { id, chosen } => {
+            HostStep::Fence { id, chosen, prepared } => {
                 let truth = model.truth.clone();
                 model.earlier_truth.entry(id.clone()).or_insert(truth);
                 model.fence_step(at, id)?;
@@ -144,13 +144,18 @@ impl SimulatedWorld<'_> {
                     .or_default()
                     .chosen_backup
                     .clone_from(chosen);
+                if let Some(from) = chosen.as_ref().filter(|_| *prepared) {
+                    return Ok(serde_json::to_vec(&model.adopt_step(at, id, from)).unwrap());
+                }
             }
             HostStep::Receive { id } => {
-                let point =
-                    model.files[input.unwrap().to_str().unwrap().parse::<usize>().unwrap()].clone();
+                let point = model.point(input.unwrap())?;
                 model.machines[at].operations.entry(id.clone()).or_default().received = Some(point);
             }
-            HostStep::Stage { id, from, initial_cluster, restore } => {
+            HostStep::Stage { id, from, initial_cluster, options, restore } => {
+                if options.built && model.machines[at].is_released {
+                    model.fail("a released host gets a flag that it does not know", "--built");
+                }
                 if model.machines[at].fence.is_some() && model.check_quota(&restore.0).is_err() {
                     model.fail("a plan fails at a step that the planner could have checked", from);
                 }
@@ -160,7 +165,8 @@ impl SimulatedWorld<'_> {
                     .collect();
                 let source =
                     restore.0.source.as_deref().map(|source| model.point(source)).transpose()?;
-                let summary = model.stage_step(at, id, from, &members, source)?;
+                let label = (!options.beside_etcd).then_some(&**from);
+                let summary = model.stage_step(at, id, label, &members, source)?;
                 if let Some(cluster) =
                     model.machines[at].operations[id].staged.as_ref().map(|data| data.cluster)
                 {
@@ -206,8 +212,11 @@ impl Model {
         Err(Failure::refused(QUOTA_EXCEEDED))
     }
 
-    /// The restore point `archive@NUMBER`, or the latest.
+    /// The restore point `archive@NUMBER`, the latest, or a file on the coordinating host.
     fn point(&self, source: &Path) -> Result<Point, Failure> {
+        if let Ok(number) = source.to_str().unwrap().parse::<usize>() {
+            return Ok(self.files[number].clone());
+        }
         let points = self.archive.as_deref().unwrap_or_default();
         let number = source
             .to_str()
@@ -334,6 +343,22 @@ impl World for SimulatedWorld<'_> {
         }
     }
 
+    fn build_on(
+        &self,
+        permit: &Permit,
+        hosts: &[&Host],
+        step: &HostStep,
+        restore: &RestoreOptions,
+    ) -> Result<Vec<Vec<u8>>, Failure> {
+        let mut step = step.clone();
+        if let HostStep::Stage { restore: sent, .. } = &mut step {
+            sent.0.as_mut().clone_from(restore);
+        }
+        let stage =
+            |host: &&Host| self.change_host(permit, host, HostChange::Step(step.clone(), None));
+        for_each(self, hosts, stage).into_iter().collect()
+    }
+
     fn is_listening(&self, peer_urls: &[String]) -> bool {
         self.model.lock().machines[address_in(&peer_urls[0])].is_running
     }
@@ -418,6 +443,7 @@ impl World for SimulatedWorld<'_> {
         };
         Ok(Backup {
             cluster: Some(point.cluster),
+            size_max: 1,
             is_explicit: !is_latest && !self.goal.options.data.unless_newer,
             restore: RestoreOptions {
                 source: Some(name.clone().into()),
@@ -432,7 +458,7 @@ impl World for SimulatedWorld<'_> {
         self.model.lock().expected_revision(cluster)
     }
 
-    fn check_archive(&self, options: &RestoreOptions) -> Result<(), Failure> {
+    fn check_archive(&self, options: &RestoreOptions, _: bool) -> Result<(), Failure> {
         self.call()?.check_quota(options)
     }
 

@@ -219,10 +219,30 @@ impl Survey {
         goal.chosen_source().map_or(is_explicit, |from| from == "backup")
     }
 
-    /// Whether this host reads an archive and sends the data. Hosts that all have a released binary
-    /// read it themselves, as does this host if it is the only one.
-    pub(super) fn sends_archive(&self) -> bool {
-        self.hosts.iter().any(|host| !host.host.is_local() && host.frames)
+    /// Whether this host builds the database for all hosts. A released binary restores a source itself.
+    pub(super) fn builds_database(&self) -> bool {
+        self.reports().all(|report| report.spare_bytes.is_some())
+    }
+
+    /// Whether the hosts get their data while the cluster still serves. That needs a backup that the user
+    /// chose, and room on every disk. A cluster that is behind the backup was emptied or set back, and must
+    /// not serve any longer.
+    pub(super) fn prepares(&self, goal: &Goal) -> bool {
+        let Some(backup) = self.backup().filter(|it| it.directory.is_none()) else { return false };
+        let is_current = |revision| goal.options.copy || revision >= backup.revision;
+        self.is_backup_chosen(goal)
+            && matches!(self.serving(), Ok(Some(revision)) if is_current(revision))
+            && self
+                .reports()
+                .all(|it| it.was_running.is_none() && it.spare_bytes >= Some(backup.size_max))
+    }
+
+    /// Whether this host writes an archive's restore point to its spool before it stops any etcd, so that a
+    /// corrupt object costs no downtime. Hosts of the first release read the archive themselves.
+    pub(super) fn exports_archive(&self, goal: &Goal) -> bool {
+        let has_remote = self.hosts.iter().any(|host| !host.host.is_local() && host.frames);
+        let stops_first = self.reports().any(|report| report.is_running) && !self.prepares(goal);
+        has_remote && (stops_first || !self.builds_database())
     }
 
     /// The label of the source that this recovery has already restored on some host.

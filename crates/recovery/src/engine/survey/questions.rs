@@ -130,8 +130,10 @@ impl Survey {
 
     fn check_archive(&self, world: &dyn World, goal: &Goal) -> Result<(), Failure> {
         let Some(backup) = self.backup() else { return Ok(()) };
-        if self.sends_archive() {
-            return world.check_archive(&backup.transfer_options(&goal.options, self.reports()));
+        let is_exported = self.exports_archive(goal);
+        if is_exported || self.builds_database() {
+            let options = backup.transfer_options(&goal.options, self.reports());
+            return world.check_archive(&options, is_exported);
         }
         let restore = StepRestore(Box::new(backup.host_options(&goal.options, self.reports())));
         let step = HostStep::Read { restore };

@@ -1,0 +1,135 @@
+//! What a recovery has done on this host. The record is kept as long as the recovery can be rolled back.
+
+use super::steps::{StagedSummary, remove_marker, write_marker};
+use rekindle_datadir::Fence;
+use rekindle_ops::error::Failure;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// The extensions of the files in which release 0.1 stores the fields of a [`Record`], in their order.
+const OLD_EXTENSIONS: [&str; 4] = ["ran", "chosen", "proof", "from"];
+/// The content of the first of them if etcd was running.
+const OLD_WAS_RUNNING: &str = "it ran";
+
+/// The content of [`Fence::record`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Record {
+    /// Whether etcd was running when the recovery stopped it. `None` until then.
+    pub was_running: Option<bool>,
+    /// The backup that the user chose, so that a resume from another host does not use other data.
+    pub chosen: Option<String>,
+    /// The summary of the staged data, once that is complete.
+    pub summary: Option<StagedSummary>,
+    /// The label of the staged data's source. It is set only behind the fence, so a record with a source
+    /// and no fence means that the data is in place.
+    pub source: Option<String>,
+}
+
+impl Record {
+    /// The record of this fence's operation. It is empty if there is none.
+    pub(super) fn read(fence: &Fence<'_>) -> Self {
+        if let Some(record) = Self::read_file(&fence.record()) {
+            return record;
+        }
+        let [ran, chosen, summary, source] =
+            old_paths(fence).map(|path| std::fs::read_to_string(path).ok());
+        Self {
+            was_running: ran.map(|text| text == OLD_WAS_RUNNING),
+            chosen,
+            summary: summary.and_then(|text| serde_json::from_str(&text).ok()),
+            source,
+        }
+    }
+
+    fn read_file(path: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+    }
+
+    /// Changes the record durably. An empty record is removed.
+    pub(super) fn update(fence: &Fence<'_>, change: impl FnOnce(&mut Self)) -> Result<(), Failure> {
+        let before = Self::read(fence);
+        let mut record = before.clone();
+        change(&mut record);
+        let is_empty = record == Self::default();
+        // The time of the last change orders the recoveries of a host.
+        if record != before {
+            let text = serde_json::to_string(&record).unwrap_or_default() + "\n";
+            write_marker(&fence.record(), &text)?;
+        } else if !is_empty {
+            return Ok(());
+        }
+        old_paths(fence).iter().try_for_each(|path| remove_marker(path))?;
+        if is_empty { remove_marker(&fence.record()) } else { Ok(()) }
+    }
+
+    /// Whether data was staged beside a running etcd, which the recovery has not stopped since.
+    pub(super) fn is_only_prepared(&self) -> bool {
+        self.summary.is_some() && self.source.is_none() && self.was_running.is_none()
+    }
+
+    /// The records of all operations on this member, each with the time of its last change and its ID.
+    pub(super) fn list(fence: &Fence<'_>) -> Vec<(SystemTime, String, Self)> {
+        let prefix = |path: PathBuf, word: &str| {
+            Some(path.file_name()?.to_str()?.split_once(word)?.0.to_owned() + word)
+        };
+        let (new, old) =
+            (prefix(fence.record(), ".recovery-"), prefix(fence.staged_data_dir(), "staged-"));
+        let entries = fence.exchanged().parent().and_then(|directory| directory.read_dir().ok());
+        let read = |entry: std::fs::DirEntry| {
+            let name = entry.file_name().into_string().ok()?;
+            let id_in = |prefix: &Option<String>, suffix| {
+                Some(name.strip_prefix(prefix.as_deref()?)?.strip_suffix(suffix)?.to_owned())
+            };
+            let (id, record) = match id_in(&new, ".json") {
+                Some(id) => (id, Self::read_file(&entry.path())?),
+                None => {
+                    let id = id_in(&old, ".from")?;
+                    let source = std::fs::read_to_string(entry.path()).ok();
+                    (id, Self { source, ..Self::default() })
+                }
+            };
+            Some((entry.metadata().ok()?.modified().ok()?, id, record))
+        };
+        entries.into_iter().flatten().flatten().filter_map(read).collect()
+    }
+}
+
+fn old_paths(fence: &Fence<'_>) -> [PathBuf; 4] {
+    OLD_EXTENSIONS.map(|extension| fence.staged_data_dir().with_added_extension(extension))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_datadir::Place;
+
+    #[test]
+    fn the_files_of_the_first_release_are_read_and_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::new(&directory.path().join("etcd"), None, &[]);
+        let fence = Fence::new(&place, "r1").unwrap();
+        let summary = r#"{"revision":7,"compactRevision":-1,"hash":9,"kinds":{}}"#;
+        for (extension, text) in [("ran", "it ran"), ("proof", summary), ("from", "a.db")] {
+            let name = format!("etcd.staged-r1.{extension}");
+            std::fs::write(directory.path().join(name), text).unwrap();
+        }
+        let names = || {
+            let entries = directory.path().read_dir().unwrap();
+            Vec::from_iter(entries.map(|entry| entry.unwrap().file_name()))
+        };
+        let old = Record::read(&fence);
+        assert_eq!((old.was_running, old.source.as_deref()), (Some(true), Some("a.db")));
+        assert_eq!(old.summary.as_ref().unwrap().revision, 7);
+        assert_eq!(Record::list(&fence)[0].1, "r1");
+
+        Record::update(&fence, |record| record.source = None).unwrap();
+        assert_eq!(names(), ["etcd.recovery-r1.json"]);
+        assert_eq!(Record::read(&fence), Record { source: None, ..old });
+        assert_eq!(Record::list(&fence)[0].1, "r1");
+
+        Record::update(&fence, |record| *record = Record::default()).unwrap();
+        assert!(names().is_empty());
+    }
+}
