@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// How long requests may take to finish after the client port was closed. etcd commits its database every
-/// 100 ms, and every acknowledged write is in its WAL.
+/// How long requests may take to finish after the client port was closed. By default, etcd commits its
+/// database every 100 ms. Every acknowledged write is in its WAL.
 const GRACE: Duration = Duration::from_millis(400);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -34,8 +34,8 @@ fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
 fn the_data_of_a_member_is_checked_against_the_quota_in_a_dry_run() {
     let scene = Scene::new(1);
     (0..12).for_each(|_| scene.hosts.put("/0", &"x".repeat(100_000)));
-    // A hash request makes etcd commit its database.
-    scene.hosts.etcdctl(&["endpoint", "hashkv"]);
+    // A snapshot makes etcd commit its database.
+    scene.hosts.etcdctl(&["snapshot", "save", &scene.path("commit.db")]);
     let words = ["--from=m0", "--allow-healthy-cluster", "--quota-backend-bytes=1000000"];
 
     let refusal = failed(4, scene.recover(&words).arg("--dry-run"));

@@ -1,7 +1,7 @@
 //! Tests of the work that `recover` does before it stops etcd, and of the order in which it stops the members.
 
 use crate::harness::{BINARY, done, failed, rekindle};
-use crate::recovery::all_members::recover;
+
 use crate::recovery::harness::member;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
@@ -51,6 +51,11 @@ fn etcdctl(scene: &Scene) -> String {
         Version::LATEST.binary("etcdctl").display(),
         scene.hosts.endpoints()
     )
+}
+
+/// An etcdctl command whose effect reaches the database at once, because a snapshot makes etcd commit it.
+fn committed(scene: &Scene, words: &str) -> String {
+    format!("{0} {words} && {0} snapshot save {1}", etcdctl(scene), scene.path("commit.db"))
 }
 
 /// The names beside the data directories that contain `part`.
@@ -141,15 +146,16 @@ fn the_data_of_a_killed_recovery_is_deleted_by_its_rollback_or_by_the_next_recov
 /// The restored cluster would lack that member.
 #[test]
 fn a_member_that_joins_during_the_preparation_ends_the_recovery() {
-    let setup = Hosts::with(Version::LATEST, Members(3)).flag("--strict-reconfig-check=false");
-    let scene = with_later_writes(Scene::of(setup.supervised().start(), None));
-    let add = format!("{} member add late --peer-urls=http://127.0.0.1:1", etcdctl(&scene));
-    log_steps(&scene, &format!("m1*' on-host stage '*) {add} >/dev/null </dev/null;;"));
-    let archive = format!("{}@latest", scene.path("archive"));
-    let text = failed(4, recover(&scene, &["--all-members", "--allow-healthy-cluster", &archive]));
-    assert!(text.contains("--exclude-member http://127.0.0.1:1"), "{text}");
-    assert_eq!(files_with(&scene, "staged"), [""; 0]);
-    assert!(scene.hosts.etcdctl(&["get", "/6"]).contains("value"));
+    for (step, progress) in [("stage", "etcd was not stopped"), ("fence", "were rolled back")] {
+        let setup = Hosts::with(Version::LATEST, Members(1)).flag("--strict-reconfig-check=false");
+        let scene = with_later_writes(Scene::of(setup.supervised().start(), None));
+        let add = committed(&scene, "member add late --learner --peer-urls=http://127.0.0.1:1");
+        log_steps(&scene, &format!("*' on-host {step} '*) ({add}) >&2 </dev/null;;"));
+        let text = failed(4, go_back(&scene, "r1").arg("--all-members"));
+        assert!(text.contains("http://127.0.0.1:1") && text.contains(progress), "{text}");
+        assert_eq!(files_with(&scene, "staged"), [""; 0]);
+        assert!(scene.hosts.etcdctl(&["get", "/6"]).contains("value"));
+    }
 }
 
 /// The bump leaves half a step above the old cluster's revision.
@@ -162,8 +168,7 @@ fn the_data_is_restored_again_if_the_bump_no_longer_holds() {
     let restore = |id| scene.recover(&["--allow-healthy-cluster", "--resume", id, &snapshot]);
     done(restore("r1").args(["--bump-revision=500000000", "--mark-compacted"]));
 
-    // A hash request makes etcd commit its database.
-    let write = format!("{0} put /late value && {0} endpoint hashkv", etcdctl(&scene));
+    let write = committed(&scene, "put /late value");
     log_steps(&scene, &format!("*' on-host fence '*) ({write}) >&2;;"));
     let text = done(restore("r2"));
     assert_eq!(steps(&scene), ["stage", "fence", "stage", "open", "finish"], "{text}");

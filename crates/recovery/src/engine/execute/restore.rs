@@ -54,7 +54,7 @@ impl Executor<'_> {
         let initial_cluster = self.survey.initial_cluster();
         self.restore(plan, 0)?;
         self.prepared = Some(Prepared { initial_cluster, stopped: Vec::new() });
-        self.ensure_still_valid(plan)
+        self.check_again(plan)
     }
 
     /// Ends a recovery that has stopped no etcd.

@@ -12,7 +12,7 @@ use crate::plan::recover::Voter;
 #[derive(Clone, Default)]
 pub(crate) struct Roster {
     pub voters: Vec<Voter>,
-    pub(super) learners: Vec<Voter>,
+    pub learners: Vec<Voter>,
     /// Whether only the backup lists them. It may belong to another cluster.
     pub(super) is_from_backup: bool,
 }

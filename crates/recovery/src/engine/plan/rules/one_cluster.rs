@@ -108,9 +108,10 @@ fn forces_no_new_cluster(planner: Planner<'_>, at: usize) -> Result<(), Stop> {
 /// The data of members that were stopped for inspection may list hosts that the survey did not know.
 fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
-    let roster = survey.roster(goal).voters;
+    let roster = survey.roster(goal);
+    let members = [roster.voters, roster.learners].concat();
     let absent = survey
-        .absent(&roster)
+        .absent(&members)
         .into_iter()
         .filter(|voter| goal.all_members() && !goal.is_excluded(voter));
     let names: Vec<_> = absent.map(Voter::label).collect();
