@@ -17,6 +17,7 @@ const MODULES: &[(&str, &str, &[&str])] = &[
     ("fake-gcs-server", "fake-gcs-server", &["github.com/fsouza/fake-gcs-server"]),
     ("promtool", "promtool", &["github.com/prometheus/prometheus"]),
     ("helm", "helm", &["helm.sh/helm/v4"]),
+    ("kubernetes-1.34", "kubernetes-1.34", &["k8s.io/kubernetes"]),
 ];
 
 const ETCD: &[&str] =
@@ -128,12 +129,14 @@ mod tests {
         let versions = format!(
             "etcd-3.5 3.6.16\netcd-3.5-old 3.6.16\netcd-3.6 3.6.16\netcd-3.7 3.6.16\n\
              bbolt 1.5.0\noracle {digest}\n\
-             minio 1.0.0\nfake-gcs-server 1.0.0\nazurite 3.37.0\npromtool 1.0.0\nhelm 1.0.0\n"
+             minio 1.0.0\nfake-gcs-server 1.0.0\nazurite 3.37.0\npromtool 1.0.0\nhelm 1.0.0\n\
+             kubernetes-1.34 1.0.0\n"
         );
         let minio = go_mod(&["github.com/minio/minio"], "1.0.0");
         let gcs = go_mod(&["github.com/fsouza/fake-gcs-server"], "1.0.0");
         let promtool = go_mod(&["github.com/prometheus/prometheus"], "1.0.0");
         let helm = go_mod(&["helm.sh/helm/v4"], "1.0.0");
+        let kubernetes = go_mod(&["k8s.io/kubernetes"], "1.0.0");
         let files = [
             (VERSIONS, versions.as_str()),
             ("tools/go/etcd-3.5/go.mod", &etcd),
@@ -147,6 +150,7 @@ mod tests {
             ("tools/go/fake-gcs-server/go.mod", &gcs),
             ("tools/go/promtool/go.mod", &promtool),
             ("tools/go/helm/go.mod", &helm),
+            ("tools/go/kubernetes-1.34/go.mod", &kubernetes),
             ("tools/npm/azurite/package.json", npm),
             ("tools/npm/azurite/package-lock.json", npm),
         ];

@@ -35,7 +35,8 @@ Garage, cargo-fuzz, promtool and axe-core. Tools that are already installed are 
 
 Requires Go, npm and the package registries. etcd 3.4 comes from Debian's packages, or from a Go
 module (3.4.15) if those are unavailable. SeaweedFS and Garage require micromamba, and Ceph requires
-Debian 12. Helm comes from conda-forge if micromamba is installed, and from a Go module otherwise.
+Debian 12. Helm and Kubernetes 1.34 come from conda-forge if micromamba is installed, and from a Go
+module otherwise.
 
 --pin writes the digest of tools/go/oracle to `tools/versions`. Run it after changing the oracle.",
     run,

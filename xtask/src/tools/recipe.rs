@@ -32,8 +32,9 @@ enum Source {
     DebianTree { packages: &'static [&'static str], series: &'static str },
     /// The conda-forge package of the same name, whose binaries are statically linked.
     Conda,
-    /// A statically linked conda-forge package. Without micromamba, the Go module is built.
-    CondaOrGo { package: &'static str, go: &'static [&'static str] },
+    /// conda-forge packages that need no library but the machine's libc. Without micromamba, the Go
+    /// module is built.
+    CondaOrGo { packages: &'static [&'static str], go: &'static [&'static str] },
     /// The npm packages locked in `tools/npm/NAME`. The value is the directory of the binaries. All
     /// packages are kept, because the binaries depend on them.
     Npm(&'static str),
@@ -98,7 +99,10 @@ const RECIPES: &[Recipe] = &[
         name: "helm",
         binaries: &["helm"],
         for_tests: true,
-        source: Source::CondaOrGo { package: "kubernetes-helm", go: &["helm.sh/helm/v4/cmd/helm"] },
+        source: Source::CondaOrGo {
+            packages: &["kubernetes-helm"],
+            go: &["helm.sh/helm/v4/cmd/helm"],
+        },
     },
     Recipe { name: "garage", binaries: &["garage"], for_tests: false, source: Source::Conda },
     Recipe { name: "seaweedfs", binaries: &["weed"], for_tests: false, source: Source::Conda },
@@ -144,16 +148,21 @@ const RECIPES: &[Recipe] = &[
             "kube-controller-manager",
             "kube-scheduler",
             "kube-proxy",
+            "kubeadm",
         ],
         for_tests: false,
-        source: Source::Go(&[
-            "k8s.io/kubernetes/cmd/kube-apiserver",
-            "k8s.io/kubernetes/cmd/kubectl",
-            "k8s.io/kubernetes/cmd/kubelet",
-            "k8s.io/kubernetes/cmd/kube-controller-manager",
-            "k8s.io/kubernetes/cmd/kube-scheduler",
-            "k8s.io/kubernetes/cmd/kube-proxy",
-        ]),
+        source: Source::CondaOrGo {
+            packages: &["kubernetes-client", "kubernetes-node", "kubernetes-server"],
+            go: &[
+                "k8s.io/kubernetes/cmd/kube-apiserver",
+                "k8s.io/kubernetes/cmd/kubectl",
+                "k8s.io/kubernetes/cmd/kubelet",
+                "k8s.io/kubernetes/cmd/kube-controller-manager",
+                "k8s.io/kubernetes/cmd/kube-scheduler",
+                "k8s.io/kubernetes/cmd/kube-proxy",
+                "k8s.io/kubernetes/cmd/kubeadm",
+            ],
+        },
     },
     Recipe {
         name: "kubernetes-1.37",
@@ -234,9 +243,9 @@ impl Recipe {
                 download_missing_libraries(packages, place)?;
                 unpack_downloads(place, &place.binaries)
             }
-            Source::Conda => self.install_conda(self.name, pin, place, say),
-            Source::CondaOrGo { package, go } => {
-                let Err(error) = self.install_conda(package, pin, place, say) else {
+            Source::Conda => self.install_conda(&[self.name], pin, place, say),
+            Source::CondaOrGo { packages, go } => {
+                let Err(error) = self.install_conda(packages, pin, place, say) else {
                     return Ok(());
                 };
                 say(&format!("unavailable ({error:#}); using the Go module:"));
@@ -290,7 +299,7 @@ impl Recipe {
 
     fn install_conda(
         &self,
-        package: &str,
+        packages: &[&str],
         pin: &Pin,
         place: &Place,
         say: &mut dyn FnMut(&str),
@@ -300,14 +309,15 @@ impl Recipe {
         let mut micromamba = Command::new("micromamba");
         micromamba
             .args(["create", "--yes", "--quiet", "--no-deps", "--override-channels"])
-            .args(["--channel", "conda-forge", &format!("{package}=={}", pin.version)])
+            .args(["--channel", "conda-forge"])
+            .args(packages.iter().map(|package| format!("{package}=={}", pin.version)))
             .arg("--prefix")
             .arg(&prefix)
             .env("MAMBA_ROOT_PREFIX", place.scratch.join("mamba"));
         checkout::run_quietly(&mut micromamba)?;
         for binary in self.binaries {
             fs::copy(prefix.join("bin").join(binary), place.binaries.join(binary))
-                .with_context(|| format!("the conda-forge package has no bin/{binary}"))?;
+                .with_context(|| format!("the conda-forge packages have no bin/{binary}"))?;
         }
         Ok(())
     }
