@@ -5,8 +5,8 @@
 mod alerts;
 mod bench;
 mod fuzz;
+mod kubeadm;
 mod kubernetes;
-mod node;
 mod operator;
 mod package;
 mod pages;
@@ -41,7 +41,7 @@ const COMMANDS: &[Command] = &[
     alerts::COMMAND,
     pages::COMMAND,
     systemd::COMMAND,
-    node::COMMAND,
+    kubeadm::COMMAND,
     operator::COMMAND,
     package::COMMAND,
     kubernetes::OBJECTS,

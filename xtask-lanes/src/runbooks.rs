@@ -19,6 +19,11 @@ pub const EARLIER_TIME: &str = "Return the cluster to an earlier time";
 pub const MEMBER_DOWN: &str = "A member is down";
 pub const QUORUM_LOST: &str = "The quorum is lost";
 pub const WILL_NOT_START: &str = "etcd will not start";
+pub const HOST_FILES: &str = "Restore the host's files";
+pub const KUBELET_CERTIFICATE: &str = "Create the kubelet's certificate";
+pub const HOST_DATA: &str = "Restore the data";
+pub const KUBELET_ROTATION: &str = "Use the kubelet's rotated certificate";
+pub const RESUME_BACKUPS: &str = "Resume backups";
 pub const ROLL_BACK: &str = "Roll back a recovery";
 
 /// Returns the commands of a section of docs/incident.md in order, with the `(from, to)`
@@ -70,6 +75,12 @@ pub fn of_recovery(line: &str, said: &str) -> Result<String> {
     let id = id.with_context(|| format!("the output has no recovery ID:\n{said}"))?;
     let words = line.split(' ').map(|word| if word == "ID" { id } else { word });
     Ok(words.collect::<Vec<_>>().join(" "))
+}
+
+/// Returns the part of a command's output between the first `start` and the next `end`.
+pub fn between<'a>(text: &'a str, start: &str, end: &str) -> Result<&'a str> {
+    let found = text.split_once(start).and_then(|(_, rest)| rest.split_once(end));
+    Ok(found.with_context(|| format!("no text between `{start}` and `{end}` in:\n{text}"))?.0)
 }
 
 #[cfg(test)]

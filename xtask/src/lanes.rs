@@ -53,8 +53,8 @@ pub const LANES: &[Lane] = &[
         summary: "Test the units of dist/systemd under a real systemd in an isolated test machine",
     },
     Lane {
-        name: "node",
-        summary: "Destroy the etcd of a real Kubernetes node and test point-in-time recovery",
+        name: "kubeadm",
+        summary: "Follow the incident page on a real kubeadm cluster of three control-plane nodes",
     },
     Lane {
         name: "operator",

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::node::said;
 use super::steps::{BACKUPS, Trial, WITHIN};
-use crate::node::machine::said;
 use crate::runbooks;
 
 /// The configuration with an encrypted archive. The agent has a second one, `etcd`.

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::node::said;
 use super::steps::Trial;
-use crate::node::machine::said;
 
 const ETCDS: usize = 10;
 const CONFIGURATIONS: usize = 200;

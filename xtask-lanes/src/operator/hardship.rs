@@ -9,9 +9,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::interposed::{self, API, HERE};
+use super::node::said;
 use super::steps::{BACKUPS, Trial, WITHIN};
 use super::storage;
-use crate::node::machine::said;
 
 /// Upper bound on the API calls of one reconcile.
 const CALLS_MAX: usize = 100;

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use xtask::checkout;
 
+use super::node::said;
 use super::steps::{BACKUPS, Trial, WITHIN};
-use crate::node::machine::said;
 
 /// The name of the release and of its namespace.
 const RELEASE: &str = "rekindle";

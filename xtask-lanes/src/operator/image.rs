@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use crate::node::machine::{Node, said};
+use super::node::{Node, said};
 
 /// Name of the image built from the local binary.
 pub const BUILT: &str = "localhost/rekindle:tried";

@@ -8,6 +8,7 @@ mod hardship;
 mod helm;
 mod image;
 mod interposed;
+mod node;
 mod resources;
 mod statefulset;
 mod statefulset_cluster;
@@ -27,9 +28,8 @@ use xtask::interrupt::Interrupt;
 use xtask::{checkout, tools};
 
 use crate::Command;
-use crate::node::machine::{self, Node};
-use crate::node::{ETCD, KUBERNETES};
 use image::Packaged;
+use node::Node;
 use steps::Trial;
 
 pub const COMMAND: Command = Command {
@@ -37,7 +37,11 @@ pub const COMMAND: Command = Command {
     help: "
 Usage: cargo xtask operator [--away MINUTES | --fleet | --statefulset [--from STEP] | --upgrade FILE] [--image FILE] [--keep]
 
-Has the same requirements as `cargo xtask node`, plus MinIO. The test:
+Requires root. Installs the Debian packages age, containerd, runc, containernetworking-plugins and iptables if they are
+missing. Without micromamba, the first run builds Kubernetes from its Go module (about 15 minutes). The node runs in
+separate namespaces and stops when this command exits.
+
+The test:
   - installs the operator from its own manifests, creates a configuration and waits for the first backup record
   - requests backups to the node and to a bucket, with a missing, a wrong and a correct Secret
   - applies invalid resources
@@ -68,6 +72,9 @@ Has the same requirements as `cargo xtask node`, plus MinIO. The test:
     run,
 };
 
+const ETCD: &str = "etcd-3.6";
+const KUBERNETES: &str = "kubernetes-1.34";
+
 fn run(mut args: Parser) -> Result<ExitCode> {
     let (mut of_fleet, mut away, mut packaged) = (false, 1, None);
     let (mut of_statefulset, mut from, mut keep) = (false, None, false);
@@ -89,7 +96,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     ensure!(!(of_fleet && of_statefulset), "--fleet and --statefulset cannot be used together");
     ensure!(from.is_none() || of_statefulset, "--from requires --statefulset");
     let interrupt = Interrupt::listen()?;
-    machine::install_packages()?;
+    node::install_packages()?;
     let programs = [
         tools::folder(KUBERNETES)?,
         tools::folder(ETCD)?,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use xtask::checkout;
 
+use super::node::said;
 use super::steps::{Trial, WITHIN, condition};
-use crate::node::machine::said;
 
 /// Invalid specs, each with the expected error from the API server. Errors that the schema cannot detect are reported
 /// in a status condition instead.

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
+use super::node::said;
 use super::statefulset_cluster::{Cluster, DATA, MEMBERS, NAMESPACE, PASSWORD, Shape, USER};
 use super::steps::{Trial, WITHIN};
 use super::storage;
-use crate::node::machine::said;
 
 const ADMIN: &str = "/etc/kubernetes/admin.conf";
 /// Makes replies between pods pass through iptables, which Services need. Each network namespace

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::node::said;
 use super::steps::{Trial, WITHIN, condition};
-use crate::node::machine::said;
 
 /// The namespace of the StatefulSets.
 pub const NAMESPACE: &str = "db";

@@ -7,10 +7,10 @@ use std::process::Child;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
+use super::node::said;
 use super::statefulset::{Restores, message};
 use super::statefulset_cluster::MEMBERS;
 use super::steps::{Trial, WITHIN};
-use crate::node::machine::said;
 
 /// The log of the operator that is killed, in the node's directory.
 pub const LOG: &str = "log/killed-operator.log";

@@ -6,9 +6,9 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
+use super::node::said;
 use super::statefulset::{Restores, message};
 use super::statefulset_cluster::{Cluster, DATA, MEMBERS, Shape};
-use crate::node::machine::said;
 
 impl Restores<'_> {
     /// Drops the traffic from other pods to the client port, as a NetworkPolicy would.

@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use xtask::interrupt::Interrupt;
 
+use super::node::{Node, said};
 use super::storage::Minio;
-use crate::node::machine::{Node, said};
 
 pub const WITHIN: Duration = Duration::from_secs(180);
 /// The backup directory on the node.

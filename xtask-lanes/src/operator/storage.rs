@@ -6,8 +6,8 @@ use std::process::{Child, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::node::said;
 use super::steps::{BACKUPS, Trial, WITHIN};
-use crate::node::machine::said;
 
 /// The MinIO endpoint. MinIO uses the certificate of the node's API server.
 const ENDPOINT: &str = "https://192.168.77.10:9000";

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::image::EARLIER;
+use super::node::said;
 use super::steps::{BACKUPS, Trial, WITHIN};
-use crate::node::machine::said;
 
 const AGENTS: &str = "ds/rekindle-control-plane";
 

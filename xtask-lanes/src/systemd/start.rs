@@ -13,7 +13,7 @@ use super::deployment::Deployment;
 use super::layouts::CERTIFICATES;
 use super::machine::Machine;
 use super::steps::WITHIN;
-use crate::runbooks::{self, CONFIG};
+use crate::runbooks::{self, CONFIG, between};
 
 const ARCHIVE: &str = "/backup/etcd";
 /// The endpoint in the page's examples.
@@ -203,9 +203,4 @@ fn etcdctl_variables() -> String {
         "export ETCDCTL_CACERT={CERTIFICATES}/ca.pem ETCDCTL_CERT={CERTIFICATES}/admin.pem \
          ETCDCTL_KEY={CERTIFICATES}/admin-key.pem ETCDCTL_USER={ETCD_USER}:{FIRST_PASSWORD}"
     )
-}
-
-fn between<'a>(text: &'a str, start: &str, end: &str) -> Result<&'a str> {
-    let found = text.split_once(start).and_then(|(_, rest)| rest.split_once(end));
-    Ok(found.with_context(|| format!("no text between `{start}` and `{end}` in:\n{text}"))?.0)
 }

@@ -1,5 +1,5 @@
 //! Runs the commands of docs/incident.md on a host without systemd, which is a set of namespaces.
-//! The `systemd` and `node` lanes run the sections on `replace` and `recover`.
+//! The `systemd` and `kubeadm` lanes run the sections on `replace` and `recover`.
 
 use crate::harness::{BINARY, told};
 use crate::restore::pages::{code_lines, read_page};

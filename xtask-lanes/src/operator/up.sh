@@ -9,7 +9,7 @@
 #   DIR/boot                  restarts a stopped node with its existing state
 #   DIR/kubernetes, DIR/etcd  the node's /etc/kubernetes and /var/lib/etcd
 # $GRACE: termination grace period of static pods, in seconds. kube-apiserver uses all of it.
-# $IMAGES: a file that lists extra images, one per line, as arguments of img.
+# $IMAGES: a file that lists extra images, one per line, as arguments of `image` in images.sh.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
@@ -130,43 +130,11 @@ for h in /sys/fs/cgroup/*/; do
   fi
 done
 
-# images
-blob() { # MEDIA-TYPE: stores stdin as a blob and prints its OCI descriptor, without the closing brace
-  local part digest
-  part=$(mktemp -p "$dir/conf")
-  cat >"$part"
-  digest=$(sha256sum <"$part" | cut -d' ' -f1)
-  printf '{"mediaType": "application/vnd.oci.image.%s", "digest": "sha256:%s", "size": %s' "$1" "$digest" "$(stat -c %s "$part")"
-  mv "$part" "$oci/blobs/sha256/$digest"
-}
-img() { # NAME REFERENCE ENTRYPOINT FILE=PATH...: builds a single-layer image that contains only the given files
-  local out=$dir/images/$1.tar reference=$2 entry=$3 root=$dir/conf/root oci=$dir/conf/oci layer config manifest
-  shift 3
-  rm -rf "$root" "$oci"
-  mkdir -p "$root"/{tmp,etc,proc,sys,dev} "$oci/blobs/sha256"
-  chmod 1777 "$root/tmp"
-  for file; do install -D "${file%%=*}" "$root/${file#*=}"; done
-  printf 'root:x:0:0::/:/bin/sh\n' >"$root/etc/passwd"
-  tar -C "$root" --owner=0 --group=0 --numeric-owner -cf "$dir/conf/layer" .
-  layer=$(sha256sum <"$dir/conf/layer" | cut -d' ' -f1)
-  config=$(printf '{"architecture": "%s", "os": "linux", "config": {%s"Env": ["PATH=/usr/local/bin:/bin"]}, "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}}' \
-    "$(dpkg --print-architecture)" "${entry:+\"Entrypoint\": [\"$entry\"], }" "$layer" | blob config.v1+json)
-  manifest=$(printf '{"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json", "config": %s}, "layers": [%s}]}' \
-    "$config" "$(blob layer.v1.tar <"$dir/conf/layer")" | blob manifest.v1+json)
-  printf '{"imageLayoutVersion": "1.0.0"}' >"$oci/oci-layout"
-  printf '{"schemaVersion": 2, "manifests": [%s, "annotations": {"io.containerd.image.name": "%s"}}]}' "$manifest" "$reference" >"$oci/index.json"
-  tar -C "$oci" -cf "$out" .
-}
-printf '#include <unistd.h>\n#include <signal.h>\n#include <sys/wait.h>\nstatic void reap(int s){while(waitpid(-1,0,WNOHANG)>0);}\nstatic void end(int s){_exit(0);}\nint main(){signal(SIGTERM,end);signal(SIGINT,end);signal(SIGCHLD,reap);for(;;)pause();}\n' >"$dir/conf/pause.c"
-gcc -static -Os -s -o "$dir/conf/pause" "$dir/conf/pause.c"
-img pause $PAUSE /pause "$dir/conf/pause=pause"
-img etcd $ETCD "" "$(command -v etcd)=usr/local/bin/etcd"
-img pods localhost/pod:pinned /pause "$dir/conf/pause=pause"
-loader=$(ldd /bin/sh | grep -o '/[^ ]*/ld-linux[^ ]*')   # a position-independent build needs it
-for c in kube-apiserver kube-controller-manager kube-scheduler; do
-  img $c $REG/$c:$K8S "" "$(command -v $c)=usr/local/bin/$c" "$loader=${loader#/}"
-done
-while read -r words; do img $words; done <"${IMAGES:-/dev/null}"
+# shellcheck source=xtask-lanes/src/images.sh
+. "$here/images.sh"
+reference() { if [ "$1" = pause ]; then echo $PAUSE; else echo "$REG/$1:$K8S"; fi; }
+kubernetes_images "$dir/images"
+while read -ra words; do image "$dir/images" "${words[@]}"; done <"${IMAGES:-/dev/null}"
 say "images built"
 
 cat >"$dir/conf/containerd.toml" <<END

@@ -23,8 +23,11 @@ const PACKAGES: [(&str, &str); 5] = [
     ("iptables", "/usr/sbin/iptables"),
 ];
 /// The scripts that create the node.
-const SCRIPTS: [(&str, &str); 2] =
-    [("up.sh", include_str!("up.sh")), ("pki.sh", include_str!("pki.sh"))];
+const SCRIPTS: [(&str, &str); 3] = [
+    ("images.sh", include_str!("../images.sh")),
+    ("up.sh", include_str!("up.sh")),
+    ("pki.sh", include_str!("pki.sh")),
+];
 const END_WITHIN: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
