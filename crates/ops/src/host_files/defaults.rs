@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Paths that help to rebuild a host of any layout.
-const COMMON_PATHS: [&str; 10] = [
+const COMMON_PATHS: [&str; 11] = [
     "/etc/default/etcd",
     "/etc/etcd",
     "/etc/etcd.env",
@@ -19,6 +19,8 @@ const COMMON_PATHS: [&str; 10] = [
     "/etc/systemd/system/kubelet.service.d",
     "/usr/lib/systemd/system/kubelet.service.d",
     "/var/lib/kubelet/config.yaml",
+    // Without it, kubeadm 1.34 cannot load the node's configuration.
+    "/var/lib/kubelet/instance-config.yaml",
     "/var/lib/kubelet/kubeadm-flags.env",
 ];
 /// Directories of unit files, in systemd's order of precedence.
