@@ -4,6 +4,7 @@ use crate::calls::CallRunner;
 use crate::error::Failure;
 use rekindle_capture::snapshot::{foreign_endpoints, query_statuses_within};
 use rekindle_client::{Client, EtcdFault};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +18,17 @@ pub(crate) fn check_etcd(client: &Client) -> Result<String, Failure> {
 
 async fn check(client: &Client) -> Result<String, Failure> {
     let revision = client.linearizable_revision().await?;
-    let all_members = client.of_all_members().await;
+    let list = client.known_members().await.ok();
+    let all_members = match &list {
+        Some(list) => Some(client.discover(list, STATUS_TIMEOUT).await),
+        None => None,
+    };
     let client = all_members.as_ref().unwrap_or(client);
     let answers = query_statuses_within(client, STATUS_TIMEOUT).await;
-    foreign_endpoints(client, &answers).map_err(|tie| Failure::usage(tie.to_string()))?;
+    let foreign =
+        foreign_endpoints(client, &answers).map_err(|tie| Failure::usage(tie.to_string()))?;
     let members = client.members().iter().zip(&answers);
+    let members = members.filter(|(member, _)| !foreign.contains(member.endpoint()));
     let reachable: Vec<_> =
         members.filter_map(|(member, it)| Some((member, it.status.as_ref().ok()?))).collect();
     // Newer servers also require the root role for the status request.
@@ -40,10 +47,11 @@ async fn check(client: &Client) -> Result<String, Failure> {
     let first = reachable
         .first()
         .map(|(member, status)| format!("{}, etcd {}, ", member.endpoint(), status.version));
-    Ok(format!(
-        "{}revision {revision}, {} of {} endpoints reachable",
-        first.unwrap_or_default(),
-        reachable.len(),
-        answers.len()
-    ))
+    // A member can answer at several endpoints, such as loopback and its advertised URL.
+    let ids: BTreeSet<_> = reachable.iter().map(|(_, status)| status.header.member_id).collect();
+    let reached = match list.filter(|list| !list.is_from_proxy()) {
+        Some(list) => format!(", {} of {} members reachable", ids.len(), list.members.len()),
+        None => String::new(),
+    };
+    Ok(format!("{}revision {revision}{reached}", first.unwrap_or_default()))
 }

@@ -3,7 +3,7 @@
 use crate::agent::harness::Guarding;
 use crate::harness::{BINARY, DEADLINE, rekindle, told};
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
-use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
+use rekindle_testkit::etcd::{Cluster, Member, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::stores::{Bucket, Minio, S3Server};
 use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
@@ -234,6 +234,22 @@ fn unusable_locations_and_a_busy_port_are_refused_before_anything_is_written() {
     let output = init("state/archive", "keys", "state", "off").output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
     host.expect_unchanged(0, &mut init("state/archive", "keys", "state", "off"));
+}
+
+/// A member counts once, however many endpoints reach it, and also if none does.
+#[test]
+fn the_plan_counts_members_and_not_endpoints() {
+    let (cluster, host) = (Cluster::start(Version::LATEST, Members(3)), Host::new());
+    let second_address = cluster.member(0).client_url().replace("127.0.0.1", "localhost");
+    let plan = || {
+        let mut init = host.init("archive");
+        told(&init.args(["--dry-run", "--endpoints", &second_address]).output().unwrap())
+    };
+    let all = plan();
+    assert!(all.contains("3 of 3 members reachable"), "{all}");
+    cluster.take_down(2, Member::kill);
+    let degraded = plan();
+    assert!(degraded.contains("2 of 3 members reachable"), "{degraded}");
 }
 
 #[test]
