@@ -143,7 +143,7 @@ impl<'a> HistoryReader<'a> {
         after: Revision,
         to: Revision,
     ) -> Result<Vec<Stretch>, Error> {
-        let erased = ErasedObjects::read(self.archive)?;
+        let erased = ErasedObjects::listed(self.archive)?;
         let mut stretches: Vec<Stretch> = Vec::new();
         let next = |stretches: &[Stretch]| {
             stretches.last().map_or(after, |it| it.last).later(1).filter(|next| *next <= to)

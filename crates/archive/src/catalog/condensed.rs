@@ -8,6 +8,7 @@
 //! concerns. Code that writes, deletes, copies or verifies segments needs a complete listing.
 
 use super::Archive;
+use super::cached_listing::{join, spawn};
 use super::inventory::Inventory;
 use crate::error::Error;
 use crate::format::TimelineId;
@@ -16,6 +17,9 @@ use crate::plan::cover::{SegmentEntry, contiguous_ranges};
 use crate::store::ListedObject;
 use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
+
+/// Maximum number of timelines that are listed concurrently.
+const CONCURRENT_LISTINGS: usize = 8;
 
 impl Archive {
     /// Lists `folder`, for a caller that needs no unmerged segment.
@@ -30,6 +34,11 @@ impl Archive {
         folder: &str,
         around: Option<Revision>,
     ) -> Result<Vec<ListedObject>, Error> {
+        if let Some(cached) =
+            self.cached_objects(folder).filter(|it| is_complete_around(it, around))
+        {
+            return Ok(cached);
+        }
         // The merged segments decide what can be skipped, but their names sort last.
         let mut unfinished = Vec::new();
         let mut listed = self.store().list_skipping(folder, None, |name| {
@@ -37,20 +46,37 @@ impl Archive {
             unfinished.push((names::timeline_of(name)?, name.to_owned()));
             Some(next)
         })?;
-        for (timeline, last) in unfinished {
-            let log = listed.iter().filter(|it| names::timeline_of(&it.name) == Some(timeline));
-            let log = log.filter_map(|it| SegmentEntry::from_name(&it.name, it.bytes));
-            let merged = replacing(log.collect(), around);
-            let skip = |name: &str| {
-                let segment = names::parse_segment(name)?;
-                let first = last_merged_start(&merged, segment.epoch, segment.first)?;
-                Some(names::unmerged_list_start(timeline, segment.epoch, first))
-            };
-            let after = skip(&last).filter(|next| *next > last).unwrap_or(last);
-            let unmerged = names::unmerged_dir(timeline);
-            listed.extend(self.store().list_skipping(&unmerged, Some(&after), skip)?);
+        for batch in unfinished.chunks(CONCURRENT_LISTINGS) {
+            let rest = std::thread::scope(|scope| {
+                let start = |(timeline, last): &'_ (TimelineId, String)| {
+                    let own =
+                        listed.iter().filter(|it| names::timeline_of(&it.name) == Some(*timeline));
+                    let (merged, timeline, last) =
+                        (replacing(segments(own), around), *timeline, last.clone());
+                    spawn(scope, move || self.list_unmerged_after(timeline, last, &merged))
+                };
+                let threads = batch.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+                threads.into_iter().map(join).collect::<Result<Vec<_>, _>>()
+            })?;
+            listed.extend(rest.into_iter().flatten());
         }
         Ok(listed)
+    }
+
+    /// Lists the unmerged segments after the name `last`, without most of the inputs of `merged`.
+    fn list_unmerged_after(
+        &self,
+        timeline: TimelineId,
+        last: String,
+        merged: &[SegmentEntry],
+    ) -> Result<Vec<ListedObject>, Error> {
+        let skip = |name: &str| {
+            let segment = names::parse_segment(name)?;
+            let first = last_merged_start(merged, segment.epoch, segment.first)?;
+            Some(names::unmerged_list_start(timeline, segment.epoch, first))
+        };
+        let after = skip(&last).filter(|next| *next > last).unwrap_or(last);
+        Ok(self.store().list_skipping(&names::unmerged_dir(timeline), Some(&after), skip)?)
     }
 
     /// The segments of these timelines, from condensed listings.
@@ -64,6 +90,17 @@ impl Archive {
         }
         Ok(Inventory::from_listing(listed))
     }
+}
+
+fn segments<'a>(listed: impl Iterator<Item = &'a ListedObject>) -> Vec<SegmentEntry> {
+    listed.filter_map(|it| SegmentEntry::from_name(&it.name, it.bytes)).collect()
+}
+
+/// Whether a condensed listing is certain to have every segment around a revision, because no
+/// merged segment there has replaced any.
+fn is_complete_around(listed: &[ListedObject], around: Option<Revision>) -> bool {
+    let merged = |around| replacing(segments(listed.iter()), around).len();
+    around.is_none() || merged(around) == merged(None)
 }
 
 /// The merged segments of a log whose inputs need not be listed.

@@ -131,6 +131,20 @@ pub(crate) fn erased_objects(archive: &Archive) -> Result<BTreeSet<String>, Erro
     Ok(erased.flat_map(|(.., file)| file.objects).collect())
 }
 
+/// The result of [`erased_objects`]. `None` if a mark is invalid.
+pub(crate) type ErasedNames = Option<BTreeSet<String>>;
+
+pub(crate) fn erased_names(archive: &Archive) -> Result<ErasedNames, Error> {
+    match erased_objects(archive) {
+        Err(
+            Error::Json { .. }
+            | Error::UnsupportedVersion { .. }
+            | Error::UnsupportedFeature { .. },
+        ) => Ok(None),
+        erased => erased.map(Some),
+    }
+}
+
 /// Removes the deletion marks that list any object in `needed`. Such marks are void. Call this
 /// before deleting the base backup that needs those objects, because only that backup shows that
 /// the marks are void.

@@ -1,5 +1,6 @@
 //! Creates, opens and lists an archive, and manages its keys and timelines.
 
+mod cached_listing;
 mod condensed;
 pub(crate) mod dependencies;
 pub(crate) mod dispute;
@@ -27,6 +28,7 @@ use crate::names::{self, KeyName};
 use crate::plan::entry::BaseEntry;
 use crate::plan::order;
 use crate::store::{ListedObject, Store, StoreErrorKind};
+use cached_listing::CachedListing;
 use inventory::Inventory;
 use rekindle_etcd::Revision;
 use serde::{Deserialize, Serialize};
@@ -39,6 +41,8 @@ pub struct Archive {
     store: Store,
     id: ArchiveId,
     keys: Arc<Keys>,
+    /// See [`Self::with_cached_listing`].
+    cached: Option<Arc<CachedListing>>,
 }
 
 /// The contents of `archive.json`. Unknown fields are ignored.
@@ -162,7 +166,7 @@ impl Archive {
             }
             done => {
                 done?;
-                Ok(Self { store, id, keys: Arc::new(Keys::new(public, Vec::new())) })
+                Ok(Self { store, id, keys: Arc::new(Keys::new(public, Vec::new())), cached: None })
             }
         }
     }
@@ -197,7 +201,8 @@ impl Archive {
             Some(_) => old_versions::load_generations(&store, id, &first)?,
             None => Vec::new(),
         };
-        Self { store, id, keys: Arc::new(Keys::new(first, later)) }.without_incomplete_bases()
+        Self { store, id, keys: Arc::new(Keys::new(first, later)), cached: None }
+            .without_incomplete_bases()
     }
 
     /// Decrypts the archive's secret keys with these private keys. Does nothing if the archive is
@@ -423,7 +428,7 @@ impl Archive {
 
     /// This archive with its keys, but accessed through another store.
     pub(crate) fn with_store(&self, store: Store) -> Self {
-        Self { store, ..self.clone() }
+        Self { store, ..self.uncached() }
     }
 
     /// Whether public keys were lost: a key file exists for a generation later than the newest
@@ -543,7 +548,11 @@ impl Archive {
 
     /// The names and sizes of all base backups. No object is read.
     pub fn list_base_objects(&self) -> Result<Vec<ListedObject>, Error> {
-        let mut found = self.list_without_unmerged(names::TIMELINES)?;
+        self.list_bases_in(names::TIMELINES)
+    }
+
+    fn list_bases_in(&self, folder: &str) -> Result<Vec<ListedObject>, Error> {
+        let mut found = self.list_without_unmerged(folder)?;
         found.retain(|found| found.name.ends_with(".base"));
         Ok(found)
     }

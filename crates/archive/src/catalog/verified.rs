@@ -273,9 +273,15 @@ impl Archive {
     /// of its verification.
     pub(crate) fn find_lost_bases(&self) -> Result<Vec<(String, Moment)>, Error> {
         // List the backups first: prune removes a result before it deletes the backup.
-        let existing = self.base_names()?;
-        let known = self.verified()?.into_iter().filter(|(name, _)| !existing.contains(name));
-        Ok(known.map(|(name, verified)| (name, verified.at)).collect())
+        let existing = self.listed_bases(names::TIMELINES)?;
+        let existing: BTreeSet<_> = existing.into_iter().map(|base| base.name).collect();
+        let lost = self.verified()?.into_iter().filter(|(name, _)| !existing.contains(name));
+        let lost: Vec<_> = lost.map(|(name, verified)| (name, verified.at)).collect();
+        // A base backup may have been written and verified after the cached listing.
+        if !lost.is_empty() && self.has_cached_listing() {
+            return self.uncached().find_lost_bases();
+        }
+        Ok(lost)
     }
 
     /// The verified base backups that are missing although they were not pruned. Empty if the
@@ -304,7 +310,7 @@ impl Archive {
         if in_log.is_some() {
             // A listing may miss a segment that `capture` writes concurrently. A second listing
             // includes everything before the end of the first.
-            let reached = self.log_after(entry)?.last();
+            let reached = self.uncached().log_after(entry)?.last();
             in_log = in_log.filter(|furthest| *furthest > reached);
         }
         Ok(missed.chain(in_log).filter(|revision| *revision > last).max())

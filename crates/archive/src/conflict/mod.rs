@@ -110,7 +110,7 @@ impl<'a> TimelineChecker<'a> {
         timeline: TimelineId,
         check_stop: &'a dyn Fn() -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        let erased = ErasedObjects::read(archive)?;
+        let erased = ErasedObjects::listed(archive)?;
         let mut log = erased.readable_segments(&archive.condensed_log([timeline])?, timeline);
         log.retain(|segment| !segment.is_empty());
         let mut bases: Vec<_> =

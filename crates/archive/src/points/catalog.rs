@@ -12,6 +12,7 @@ use crate::format::TimelineId;
 use crate::format::header::Moment;
 use crate::format::segment::RevisionAtTime;
 use crate::history::Histories;
+use crate::names;
 use crate::plan::cover::SegmentEntry;
 use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::{LogAfterBase, LogRange};
@@ -98,7 +99,7 @@ impl<'a> Catalog<'a> {
     /// Lists the base backups of an archive. Needs no private key, but without one no link between
     /// timelines is confirmed.
     pub fn read(archive: &'a Archive) -> Result<Self, Error> {
-        Ok(Self::new(archive, archive.list()?))
+        Ok(Self::new(archive, archive.read_base_headers(archive.listed_bases(names::TIMELINES)?)?))
     }
 
     /// The catalogue of the listed base backups, as if the archive had no others.

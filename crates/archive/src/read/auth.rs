@@ -40,15 +40,15 @@ impl Archive {
     /// # Errors
     /// Fails if the base backup or the last segment cannot be read.
     pub fn users_changed_after(&self, last: &BaseEntry) -> Result<bool, Error> {
-        let look = || {
-            let Some(auth) = self.auth_after(last)?.filter(|auth| auth.enabled) else {
+        let look = |archive: &Self| {
+            let Some(auth) = archive.auth_after(last)?.filter(|auth| auth.enabled) else {
                 return Ok(false);
             };
             let saved = Users::from_base(&read_base(self, last)?)?;
             Ok::<_, Error>(!saved.enabled || Some(auth.revision) > saved.revision)
         };
         // Retry once, because `capture` may replace its heartbeat during the read.
-        look().or_else(|_| look())
+        look(self).or_else(|_| look(&self.uncached()))
     }
 
     /// The authentication status in the last segment, if that segment is newer than the base

@@ -25,10 +25,10 @@ impl Archive {
         timeline: TimelineId,
         revision: Revision,
     ) -> Result<Option<Revision>, Error> {
-        let mut highest = None;
+        let (mut highest, mut archive) = (None, self.clone());
         for _ in 0..MAX_LIST_ATTEMPTS {
             let mut has_vanished = false;
-            for meta in read_segment_metas(self, self.segments_around(timeline, revision)?) {
+            for meta in read_segment_metas(self, archive.segments_around(timeline, revision)?) {
                 match meta {
                     Ok(meta) => highest = highest.max(meta.compact_revision_at(revision)),
                     Err(Error::Store(fault)) if fault.kind == StoreErrorKind::NotFound => {
@@ -41,6 +41,7 @@ impl Archive {
             if !has_vanished {
                 break;
             }
+            archive = self.uncached();
         }
         Ok(highest)
     }
@@ -52,7 +53,7 @@ impl Archive {
         timeline: TimelineId,
         revision: Revision,
     ) -> Result<Vec<ListedObject>, Error> {
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::listed(self)?;
         let listed = self.list_condensed(&names::log(timeline), Some(revision))?;
         let log = erased.live_segments(&Inventory::from_listing(listed), timeline);
         let next = revision.later(1).unwrap_or(revision);

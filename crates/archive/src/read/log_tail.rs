@@ -125,7 +125,7 @@ impl Archive {
     /// The contiguous ranges of each timeline's log in order, taken from object names. The
     /// revisions between two ranges are a gap.
     pub fn log_ranges(&self) -> Result<Vec<LogRange>, Error> {
-        Ok(ranges_of(&self.live_inventory(&ErasedObjects::read(self)?, &BTreeSet::new())?))
+        Ok(ranges_of(&self.live_inventory(&ErasedObjects::listed(self)?, &BTreeSet::new())?))
     }
 
     /// Like [`Self::log_ranges`], for detecting a rollback before a base backup. It needs no
@@ -146,7 +146,7 @@ impl Archive {
             ) => BTreeSet::new(),
             marked => marked?,
         };
-        let inventory = self.live_inventory(&ErasedObjects::read(self)?, &going)?;
+        let inventory = self.live_inventory(&ErasedObjects::listed(self)?, &going)?;
         let mut ranges = Vec::new();
         for timeline in inventory.timelines() {
             let bases = listing.bases.iter().map(|base| &base.header.facts);
@@ -175,7 +175,7 @@ impl Archive {
     /// The latest time at which the range's last revision is known to have been current, if a
     /// segment records it.
     pub(crate) fn log_end_time(&self, range: &LogRange) -> Result<Option<Moment>, Error> {
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::listed(self)?;
         let inventory = self.condensed_log([range.timeline])?;
         Ok(last_current_time(self, &erased.live_segments(&inventory, range.timeline), range.last))
     }
@@ -187,7 +187,7 @@ impl Archive {
 
     /// Lists the segments of a timeline that are not erased and can be read together consistently.
     pub(crate) fn readable_log(&self, timeline: TimelineId) -> Result<Vec<SegmentEntry>, Error> {
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::listed(self)?;
         Ok(erased.readable_segments(&self.condensed_log([timeline])?, timeline))
     }
 }
@@ -202,7 +202,7 @@ pub(super) fn ranges_of(inventory: &Inventory) -> Vec<LogRange> {
 }
 
 /// The objects that contain erased records and await deletion. They must never be restored.
-pub(crate) struct ErasedObjects(Option<BTreeSet<String>>);
+pub(crate) struct ErasedObjects(marks::ErasedNames);
 
 impl ErasedObjects {
     /// Reads the deletion marks. Call this before listing the log: replacements are written before
@@ -211,14 +211,12 @@ impl ErasedObjects {
     ///
     /// If a mark is invalid, every segment counts as erased. Base backups remain restorable.
     pub(crate) fn read(archive: &Archive) -> Result<Self, Error> {
-        match marks::erased_objects(archive) {
-            Err(
-                Error::Json { .. }
-                | Error::UnsupportedVersion { .. }
-                | Error::UnsupportedFeature { .. },
-            ) => Ok(Self(None)),
-            erased => Ok(Self(Some(erased?))),
-        }
+        marks::erased_names(archive).map(Self)
+    }
+
+    /// Like [`Self::read`], before a condensed listing. Both may come from a cached listing.
+    pub(crate) fn listed(archive: &Archive) -> Result<Self, Error> {
+        archive.listed_erasures().map(Self)
     }
 
     /// Like [`Self::read`], for a host that continues the log. If it may not read the marks, every
@@ -556,7 +554,7 @@ impl<'a> LogAfterBase<'a> {
     /// The first base backup at or after revision `to`. `None` if there is none or it is corrupt.
     fn next_base(&self, to: Revision) -> Result<Option<Base>, Error> {
         let timeline = self.entry.header.facts.timeline;
-        let mut later = self.archive.store().list(&names::bases(timeline))?;
+        let mut later = self.archive.listed_bases(&names::bases(timeline))?;
         later.retain(|base| names::parse_base(&base.name) >= Some(to));
         let later = self.archive.read_base_headers(later)?.bases.into_iter();
         let first = later.min_by_key(|base| (base.header.facts.last, base.header.facts.index));

@@ -214,7 +214,7 @@ impl Archive {
         &self,
         timeline: TimelineId,
     ) -> Result<(Vec<ListedObject>, Vec<SegmentEntry>), Error> {
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::listed(self)?;
         let mut log = erased.readable_segments(&self.condensed_log([timeline])?, timeline);
         let merged = superseded(&log).into_iter().map(|it| it.0.name.clone());
         let merged: BTreeSet<String> = merged.collect();

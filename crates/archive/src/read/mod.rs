@@ -188,6 +188,10 @@ impl BaseRecords {
         base: &Base,
         tail: Option<&Tail>,
     ) -> Result<Self, Error> {
+        // The user may have taken long to confirm the plan since the archive was listed.
+        if let Some(tail) = tail.filter(|_| archive.has_cached_listing()) {
+            check_not_erased(archive, entry, tail, &ErasedObjects::read(archive)?)?;
+        }
         let records = Self::from_ranges(archive, entry, ReadRange::all(base, tail))?;
         let last = Backend::open(base.frame.as_slice())?.facts()?.last_record;
         Ok(Self {
@@ -353,7 +357,7 @@ pub(crate) fn sources(
 ) -> Result<Vec<ObjectSource>, Error> {
     let of_log = |part: &ReadRange| match part {
         ReadRange::Part(part) => matches!(part.kind, PartKind::Log { .. }).then_some(part.timeline),
-        ReadRange::Tail(tail) => Some(tail.timeline),
+        ReadRange::Tail(_) => None,
     };
     let inventory = archive.condensed_log(parts.iter().filter_map(of_log))?;
     let base = || archive.store().full_name(&entry.name);
@@ -374,12 +378,7 @@ pub(crate) fn sources(
             }
             ReadRange::Part(part) => inventory.cover(part),
             ReadRange::Tail(tail) => {
-                let erased = ErasedObjects::read(archive)?;
-                // Read the tail exactly as planned. After an erasure, the records would be missing
-                // from the tail only, which is inconsistent.
-                if let Some(piece) = tail.slices.iter().find(|piece| erased.contains(&piece.name)) {
-                    return Err(Error::LogMissing { base: base(), missing: piece.from });
-                }
+                check_not_erased(archive, entry, tail, &ErasedObjects::listed(archive)?)?;
                 sources.extend(tail.slices.iter().map(|piece| ObjectSource {
                     part: number,
                     name: piece.name.clone(),
@@ -400,6 +399,20 @@ pub(crate) fn sources(
         }));
     }
     Ok(sources)
+}
+
+/// A tail is read exactly as planned. After an erasure, the records would be missing from the tail
+/// only, which is inconsistent.
+fn check_not_erased(
+    archive: &Archive,
+    entry: &BaseEntry,
+    tail: &Tail,
+    erased: &ErasedObjects,
+) -> Result<(), Error> {
+    let Some(piece) = tail.slices.iter().find(|piece| erased.contains(&piece.name)) else {
+        return Ok(());
+    };
+    Err(Error::LogMissing { base: archive.store().full_name(&entry.name), missing: piece.from })
 }
 
 fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), Error> {

@@ -45,7 +45,7 @@ impl Archive {
     ) -> Result<RevisionAtTime, Error> {
         let (base, facts) = (read_base(self, entry)?, &entry.header.facts);
         let in_log = || base.parts.iter().filter(|it| matches!(it.kind, PartKind::Log { .. }));
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::listed(self)?;
         let inventory =
             self.condensed_log(in_log().map(|it| it.timeline).chain([facts.timeline]))?;
         let mut segments: Vec<SegmentEntry> = Vec::new();

@@ -10,6 +10,7 @@
 mod generator;
 #[path = "../../../archive/tests/keyspaces/mod.rs"]
 mod keyspaces;
+mod listings;
 mod private_keys;
 mod scripts;
 mod seeded;

@@ -106,7 +106,8 @@ fn diff_from_log(
     let [timeline, last_timeline] = [earlier, later].map(|it| it.entry.header.facts.timeline);
     let (first, last) = (earlier.revision(), later.revision());
     let others = if timeline == last_timeline { 0 } else { usize::MAX };
-    let catalog = earlier.catalog_up_to(later.base_revision.unwrap_or(last), others)?;
+    let catalog =
+        earlier.catalog_up_to(&later.archive, later.base_revision.unwrap_or(last), others)?;
     let history = HistoryReader::new(&catalog)?;
     if !catalog.histories()?.is_confirmed(timeline, last_timeline) {
         return Ok(None);

@@ -66,6 +66,7 @@ fn verify_listed(
     let (done, stop) = (AtomicU64::new(0), context.stop_flag()?);
     let progress = VerifyProgress { done: &done, stop: &stop };
     let position = || done.load(Ordering::Relaxed);
+    let archive = &archive.uncached();
     let verify = || Verification::begin(archive, &request)?.run_for_base(base, progress);
     Ok(context.with_progress("searching for intact restore points", None, position, verify)?)
 }

@@ -41,7 +41,8 @@ const MAX_CLOCK_SKEW_MS: i64 = 5 * 60_000;
 /// versions are read separately.
 #[derive(Debug)]
 pub struct ArchivePoint {
-    /// The unlocked archive.
+    /// The unlocked archive, with the listing from which this point was resolved. Use
+    /// [`Archive::uncached`] to see later backups.
     pub archive: Archive,
     /// The base backup that is read.
     pub entry: BaseEntry,
@@ -131,41 +132,36 @@ fn find_fallback_base(
     Some((ResolvedPoint { entry: other.entry, target: other.target, ..*resolved }, base))
 }
 
-/// Resolves a selector and reads its base backup. Also returns the catalogue that was used.
-fn resolve_and_read<'a>(
+/// Resolves a selector and reads its base backup. `None` if a concurrent prune has deleted it.
+fn resolve_and_read(
     context: &Context,
-    archive: &'a Archive,
+    catalog: &Catalog<'_>,
     selector: &Selector,
-) -> Result<(Catalog<'a>, ResolvedPoint, Base), Failure> {
+) -> Result<Option<(ResolvedPoint, Base)>, Failure> {
+    let archive = catalog.archive();
     let lost = known_corrupt_bases(archive);
-    loop {
-        let catalog = Catalog::read(archive)?.with_evidence(context.evidence());
-        let resolved = resolve_point(context, &catalog, selector)?;
-        let entry = &resolved.entry;
-        let read = read_base(archive, entry);
-        let is_corrupt = match &read {
-            // A concurrent prune deleted the base backup, so resolve the restore point again.
-            Err(Error::Store(error))
-                if error.kind == StoreErrorKind::NotFound
-                    && !archive.list()?.bases.contains(entry) =>
-            {
-                continue;
-            }
-            // A storage error does not mean that the base backup is corrupt.
-            Err(Error::Store(_)) => false,
-            Err(_) => true,
-            Ok(_) => lost.contains(&entry.name),
-        };
-        if is_corrupt
-            && selector.base.is_none()
-            && let Some((other, base)) = find_fallback_base(context, &catalog, &lost, &resolved)
+    let resolved = resolve_point(context, catalog, selector)?;
+    let entry = &resolved.entry;
+    let read = read_base(archive, entry);
+    let is_corrupt = match &read {
+        Err(Error::Store(error))
+            if error.kind == StoreErrorKind::NotFound && !archive.list()?.bases.contains(entry) =>
         {
-            return Ok((catalog, other, base));
+            return Ok(None);
         }
-        let base =
-            read.map_err(|error| suggest_intact_point(context, error.into(), archive, entry))?;
-        return Ok((catalog, resolved, base));
+        // A storage error does not mean that the base backup is corrupt.
+        Err(Error::Store(_)) => false,
+        Err(_) => true,
+        Ok(_) => lost.contains(&entry.name),
+    };
+    if is_corrupt
+        && selector.base.is_none()
+        && let Some(other) = find_fallback_base(context, catalog, &lost, &resolved)
+    {
+        return Ok(Some(other));
     }
+    let base = read.map_err(|error| suggest_intact_point(context, error.into(), archive, entry))?;
+    Ok(Some((resolved, base)))
 }
 
 /// A base backup, extended or cut back to the requested revision.
@@ -204,8 +200,7 @@ impl AdjustedBase {
             });
         };
         if to >= own_revision {
-            // List the log again, so that no segment is restored that has been erased meanwhile.
-            let (base, tail) = archive.log_after(&entry)?.plan_restore(base, to)?;
+            let (base, tail) = catalog.log_after(&entry)?.plan_restore(base, to)?;
             let is_time_estimated = tail.is_estimated;
             let unknown_leases_from = Some(tail.from);
             let auth_time = Some(entry.time());
@@ -279,8 +274,24 @@ impl ArchivePoint {
             let remedy = "use --latest to select the newest restore point";
             return Err(explain_time(selector, Failure::usage(message).remedy(remedy)));
         }
-        let (catalog, resolved, base) = resolve_and_read(context, archive, selector)?;
-        let catalog = &catalog;
+        loop {
+            let archive = archive.with_cached_listing()?;
+            let catalog = Catalog::read(&archive)?.with_evidence(context.evidence());
+            if let Some(found) = resolve_and_read(context, &catalog, selector)? {
+                return Self::check(context, &catalog, selector, found, policy);
+            }
+        }
+    }
+
+    /// Extends or cuts back the base backup to the resolved point, and checks the result.
+    fn check(
+        context: &Context,
+        catalog: &Catalog<'_>,
+        selector: &Selector,
+        (resolved, base): (ResolvedPoint, Base),
+        policy: AuthPolicy,
+    ) -> Result<Self, Failure> {
+        let archive = catalog.archive();
         let pinned_spec = check_one_history(context, catalog, selector, &resolved)?;
         let ResolvedPoint { entry, target, uncertain_until, has_given_up_later } = resolved;
         let own_revision = entry.revision();
@@ -466,15 +477,22 @@ impl ArchivePoint {
             let following = self.archive.log_after(&self.entry)?;
             return following.changes_after(revision, MAX_CHANGE_SCAN_BYTES);
         }
-        let catalog = self.catalog_up_to(Revision::MAX, MAX_CHANGE_SCAN_TIMELINES)?;
+        let catalog =
+            self.catalog_up_to(&self.archive, Revision::MAX, MAX_CHANGE_SCAN_TIMELINES)?;
         let history = HistoryReader::new(&catalog)?;
         history.changes_after(timeline, revision, MAX_CHANGE_SCAN_BYTES)
     }
 
     /// The catalogue of this restore point's timeline, and of at most `max_timelines` others of its
     /// cluster that have a base backup between this point and revision `to`.
-    pub fn catalog_up_to(&self, to: Revision, max_timelines: usize) -> Result<Catalog<'_>, Error> {
-        let catalog = Catalog::read(&self.archive)?;
+    /// `archive` must have been listed after that revision was written.
+    pub fn catalog_up_to<'a>(
+        &self,
+        archive: &'a Archive,
+        to: Revision,
+        max_timelines: usize,
+    ) -> Result<Catalog<'a>, Error> {
+        let catalog = Catalog::read(archive)?;
         let mut timelines = BTreeSet::from([self.entry.timeline()]);
         for base in catalog.bases_of_cluster(self.entry.cluster()) {
             if (self.revision()..=to).contains(&base.revision()) && timelines.len() <= max_timelines
