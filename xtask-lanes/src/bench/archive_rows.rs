@@ -20,11 +20,9 @@ pub const RESTORE_LOG: &str = "restore of 300,000 updates of 1 KB from the log";
 pub const RESTORE_LOG_SEALED: &str = "restore of 300,000 updates of 1 KB from the log, encrypted";
 pub const RESTORE_LOG_IN_MEMORY: &str =
     "restore of 300,000 updates of 1 KB from the log, encrypted, into memory";
-pub const RESTORE_LONG_LOG: &str = "restore of 3,000,000 updates of 1 KB from the log";
 pub const RESTORE_KUBERNETES: &str =
     "restore of 20,000 Kubernetes keys after 300,000 updates, until the first write";
-pub const RESTORE_MERGED: &str = "restore of 5 GB of merged log, encrypted";
-pub const HISTORY_MERGED: &str = "history of a key in 5 GB of merged log, encrypted";
+const HISTORY_MERGED: &str = "history of a key in 5 GB of merged log, encrypted";
 pub const LIST: &str = "archive list of 10,000 base backups";
 
 /// Number of base backups in the listing benchmark.
@@ -214,7 +212,6 @@ impl Maker<'_> {
         Row {
             targets: vec![Target::Seconds(1.0)],
             memory_max: Some(MEMORY_MAX),
-            note: "Only each segment's index and the blocks that may contain the key are read.",
             ..row(HISTORY_MERGED, vec![job])
         }
     }

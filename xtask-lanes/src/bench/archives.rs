@@ -16,18 +16,11 @@ use super::series::Verdict;
 const READING: [&str; 5] =
     [names::RESTORE, names::RESTORE_SEALED, names::BOOT_SEALED, names::PROVE, names::PROVE_SEALED];
 
-/// Change log benchmarks: the row name, the number of updates, and whether the archive is encrypted.
-const LOGS: [(&str, u64, bool); 3] = [
-    (names::RESTORE_LOG, 300_000, false),
-    (names::RESTORE_LOG_SEALED, 300_000, true),
-    (names::RESTORE_LONG_LOG, 3_000_000, false),
-];
+/// Change log benchmarks: the row name, and whether the archive is encrypted.
+const LOGS: [(&str, bool); 2] = [(names::RESTORE_LOG, false), (names::RESTORE_LOG_SEALED, true)];
+const LOG_UPDATES: u64 = 300_000;
 /// Number of keys in the base backup that precedes each change log.
-const LOG_KEYS: &str = "20000";
-
-/// Number of updates that produce 5 GB of change log, and the maximum number of objects after merging.
-const MERGED_UPDATES: u64 = 4_850_000;
-const MERGED_OBJECTS: f64 = 99.0;
+pub const LOG_KEYS: &str = "20000";
 
 /// Maximum requests per GB of keyspace for a restore.
 const REQUESTS_PER_GB: f64 = 400.0;
@@ -48,23 +41,20 @@ impl Bench<'_> {
         if of_a_server.iter().chain(&READING).any(|name| self.wants(name)) {
             self.of_a_server(snapshot, &mut all)?;
         }
-        for (name, updates, sealed) in LOGS.into_iter().filter(|(name, ..)| self.wants(name)) {
+        for (name, sealed) in LOGS.into_iter().filter(|(name, ..)| self.wants(name)) {
             let kept = self.in_folder("log", sealed);
             self.init(&kept)?;
-            let words = [&self.programs.a_log, &kept.place, LOG_KEYS, &updates.to_string()];
+            let words = [&self.programs.a_log, &kept.place, LOG_KEYS, &LOG_UPDATES.to_string()];
             checkout::run_quietly(&mut etcd::command(&words))?;
-            let row = self.maker(snapshot).restore_log(name, &kept, updates);
+            let row = self.maker(snapshot).restore_log(name, &kept, LOG_UPDATES);
             let memory = tempfile::tempdir_in(super::cost::MEMORY)?;
             let unbound = sealed
-                .then(|| self.maker(snapshot).restore_log_into(memory.path(), &kept, updates));
+                .then(|| self.maker(snapshot).restore_log_into(memory.path(), &kept, LOG_UPDATES));
             all.outcomes.extend(self.measure([row].into_iter().chain(unbound))?);
             data::remove(&kept.files)?;
         }
         if self.wants(names::RESTORE_KUBERNETES) {
             self.registry_log(snapshot, &mut all)?;
-        }
-        if self.wants(names::RESTORE_MERGED) || self.wants(names::HISTORY_MERGED) {
-            self.merged_log(snapshot, &mut all)?;
         }
         if self.wants(names::LIST) {
             let place = self.store.kept("many").display().to_string();
@@ -144,22 +134,6 @@ impl Bench<'_> {
         ]);
         all.outcomes.extend(self.measure([row])?);
         data::remove(&exported)?;
-        data::remove(&kept.files)
-    }
-
-    fn merged_log(&self, snapshot: &Snapshot, all: &mut Archives) -> Result<()> {
-        let (kept, maker) = (self.in_folder("merged", true), self.maker(snapshot));
-        self.init(&kept)?;
-        let words =
-            [&self.programs.a_log, &kept.place, LOG_KEYS, &MERGED_UPDATES.to_string(), "--merged"];
-        let said = checkout::run_quietly(etcd::command(&words).args(&kept.identity))?.stdout;
-        let objects = String::from_utf8(said)?.trim().parse()?;
-        let verdict = Verdict::amount(objects, MERGED_OBJECTS, |n| format!("{n:.0} objects"));
-        eprintln!("  {verdict}");
-        let measure = "objects after merging 5 GB of incompressible change log";
-        all.requests.push(vec![measure.to_owned(), objects.to_string()]);
-        let restore = maker.restore_log(names::RESTORE_MERGED, &kept, MERGED_UPDATES);
-        all.outcomes.extend(self.measure([restore, maker.history(&kept)])?);
         data::remove(&kept.files)
     }
 

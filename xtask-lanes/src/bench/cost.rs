@@ -19,7 +19,7 @@ use super::measure;
 use super::report::{Finding, Section};
 use super::series::Verdict;
 
-pub const COST: &str = "cost of a capture to etcd";
+const COST: &str = "cost of a capture to etcd";
 
 pub const LATENCY: Section = Section {
     title: "Effect of continuous backup on write latency",

@@ -1,4 +1,4 @@
-//! The benchmark snapshots. A real etcd writes them once, and they are cached next to the tools.
+//! The benchmark data, which is written once and cached next to the tools. A real etcd writes the snapshots.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -52,11 +52,15 @@ impl<'a> Store<'a> {
             Err(TryLockError::WouldBlock) => bail!("another `cargo xtask bench` is running"),
             Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the data"),
         }
-        let work = root.join("work");
-        // Remove the leftovers of a killed run.
-        remove(&work)?;
-        fs::create_dir(&work)?;
-        Ok(Self { root, work, programs, interrupt, _lock: lock })
+        let store = Self { work: root.join("work"), root, programs, interrupt, _lock: lock };
+        store.clear_work()?;
+        Ok(store)
+    }
+
+    /// Removes what an earlier part or a killed run has left, apart from the cached data.
+    pub fn clear_work(&self) -> Result<()> {
+        remove(&self.work)?;
+        Ok(fs::create_dir(&self.work)?)
     }
 
     /// Returns the path for a job's output.
@@ -64,7 +68,7 @@ impl<'a> Store<'a> {
         self.work.join("out")
     }
 
-    /// Returns a path for data that several rows share. It is deleted when the store is dropped.
+    /// Returns a path for data that several rows share. It is deleted at the end of the part.
     pub fn kept(&self, name: &str) -> PathBuf {
         self.work.join(format!("kept-{name}"))
     }
@@ -80,20 +84,36 @@ impl<'a> Store<'a> {
     }
 
     fn snapshot(&self, kind: &str, size: f64) -> Result<Snapshot> {
-        let filler = fs::read(checkout::root().join(FILLER)).context("cannot read the filler")?;
-        let digest = tools::digest_of([(FILLER.to_owned(), filler)]);
-        let path = self.root.join(format!("{kind}-{size}-{}.db", &digest[..8]));
         let keys = keys(size);
-        if !path.exists() {
-            self.make(kind, keys, &path)?;
-            self.remove_older(&format!("{kind}-{size}-"), &path)?;
-        }
+        let make = |part: &Path| self.make(kind, keys, part);
+        let path = self.cached((&format!("{kind}-{size}"), "db"), FILLER, make)?;
         Ok(Snapshot { bytes: fs::metadata(&path)?.len(), path, keys })
     }
 
+    /// Returns the cached file with this name and extension. `make` writes it if it is missing, or if
+    /// `source`, the file of the checkout that determines its contents, has changed.
+    pub fn cached(
+        &self,
+        (name, extension): (&str, &str),
+        source: &str,
+        make: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<PathBuf> {
+        let text = fs::read(checkout::root().join(source))
+            .with_context(|| format!("cannot read {source}"))?;
+        let digest = tools::digest_of([(source.to_owned(), text)]);
+        let path = self.root.join(format!("{name}-{}.{extension}", &digest[..8]));
+        if !path.exists() {
+            eprint!("creating {}", path.display());
+            let (began, part) = (Instant::now(), self.work.join("part"));
+            make(&part)?;
+            fs::rename(&part, &path)?;
+            eprintln!(" — {:.0} s", began.elapsed().as_secs_f64());
+            self.remove_older(&format!("{name}-"), &path)?;
+        }
+        Ok(path)
+    }
+
     fn make(&self, kind: &str, keys: u64, path: &Path) -> Result<()> {
-        eprint!("creating {} ({keys} keys)", path.display());
-        let began = Instant::now();
         let server = self.empty_server()?;
         let endpoint = server.endpoint();
         let count = keys.to_string();
@@ -102,14 +122,9 @@ impl<'a> Store<'a> {
             fill.push(kind);
         }
         checkout::run_quietly(&mut etcd::command(&fill))?;
-        let part = self.work.join("part");
-        let target = part.display().to_string();
+        let target = path.display().to_string();
         let save = [&self.programs.etcdctl, "snapshot", "save", &target, "--endpoints", &endpoint];
-        checkout::run_quietly(&mut etcd::command(&save))?;
-        drop(server);
-        fs::rename(&part, path)?;
-        eprintln!(" — {:.0} s", began.elapsed().as_secs_f64());
-        Ok(())
+        checkout::run_quietly(&mut etcd::command(&save)).map(drop)
     }
 
     fn remove_older(&self, prefix: &str, newest: &Path) -> Result<()> {

@@ -14,18 +14,14 @@ use xtask::background::Background;
 use xtask::{checkout, etcd};
 
 use super::Bench;
-use super::cost::COST;
-use super::data::{self, Server, Snapshot};
-use super::looked_at::LOOKED_AT;
+use super::data::{self, Server};
 use super::measure;
+use super::parts::Found;
 use super::report::{self, Finding, Section};
 use super::series::{Series, Verdict};
 
-const BUSY: &str = "capture under load";
-const STALLED: &str = "catch-up after a stall";
 const LOSS: &str = "data loss when etcd and capture are killed";
 const TAKEOVER: &str = "takeover by a standby";
-const LOG: &str = "log of a Kubernetes cluster";
 
 /// Cluster size and simulated minutes, which together produce about 1,000,000 updates.
 const LOG_NODES: u64 = 1000;
@@ -139,41 +135,24 @@ impl Load {
 }
 
 impl Bench<'_> {
-    /// Runs the requested continuous backup benchmarks.
-    pub fn following(&self, source: &Snapshot) -> Result<Vec<Finding>> {
-        let mut findings = Vec::new();
-        let mut found = |finding: Finding| {
-            eprintln!("{finding}");
-            findings.push(finding);
-        };
-        for (rate, together) in BUSY_LOADS.into_iter().filter(|_| self.wants(BUSY)) {
-            self.part(self.busy(rate, together).map(&mut found))?;
-        }
-        let meanwhile = [Meanwhile::Writes, Meanwhile::Rests];
-        for meanwhile in meanwhile.into_iter().filter(|_| self.wants(STALLED)) {
-            self.part(self.stalled(meanwhile).map(&mut found))?;
-        }
-        if self.wants(COST) {
-            self.part(self.cost(source))?.into_iter().for_each(&mut found);
-        }
-        if self.wants(LOSS) {
-            self.part(self.loss().map(&mut found))?;
-        }
-        if self.wants(TAKEOVER) {
-            self.part(self.takeover().map(&mut found))?;
-        }
-        if self.wants(LOOKED_AT) {
-            self.part(self.looked_at().map(&mut found))?;
-        }
-        if self.wants(LOG) {
-            self.part(self.kubernetes_log().map(&mut found))?;
-        }
-        Ok(findings)
+    pub fn under_load(&self, found: Found<'_>) -> Result<()> {
+        let mut loads = BUSY_LOADS.into_iter();
+        loads.try_for_each(|(rate, together)| self.busy(rate, together).map(&mut *found))
+    }
+
+    pub fn catch_up(&self, found: Found<'_>) -> Result<()> {
+        found(self.stalled(Meanwhile::Writes)?);
+        self.stalled(Meanwhile::Rests).map(found)
+    }
+
+    pub fn loss_takeover_and_lag(&self, found: Found<'_>) -> Result<()> {
+        found(self.loss()?);
+        found(self.takeover()?);
+        self.looked_at().map(found)
     }
 
     /// Compares the change log size for a cluster's updates with gzipped JSON. Simulated minutes run without waiting.
-    fn kubernetes_log(&self) -> Result<Finding> {
-        eprintln!("{LOG}");
+    pub fn kubernetes_log(&self) -> Result<Finding> {
         let path = |part: &str| self.store.kept(part).display().to_string();
         let (archive, spool, records) = (path("log"), path("log-spool"), path("log-records"));
         self.init_anew(&self.store.kept("log"))?;
@@ -225,7 +204,6 @@ impl Bench<'_> {
     }
 
     fn busy(&self, rate: u64, together: u64) -> Result<Finding> {
-        eprintln!("{BUSY}");
         let server = self.store.empty_server()?;
         let follower = self.follow(&server, "busy", &[])?;
         let mut load = self.puts_together(&server, rate, together, BUSY_SECONDS)?;
@@ -290,7 +268,6 @@ impl Bench<'_> {
     }
 
     fn stalled(&self, meanwhile: Meanwhile) -> Result<Finding> {
-        eprintln!("{STALLED}");
         let server = self.store.empty_server()?;
         let mut follower = self.follow(&server, "stalled", &[])?;
         let load = self.puts(&server, STALL_RATE, 300)?;

@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::Result;
 use xtask::etcd;
 
+use super::parts::Found;
 use super::report::{Finding, Section, mebibytes};
 use super::rows::line;
 use super::series::Verdict;
@@ -38,7 +39,7 @@ struct Cost {
 }
 
 impl Bench<'_> {
-    pub fn full_size(&self, size: f64, found: &mut impl FnMut(Finding)) -> Result<()> {
+    pub fn full_size(&self, size: f64, found: Found<'_>) -> Result<()> {
         let (small, large) = (self.costs(size)?, self.costs(LARGEST)?);
         let seconds = |work| large.iter().find(|it| it.work == work).map(|it| it.seconds);
         for (small, large) in small.iter().zip(&large) {

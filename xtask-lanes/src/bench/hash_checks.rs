@@ -10,10 +10,9 @@ use super::data::{self, Server};
 use super::gateway::{self, Plan, Writers};
 use super::measure;
 use super::overhead::Objects;
+use super::parts::Found;
 use super::report::{Finding, Section};
 use super::series::Verdict;
-
-pub const NAME: &str = "hash checks";
 
 pub const SECTION: Section = Section {
     title: "Effect of hash checks on write latency",
@@ -43,8 +42,7 @@ struct Latency {
 
 impl Bench<'_> {
     /// Measures a database of `size` GB without capture, and then with it.
-    pub fn hash_checks(&self, size: f64, found: &mut impl FnMut(Finding)) -> Result<()> {
-        eprintln!("{NAME}");
+    pub fn hash_checks(&self, size: f64, found: Found<'_>) -> Result<()> {
         let (server, keys) = (self.store.durable_server()?, data::keys(size));
         let fill = Plan {
             keys,

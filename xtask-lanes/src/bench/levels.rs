@@ -5,11 +5,9 @@ use xtask::{checkout, etcd};
 
 use super::Bench;
 use super::data;
+use super::parts::Found;
 use super::report::Section;
 use super::rows::Programs;
-
-/// The name of this part.
-pub const NAME: &str = "zstd's levels";
 
 pub const SECTION: Section = Section {
     title: "Compression",
@@ -25,12 +23,8 @@ const NODES: &str = "300";
 const MINUTES: u64 = 10;
 
 impl Bench<'_> {
-    /// A row for each level and load, or none if this part was not requested.
-    pub fn levels(&self) -> Result<Vec<Vec<String>>> {
-        if !self.wants(NAME) {
-            return Ok(Vec::new());
-        }
-        eprintln!("{NAME}");
+    /// Measures a row for each level and load.
+    pub fn levels(&self, found: Found<'_>) -> Result<()> {
         let records = self.store.kept("levels.records");
         let file = records.display().to_string();
         for minute in 0..=MINUTES {
@@ -43,7 +37,10 @@ impl Bench<'_> {
         let synthetic = self.store.plain(smallest)?.path.display().to_string();
         let synthetic = lines(self.programs, &synthetic, &LEVELS)?;
         let kubernetes = kubernetes.lines().map(|line| cells("Kubernetes", line));
-        kubernetes.chain(synthetic.lines().map(|line| cells("random values", line))).collect()
+        for row in kubernetes.chain(synthetic.lines().map(|line| cells("random values", line))) {
+            found(SECTION.finding(row?));
+        }
+        Ok(())
     }
 }
 

@@ -12,11 +12,11 @@ use super::Bench;
 use super::cost::median;
 use super::data::{self, Server};
 use super::follow::{OTHER, STEADY_RATE};
+use super::rate;
 use super::report::Finding;
 use super::series::Verdict;
-use crate::pages::rate;
 
-pub const LOOKED_AT: &str = "dashboard under load";
+const LOOKED_AT: &str = "dashboard under load";
 
 /// Maximum archive lag under dashboard load, as a multiple of the lag without it. The margin covers only noise.
 const LOOKED_AT_MAX: f64 = 1.1;

@@ -1,28 +1,39 @@
-//! Describes the hardware and software versions of a benchmark run.
+//! Describes the commit, hardware and software versions of a benchmark run.
 
 use std::fs;
+use std::process::Command;
 use std::thread;
 
 use anyhow::{Context, Result};
+use xtask::checkout;
 
 /// A load average above this means that other processes are running and results are unreliable.
 const QUIET_LOAD_MAX: f64 = 0.7;
 
-/// Returns one line for the machine and one for each version.
-pub fn describe(etcd: &str) -> Result<Vec<String>> {
+/// Names the commit, the machine and the versions, to continue a sentence.
+pub fn describe(etcd: &str) -> Result<String> {
     let cores = thread::available_parallelism().map_or(0, usize::from);
     let processor = field("/proc/cpuinfo", "model name")?;
     let kibibytes = field("/proc/meminfo", "MemTotal")?;
     let kibibytes: f64 = kibibytes.trim_end_matches("kB").trim().parse()?;
     let kernel = read("/proc/sys/kernel/osrelease")?;
-    Ok(vec![
-        format!(
-            "Machine: {cores} cores of {processor}, {:.0} GiB of memory",
-            kibibytes / 1_048_576.0
-        ),
-        format!("Kernel: Linux {}", kernel.trim()),
-        format!("Peer: {etcd}"),
-    ])
+    let (memory, kernel) = (kibibytes / 1_048_576.0, kernel.trim());
+    Ok(format!(
+        "at {}, on {cores} cores of {processor}, {memory:.0} GiB of memory, Linux {kernel} and etcd {etcd}",
+        commit()?
+    ))
+}
+
+/// Names the checkout's commit. Changes to the documentation do not affect a result.
+fn commit() -> Result<String> {
+    let git = |words: &[&str]| -> Result<String> {
+        let mut git = Command::new("git");
+        let printed = checkout::run_quietly(git.current_dir(checkout::root()).args(words))?.stdout;
+        Ok(String::from_utf8(printed)?.trim().to_owned())
+    };
+    let changes = git(&["status", "--porcelain", "--untracked-files=no", "--", ":!*.md"])?;
+    let changes = if changes.is_empty() { "" } else { " with uncommitted changes" };
+    Ok(format!("commit `{}`{changes}", git(&["rev-parse", "--short=8", "HEAD"])?))
 }
 
 /// Returns a warning if the machine is busy.

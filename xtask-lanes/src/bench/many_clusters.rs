@@ -13,8 +13,6 @@ use super::report::{Finding, Section};
 use super::series::Verdict;
 use super::{Bench, measure};
 
-pub const NAME: &str = "many clusters";
-
 pub const SECTION: Section = Section {
     title: "Many clusters in one agent",
     method: "Each cluster is one idle etcd with its own encrypted archive in a directory, with default settings. Memory \
@@ -34,7 +32,6 @@ const STARTUP: Duration = Duration::from_secs(15);
 
 impl Bench<'_> {
     pub fn many_clusters(&self) -> Result<Finding> {
-        eprintln!("{NAME}");
         let (mut servers, mut clusters) = (Vec::new(), Vec::new());
         for number in 0..CLUSTERS {
             let name = format!("cluster-{number}");

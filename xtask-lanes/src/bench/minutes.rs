@@ -16,7 +16,8 @@ use xtask::{checkout, etcd};
 use super::Bench;
 use super::data::{self, Server};
 use super::levels;
-use super::report::{Section, table_row};
+use super::parts::Found;
+use super::report::{Finding, Section};
 use super::series::{Series, Verdict};
 
 /// Minimum ratio of the size of sixty gzipped snapshots to the archive size.
@@ -61,20 +62,13 @@ pub struct Minutes {
     saves: Series,
 }
 
-/// Returns the row name for a cluster size.
-pub fn name(nodes: u64) -> String {
-    format!("a base a minute, {nodes} nodes")
-}
-
 impl Bench<'_> {
     /// Runs the benchmark for each requested cluster size.
-    pub fn minutes(&self) -> Result<Vec<Minutes>> {
-        let wanted = self.request.nodes.iter().filter(|&&nodes| self.wants(&name(nodes)));
-        wanted.map(|&nodes| self.minutes_of(nodes)).collect()
+    pub fn minutes(&self, found: Found<'_>) -> Result<()> {
+        self.request.nodes.iter().try_for_each(|&nodes| self.minutes_of(nodes).map(&mut *found))
     }
 
-    fn minutes_of(&self, nodes: u64) -> Result<Minutes> {
-        eprintln!("{}", name(nodes));
+    fn minutes_of(&self, nodes: u64) -> Result<Finding> {
         let path = |part| self.store.kept(part).display().to_string();
         let (archive, spool) = (path("minutes"), path("minutes-spool"));
         let records = path("minutes.records");
@@ -112,8 +106,11 @@ impl Bench<'_> {
             data::remove(Path::new(&path))?;
         }
         let verdict = Verdict::at_least(minutes.ratio(), TIMES_SMALLER, "smaller than gzip");
-        eprintln!("{}  {verdict}", table_row(&minutes.cells()));
-        Ok(minutes)
+        Ok(Finding {
+            section: &SECTION,
+            cells: minutes.cells(),
+            verdicts: vec![verdict.to_string()],
+        })
     }
 
     fn quietly(&self, words: &[&str]) -> Result<()> {
@@ -208,6 +205,7 @@ fn megabytes(bytes: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::report::table_row;
 
     #[test]
     fn minutes_are_held_against_gzip_and_the_floor() {

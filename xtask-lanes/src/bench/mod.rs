@@ -6,6 +6,7 @@
 mod archive_rows;
 mod archives;
 mod cost;
+mod dashboard;
 mod data;
 mod follow;
 mod full_size;
@@ -13,6 +14,7 @@ mod gateway;
 mod hash_checks;
 mod importing;
 mod levels;
+mod long_log;
 mod looked_at;
 mod looking;
 mod machine;
@@ -21,6 +23,9 @@ mod measure;
 mod minio;
 mod minutes;
 mod overhead;
+mod page;
+mod parts;
+mod rate;
 mod report;
 mod requests;
 mod resident;
@@ -37,7 +42,7 @@ use std::fs;
 use std::path::{self, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use lexopt::{Arg, Parser, ValueExt};
 use xtask::etcd::Site;
 use xtask::interrupt::Interrupt;
@@ -45,7 +50,8 @@ use xtask::{checkout, tools};
 
 use crate::Command;
 use data::{Snapshot, Store};
-use minutes::Minutes;
+use page::Measured;
+use parts::{Found, PARTS, Part};
 use report::Finding;
 use rows::{Maker, Programs, Row};
 use runner::{Outcome, Runner};
@@ -54,7 +60,8 @@ pub const COMMAND: Command = Command {
     name: "bench",
     help: "
 Usage: cargo xtask bench [--sizes GB,...] [--nodes N,...] [--minutes N] [--runs N]
-                         [--kills N] [--only PART]... [--rekindle FILE] [--examples DIR] [--write]
+                         [--kills N] [--only PART]... [--row TEXT]...
+                         [--rekindle FILE] [--examples DIR] [--write]
 
 Runs rekindle and etcd's own etcdutl and etcdctl in turn, and prints the median, minimum and maximum
 times. Comparisons with the targets go to standard error.
@@ -64,17 +71,21 @@ times. Comparisons with the targets go to standard error.
   --minutes Number of simulated minutes in that test, run without waiting (default: 60)
   --runs    Number of timed runs, after one warm-up run (default: 5)
   --kills   Number of times capture is killed together with its etcd (default: 100)
-  --only    Run only the rows whose name contains PART
+  --only    Run only this part
+  --row     Run only those rows of the part `commands` whose name contains TEXT
   --rekindle
             Measure this binary instead of building one
   --examples
             Use the example programs in DIR instead of building them
-  --write   Write the results to docs/internals/benchmarks.md
+  --write   Replace each part in docs/internals/benchmarks.md as soon as it has succeeded. The page
+            names the checkout's commit, so build --rekindle and --examples from that commit.
 
---only 'hash checks', 'S3 requests', 'capture memory' and 'many clusters' each take about five to seven
-minutes, and need no example programs. --only salvage and 'full size' need only the example `fill`.
+The parts are: commands, scaling, 'long log', 'long import', 'capture load', catch-up, 'write latency',
+'data loss', 'log size', 'busy week', 'many clusters', dashboard, 'full size', 'hash checks',
+'S3 requests', 'capture memory', salvage, undo, 'archive size' and compression. The dashboard requires
+Debian's chromium and chromium-driver, and installs them if run as root.
 
-A real etcd writes the test data once. Data and outputs are stored in $REKINDLE_BENCH, or by default in
+Snapshots and the busy week are written once. Data and outputs are stored in $REKINDLE_BENCH, or by default in
 $XDG_CACHE_HOME/rekindle/bench or ~/.cache/rekindle/bench. The data takes about 13 GB, and up to 40 GB
 during a run. A full run takes two to four hours and requires an otherwise idle machine.",
     run,
@@ -86,20 +97,6 @@ const PEER: &str = "etcd-3.6";
 /// Database size in GB for the comparison with the peer.
 const TABLE_SIZE: f64 = 1.6;
 
-/// The benchmarks that run without the others, and need few example programs or none.
-const OVERHEAD: [&str; 8] = [
-    full_size::NAME,
-    many_clusters::NAME,
-    hash_checks::NAME,
-    requests::NAME,
-    resident::NAME,
-    salvage::NAME,
-    undo::NAME,
-    week::NAME,
-];
-
-const BENCHMARKS: &str = "docs/internals/benchmarks.md";
-
 /// The parsed command-line options.
 #[derive(Debug, PartialEq)]
 struct Request {
@@ -109,21 +106,28 @@ struct Request {
     runs: usize,
     kills: u64,
     only: Vec<String>,
+    rows: Vec<String>,
     rekindle: Option<PathBuf>,
     examples: Option<PathBuf>,
     write: bool,
 }
 
 impl Request {
-    /// Whether `--only` names nothing but benchmarks in `OVERHEAD`.
-    fn is_overhead_only(&self) -> bool {
-        !self.only.is_empty() && self.only.iter().all(|part| OVERHEAD.contains(&part.as_str()))
+    /// The parts to run, in order.
+    fn parts(&self) -> Vec<&'static Part> {
+        let is_wanted =
+            |part: &&Part| self.only.is_empty() || self.only.iter().any(|it| it == part.name);
+        let mut parts: Vec<_> = PARTS.iter().filter(is_wanted).collect();
+        // It needs the most free space, so it runs before other parts have cached their data.
+        parts.sort_by_key(|part| part.name != full_size::NAME);
+        parts
     }
 }
 
 fn run(args: Parser) -> Result<ExitCode> {
     let request = parse(args)?;
     let interrupt = Interrupt::listen()?;
+    let setting = machine::describe(&tools::version(PEER)?)?;
     let programs = programs(&request)?;
     let store = Store::open(&programs, &interrupt)?;
     let runner = Runner {
@@ -137,28 +141,28 @@ fn run(args: Parser) -> Result<ExitCode> {
     }
     let failures = Cell::new(0);
     let bench = Bench { request: &request, programs: &programs, store: &store, runner, failures };
-    let text = bench.run()?;
-    println!("{text}");
-    let failures = bench.failures.get();
-    ensure!(failures == 0, "benchmarks that failed: {failures}; the results above are incomplete");
-    if request.write {
-        fs::write(checkout::root().join(BENCHMARKS), text)
-            .with_context(|| format!("cannot write {BENCHMARKS}"))?;
+    for part in request.parts() {
+        bench.run(part, &setting)?;
     }
+    let failures = bench.failures.get();
+    ensure!(
+        failures == 0,
+        "benchmarks that failed: {failures}; their parts are incomplete and were not written"
+    );
     Ok(ExitCode::SUCCESS)
 }
 
 fn parse(mut args: Parser) -> Result<Request> {
     let sizes = vec![0.1, 0.4, TABLE_SIZE];
     let nodes = vec![100, 1000, 5000];
-    let only = Vec::new();
     let mut request = Request {
         sizes,
         nodes,
         minutes: 60,
         runs: 5,
         kills: 100,
-        only,
+        only: Vec::new(),
+        rows: Vec::new(),
         rekindle: None,
         examples: None,
         write: false,
@@ -171,6 +175,7 @@ fn parse(mut args: Parser) -> Result<Request> {
             Arg::Long("runs") => request.runs = args.value()?.parse()?,
             Arg::Long("kills") => request.kills = args.value()?.parse()?,
             Arg::Long("only") => request.only.push(args.value()?.string()?),
+            Arg::Long("row") => request.rows.push(args.value()?.string()?),
             Arg::Long("rekindle") => request.rekindle = Some(path::absolute(args.value()?)?),
             Arg::Long("examples") => request.examples = Some(path::absolute(args.value()?)?),
             Arg::Long("write") => request.write = true,
@@ -179,8 +184,15 @@ fn parse(mut args: Parser) -> Result<Request> {
     }
     ensure!(request.runs > 0, "--runs takes a number from 1");
     ensure!(request.minutes > 0, "--minutes takes a number from 1");
-    if request.write && !request.only.is_empty() {
-        bail!("--write takes everything: leave --only out");
+    if !request.rows.is_empty() {
+        ensure!(!request.write, "--write replaces whole parts: leave --row out");
+        request.only.push(parts::COMMANDS.to_owned());
+    }
+    let has_table_size = request.sizes.contains(&TABLE_SIZE);
+    ensure!(has_table_size || !request.write, "--write requires {TABLE_SIZE} among the --sizes");
+    for name in &request.only {
+        let is_known = PARTS.iter().any(|part| part.name == name);
+        ensure!(is_known, "--only {name}: no such part; `cargo xtask bench --help` lists them");
     }
     Ok(request)
 }
@@ -201,18 +213,16 @@ fn nodes_of(text: &str) -> Result<Vec<u64>> {
 
 fn programs(request: &Request) -> Result<Programs> {
     let tools = tools::folder(PEER)?;
-    let needs = |part: &str| request.only.iter().any(|only| only == part);
-    let is_unused = |name: &str| match name {
-        "fill" if needs(salvage::NAME) || needs(full_size::NAME) => false,
-        "kubernetes" | "a_log" if needs(undo::NAME) || needs(week::NAME) => false,
-        _ => request.is_overhead_only(),
-    };
+    let parts = request.parts();
     let example = |package, name: &str| -> Result<String> {
+        if !parts.iter().any(|part| part.examples.contains(&name)) {
+            return Ok(String::new());
+        }
         let path = match &request.examples {
             Some(directory) => directory.join(name),
-            None if is_unused(name) => PathBuf::new(),
             None => checkout::build_example(package, name)?,
         };
+        ensure!(path.exists(), "the example program {} does not exist", path.display());
         Ok(path.display().to_string())
     };
     let rekindle = request.rekindle.clone().map_or_else(checkout::build_rekindle, Ok)?;
@@ -229,6 +239,7 @@ fn programs(request: &Request) -> Result<Programs> {
         a_log: example("rekindle-archive", "a_log")?,
         puts: example("rekindle-client", "puts")?,
         drain_watch: example("rekindle-client", "drain_watch")?,
+        fleet: example("rekindle-agent", "fleet")?,
         etcd: tool("etcd"),
         etcdctl: tool("etcdctl"),
         etcdutl: tool("etcdutl"),
@@ -246,7 +257,7 @@ struct Bench<'a> {
 
 impl Bench<'_> {
     /// Reports a failed benchmark and continues, so that one failure does not discard hours of other results.
-    fn part<T: Default>(&self, result: Result<T>) -> Result<T> {
+    fn or_report<T: Default>(&self, result: Result<T>) -> Result<T> {
         self.runner.interrupt.check()?;
         Ok(result.unwrap_or_else(|error| {
             eprintln!("error: {error:#}");
@@ -255,67 +266,66 @@ impl Bench<'_> {
         }))
     }
 
-    fn run(&self) -> Result<String> {
-        let size = table_size(&self.request.sizes);
-        if self.request.is_overhead_only() {
-            return Ok(report::findings(&self.overhead(size)?).join("\n"));
-        }
-        // These come first, because the largest of them needs the most free space.
-        let overhead = self.overhead(size)?;
-        let source = self.store.plain(size)?;
-        let restored = self.runner.restored_bytes(&self.maker(&source).restore())?;
-        let mut outcomes = self.part(self.table(&source, size, restored))?;
-        let archives = self.part(self.archives(&source))?;
-        outcomes.extend(archives.outcomes);
-        outcomes.extend(self.part(self.looking(&source, size))?);
-        outcomes.extend(self.part(self.importing())?);
-        let followed = [self.following(&source)?, overhead].concat();
-        let (minutes, levels) = (self.part(self.minutes())?, self.part(self.levels())?);
-        let requests = archives.requests;
-        let table = Table { source, restored, outcomes, requests, followed, minutes, levels };
-        let mut points = Vec::new();
-        // The page gives each figure once, and the first table has those of its own size.
-        for other in self.request.sizes.iter().filter(|other| **other != size) {
-            points.extend(self.part(self.points(*other))?);
-        }
-        let peer = format!("etcd, etcdctl and etcdutl {}", tools::version(PEER)?);
-        Ok(self.text(&table, &mut points, &machine::describe(&peer)?))
-    }
-
-    /// Runs the requested benchmarks of `OVERHEAD`.
-    fn overhead(&self, size: f64) -> Result<Vec<Finding>> {
-        let mut findings = Vec::new();
-        let mut found = |finding: Finding| {
+    /// Runs a part and prints its sections. With `--write`, they replace those of the page unless
+    /// a benchmark has failed.
+    fn run(&self, part: &Part, setting: &str) -> Result<()> {
+        eprintln!("{}", part.name);
+        let (failures, mut findings) = (self.failures.get(), Vec::new());
+        self.or_report((part.run)(self, &mut |finding: Finding| {
             eprintln!("{finding}");
             findings.push(finding);
-        };
-        if self.wants(week::NAME) {
-            self.part(self.week(&mut found))?;
+        }))?;
+        self.store.clear_work()?;
+        let measured = Measured { part, findings: &findings, runs: self.request.runs, setting };
+        for text in part.sections.iter().filter_map(|section| measured.render(section)) {
+            println!("{text}\n");
         }
-        if self.wants(many_clusters::NAME) {
-            self.part(self.many_clusters().map(&mut found))?;
+        if self.request.write && self.failures.get() == failures {
+            let path = checkout::root().join(page::PATH);
+            let written = fs::read_to_string(&path)
+                .and_then(|old| fs::write(&path, measured.replace_in(&old)));
+            written.with_context(|| format!("cannot update {}", page::PATH))?;
         }
-        if self.wants(full_size::NAME) {
-            self.part(self.full_size(size, &mut found))?;
+        Ok(())
+    }
+
+    /// Database size in GB for the comparison with the peer.
+    fn size(&self) -> f64 {
+        table_size(&self.request.sizes)
+    }
+
+    fn commands(&self, found: Found<'_>) -> Result<()> {
+        let size = self.size();
+        let source = self.store.plain(size)?;
+        let restored = self.runner.restored_bytes(&self.maker(&source).restore())?;
+        let mut outcomes = self.or_report(self.table(&source, size, restored))?;
+        let archives = self.or_report(self.archives(&source))?;
+        outcomes.extend(archives.outcomes);
+        outcomes.extend(self.or_report(self.looking(&source, size))?);
+        outcomes.extend(self.or_report(self.importing())?);
+        let sizes =
+            [report::restored_size(restored, source.bytes)].into_iter().chain(archives.requests);
+        let sizes = sizes.map(|cells| report::SIZES.finding(cells)).collect();
+        let tables = [
+            report::times(&outcomes),
+            report::memory(&outcomes),
+            sizes,
+            report::explanations(&outcomes),
+        ];
+        tables.into_iter().flatten().for_each(found);
+        Ok(())
+    }
+
+    fn scaling(&self, found: Found<'_>) -> Result<()> {
+        let mut points = Vec::new();
+        // The page gives each figure once, and the first table has those of its own size.
+        for size in self.request.sizes.iter().filter(|size| **size != self.size()) {
+            points.extend(self.or_report(self.points(*size))?);
         }
-        if self.wants(hash_checks::NAME) {
-            self.part(self.hash_checks(size, &mut found))?;
-        }
-        if self.wants(requests::NAME) {
-            self.part(self.s3_requests().map(Vec::from))?.into_iter().for_each(&mut found);
-        }
-        if self.wants(resident::NAME) {
-            for puts_per_transaction in resident::TRANSACTION_SIZES {
-                self.part(self.resident_memory(puts_per_transaction).map(&mut found))?;
-            }
-        }
-        if self.wants(salvage::NAME) {
-            self.part(self.salvage(size, &mut found))?;
-        }
-        if self.wants(undo::NAME) {
-            self.part(self.undo(&mut found))?;
-        }
-        Ok(findings)
+        let work = |outcome: &Outcome| outcome.row.name.split_once(": ").map(|(_, w)| w.to_owned());
+        points.sort_by_key(|(_, outcome)| work(outcome));
+        report::scaling(&points).into_iter().for_each(found);
+        Ok(())
     }
 
     fn maker<'b>(&'b self, snapshot: &'b Snapshot) -> Maker<'b> {
@@ -362,10 +372,6 @@ impl Bench<'_> {
 
     /// Measures one database size for the scaling table.
     fn points(&self, size: f64) -> Result<Vec<(f64, Outcome)>> {
-        let only = &self.request.only;
-        if !only.is_empty() && !only.iter().any(|part| part.contains("linear")) {
-            return Ok(Vec::new());
-        }
         let label = size.to_string();
         let snapshot = self.store.plain(size)?;
         let maker = self.maker(&snapshot);
@@ -384,57 +390,15 @@ impl Bench<'_> {
 
     fn measure(&self, rows: impl IntoIterator<Item = Row>) -> Result<Vec<Outcome>> {
         let wanted = rows.into_iter().filter(|row| self.wants(&row.name));
-        wanted.filter_map(|row| self.part(self.runner.run(row).map(Some)).transpose()).collect()
+        wanted
+            .filter_map(|row| self.or_report(self.runner.run(row).map(Some)).transpose())
+            .collect()
     }
 
-    fn wants(&self, name: &str) -> bool {
-        let only = &self.request.only;
-        only.is_empty() || only.iter().any(|part| name.contains(part.as_str()))
+    fn wants(&self, row: &str) -> bool {
+        let wanted = &self.request.rows;
+        wanted.is_empty() || wanted.iter().any(|text| row.contains(text.as_str()))
     }
-
-    fn text(&self, table: &Table, points: &mut [(f64, Outcome)], setting: &[String]) -> String {
-        let work = |outcome: &Outcome| outcome.row.name.split_once(": ").map(|(_, w)| w.to_owned());
-        points.sort_by_key(|(_, outcome)| work(outcome));
-        let gigabytes = table.source.bytes as f64 / 1e9;
-        let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
-        let run = [
-            format!("Command: `cargo xtask {command}`"),
-            format!("Timed runs: {}", self.request.runs),
-            format!("Database: {} keys of 2 KB, {gigabytes:.2} GB", table.source.keys),
-        ];
-        let size = report::restored_size(table.restored, table.source.bytes);
-        let mut sections = vec![
-            report::METHOD.to_owned(),
-            run.iter().chain(setting).map(|line| format!("- {line}\n")).collect(),
-        ];
-        sections.extend(report::times(&table.outcomes));
-        sections.extend([
-            report::memory(&table.outcomes),
-            report::SIZES.render([size].into_iter().chain(table.requests.clone())),
-            report::explanations(&table.outcomes),
-            report::scaling(points),
-        ]);
-        sections.extend(report::findings(&table.followed));
-        sections.extend([
-            minutes::SECTION.render(table.minutes.iter().map(Minutes::cells)),
-            levels::SECTION.render(table.levels.clone()),
-            report::RECORDED.to_owned(),
-        ]);
-        sections.retain(|section| !section.is_empty());
-        sections.iter().map(|section| section.trim_end()).collect::<Vec<_>>().join("\n\n") + "\n"
-    }
-}
-
-/// Results at the database size used for the comparison with the peer.
-struct Table {
-    source: Snapshot,
-    /// Size of the restored database in bytes.
-    restored: u64,
-    outcomes: Vec<Outcome>,
-    requests: Vec<Vec<String>>,
-    followed: Vec<Finding>,
-    minutes: Vec<Minutes>,
-    levels: Vec<Vec<String>>,
 }
 
 /// Selects the database size for the comparison with the peer.
@@ -465,14 +429,15 @@ mod tests {
             runs,
             kills: 100,
             only: only.iter().map(|&part| part.to_owned()).collect(),
+            rows: Vec::new(),
             rekindle: None,
             examples: None,
             write,
         };
         check_request(&[], Ok(request(&[0.1, 0.4, 1.6], 5, &[], false)));
         check_request(
-            &["--sizes", "0.1,2", "--runs", "2", "--only", "save", "--only=boot"],
-            Ok(request(&[0.1, 2.0], 2, &["save", "boot"], false)),
+            &["--sizes", "0.1,2", "--runs", "2", "--only", "undo", "--only=salvage"],
+            Ok(request(&[0.1, 2.0], 2, &["undo", "salvage"], false)),
         );
         let clusters = Request { nodes: vec![20, 3], minutes: 6, ..request(&[1.6], 5, &[], false) };
         check_request(&["--sizes", "1.6", "--nodes", "20,3", "--minutes", "6"], Ok(clusters));
@@ -481,7 +446,18 @@ mod tests {
         check_request(&["--sizes", "x"], Err("--sizes x: expected numbers"));
         check_request(&["--sizes", "100"], Err("from 0.01 to 10"));
         check_request(&["--runs", "0"], Err("from 1"));
-        check_request(&["--write", "--only", "save"], Err("leave --only out"));
+        let one_part = request(&[0.1, 0.4, 1.6], 5, &["undo"], true);
+        check_request(&["--write", "--only", "undo"], Ok(one_part));
+        check_request(&["--only", "save"], Err("no such part"));
+        check_request(&["--write", "--row", "save"], Err("leave --row out"));
+        check_request(&["--write", "--sizes", "0.1"], Err("requires 1.6"));
+    }
+
+    #[test]
+    fn the_help_lists_every_part() {
+        for part in PARTS {
+            assert!(COMMAND.help.contains(part.name), "{}", part.name);
+        }
     }
 
     #[test]

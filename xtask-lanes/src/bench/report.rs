@@ -23,6 +23,15 @@ impl Section {
         if rows.is_empty() { rows } else { self.head() + &rows }
     }
 
+    /// A row of this section that is compared with no target.
+    pub fn finding(&'static self, cells: Vec<String>) -> Finding {
+        Finding { section: self, cells, verdicts: Vec::new() }
+    }
+
+    fn findings(&'static self, rows: impl Iterator<Item = Vec<String>>) -> Vec<Finding> {
+        rows.map(|cells| self.finding(cells)).collect()
+    }
+
     /// Everything before the first row.
     pub fn head(&self) -> String {
         let (title, method, columns) = (self.title, self.method, self.columns.join(" | "));
@@ -31,7 +40,7 @@ impl Section {
     }
 }
 
-/// One row of a section whose measurement is not a timed command.
+/// One row of a section.
 #[derive(Clone, Debug)]
 pub struct Finding {
     pub section: &'static Section,
@@ -46,18 +55,6 @@ impl fmt::Display for Finding {
         write!(f, "{}  {}", table_row(&self.cells), self.verdicts.join("; "))
     }
 }
-
-/// The introduction of the page. The command and the machine follow it as a list.
-pub const METHOD: &str = "\
-# Benchmarks
-
-`cargo xtask bench --write` generates this page. Recovery of whole clusters is measured in [Recovery times](recovery-times.md), \
-and the dashboard's pages by `cargo xtask pages`.
-
-## Method
-
-Times cover whole processes. Each is the median of the timed runs, with the minimum and maximum in brackets. \
-Rekindle and the tools it is compared with run in turn, after one warm-up run.";
 
 pub const COMPARED: Section = Section {
     title: "Compared with etcd's tools",
@@ -99,39 +96,34 @@ pub const SCALING: Section = Section {
     columns: &["Work", "Database", "Rekindle", "Per GB", "Memory", "Peer"],
 };
 
-/// Figures of a tool that this benchmark cannot run.
-pub const RECORDED: &str = "\
-## etcdbrctl
-
-This benchmark does not run etcdbrctl. These figures were recorded separately with version 0.44.
-
-| Work | etcdbrctl |
-|---|---|
-| restore of 300,000 updates of 1 KB | 7,500 revisions/s, 793 MB of memory |
-| backup at 13,000 writes/s | 412 MB of memory |
-| backup of 300,000 updates of 1 KB | 130 MB of resident memory |
-| maximum data loss with default settings | 20 s or 10 MiB of writes |
-";
-
-/// The times: first the rows that have a peer or a limit, then the others.
-pub fn times(outcomes: &[Outcome]) -> [String; 2] {
-    let (mut compared, mut alone) = (Vec::new(), Vec::new());
-    for outcome in outcomes {
-        let Some(ours) = outcome.time(|who| who == Who::Us) else { continue };
+/// The times, in one section for the rows that have a peer or a limit and in one for the others.
+pub fn times(outcomes: &[Outcome]) -> Vec<Finding> {
+    let finding = |outcome: &Outcome| {
+        let ours = outcome.time(|who| who == Who::Us)?;
         let mut row = vec![outcome.row.name.clone(), with_rates(outcome, ours)];
-        let (peer, limit) = (outcome.time(|who| who == Who::Peer), outcome.reference());
+        let (peer, limit) = (outcome.time(|who| who == Who::Peer), limit(outcome, ours));
         if peer.is_none() && limit.is_none() {
-            alone.push(row);
-            continue;
+            return Some(ALONE.finding(row));
         }
         let ratio = peer.map(|peer| format!("{:.2}x", peer.median() / ours.median()));
-        let limit = limit.map(|(name, limit)| {
-            format!("{name}: {limit}; {:.2}x", ours.median() / limit.median())
-        });
         row.extend([peer.map(ToString::to_string), ratio, limit].map(Option::unwrap_or_default));
-        compared.push(row);
-    }
-    [COMPARED.render(compared), ALONE.render(alone)]
+        Some(COMPARED.finding(row))
+    };
+    outcomes.iter().filter_map(finding).collect()
+}
+
+/// The row's name, Rekindle's time, the limit and Rekindle's memory.
+pub fn long_row(outcome: &Outcome) -> Vec<String> {
+    let ours = outcome.time(|who| who == Who::Us);
+    let time = ours.map(|ours| with_rates(outcome, ours)).unwrap_or_default();
+    let limit = ours.and_then(|ours| limit(outcome, ours)).unwrap_or_default();
+    vec![outcome.row.name.clone(), time, limit, peak(outcome, Who::Us)]
+}
+
+/// The limit's name and time, and Rekindle's time as a multiple of it.
+fn limit(outcome: &Outcome, ours: &Series) -> Option<String> {
+    let (name, limit) = outcome.reference()?;
+    Some(format!("{name}: {limit}; {:.2}x", ours.median() / limit.median()))
 }
 
 /// Rekindle's time, followed by the throughput or the share where the row defines one.
@@ -158,8 +150,8 @@ pub fn percent(outcome: &Outcome, part: &str, of: &str) -> Option<f64> {
 }
 
 /// Peaks of anonymous memory.
-pub fn memory(outcomes: &[Outcome]) -> String {
-    MEMORY.render(outcomes.iter().filter_map(|outcome| {
+pub fn memory(outcomes: &[Outcome]) -> Vec<Finding> {
+    MEMORY.findings(outcomes.iter().filter_map(|outcome| {
         let ours = mebibytes(outcome.memory(Who::Us)? as f64);
         Some(vec![outcome.row.name.clone(), ours, peak(outcome, Who::Peer)])
     }))
@@ -174,9 +166,9 @@ pub fn restored_size(restored: u64, source: u64) -> Vec<String> {
 }
 
 /// What bounds each row's time. An explanation that repeats the previous one is not written again.
-pub fn explanations(outcomes: &[Outcome]) -> String {
+pub fn explanations(outcomes: &[Outcome]) -> Vec<Finding> {
     let mut previous = "";
-    EXPLAINED.render(outcomes.iter().map(|outcome| {
+    EXPLAINED.findings(outcomes.iter().map(|outcome| {
         let note = outcome.row.note;
         let is_repeated = std::mem::replace(&mut previous, note) == note;
         let note = if is_repeated { "As above." } else { note };
@@ -195,8 +187,8 @@ fn busy_cores(outcome: &Outcome) -> Option<String> {
 }
 
 /// The same work at several database sizes, in GB.
-pub fn scaling(outcomes: &[(f64, Outcome)]) -> String {
-    SCALING.render(outcomes.iter().filter_map(|(gigabytes, outcome)| {
+pub fn scaling(outcomes: &[(f64, Outcome)]) -> Vec<Finding> {
+    SCALING.findings(outcomes.iter().filter_map(|(gigabytes, outcome)| {
         let ours = outcome.time(|who| who == Who::Us)?;
         let (_, work) = outcome.row.name.split_once(": ").unwrap_or(("", &outcome.row.name));
         Some(vec![
@@ -210,18 +202,12 @@ pub fn scaling(outcomes: &[(f64, Outcome)]) -> String {
     }))
 }
 
-/// One section for each run of findings that belong to the same section.
-pub fn findings(findings: &[Finding]) -> Vec<String> {
-    let sections = findings.chunk_by(|one, next| one.section == next.section);
-    sections.map(|all| all[0].section.render(all.iter().map(|one| one.cells.clone()))).collect()
-}
-
 /// One line of a Markdown table.
 pub fn table_row(cells: &[String]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-fn peak(outcome: &Outcome, who: Who) -> String {
+pub fn peak(outcome: &Outcome, who: Who) -> String {
     outcome.memory(who).map_or_else(String::new, |peak| mebibytes(peak as f64))
 }
 
@@ -233,8 +219,11 @@ pub fn mebibytes(bytes: f64) -> String {
 pub mod tests {
     use super::*;
     use crate::bench::rows::{Input, Job, Row, row};
-    use crate::bench::{cost, follow, hash_checks, levels, minutes, requests, resident, salvage};
-    use crate::bench::{full_size, many_clusters, undo, week};
+
+    /// The text of findings of one section.
+    fn text(findings: &[Finding]) -> String {
+        findings[0].section.render(findings.iter().map(|finding| finding.cells.clone()))
+    }
 
     pub fn an_outcome(name: &str, targets: &[Target]) -> Outcome {
         let job = |who| Job {
@@ -256,10 +245,10 @@ pub mod tests {
 
     #[test]
     fn a_row_shows_the_peer_the_ratio_and_the_limit() {
-        let [compared, alone] = times(&[an_outcome("restore", &[Target::FasterThanPeer(9.0)])]);
+        let compared = times(&[an_outcome("restore", &[Target::FasterThanPeer(9.0)])]);
         let row =
             "| restore | 1.10 s (1.00–1.20) | 3.30 s | 3.00x | SHA-256 alone: 1.00 s; 1.10x |\n";
-        assert_eq!((compared, alone), (COMPARED.head() + row, String::new()));
+        assert_eq!(text(&compared), COMPARED.head() + row);
     }
 
     #[test]
@@ -273,16 +262,16 @@ pub mod tests {
         outcome.row.jobs.truncate(1);
         let row = "| x | 1.10 s (1.00–1.20); 2.00 GB/s; 300,000 revisions/s; \
                    `newBytes` is 1.50 % of `size` |\n";
-        assert_eq!(times(&[outcome]), [String::new(), ALONE.head() + row]);
+        assert_eq!(text(&times(&[outcome])), ALONE.head() + row);
     }
 
     #[test]
     fn memory_and_sizes_are_shown() {
         let row = "| save | 20 MiB | 90 MiB |\n";
-        assert_eq!(memory(&[an_outcome("save", &[])]), MEMORY.head() + row);
+        assert_eq!(text(&memory(&[an_outcome("save", &[])])), MEMORY.head() + row);
         let row = "| status | 0.50 GB | 1.10 s (1.00–1.20) | 2.20 s | 20 MiB | 3.30 s |\n";
         let outcome = an_outcome("linear 0.5 GB: status", &[]);
-        assert_eq!(scaling(&[(0.5, outcome)]), SCALING.head() + row);
+        assert_eq!(text(&scaling(&[(0.5, outcome)])), SCALING.head() + row);
         assert_eq!(restored_size(940_000_000, 1_640_000_000)[1], "0.94 GB from 1.64 GB (57 %)");
     }
 
@@ -290,20 +279,12 @@ pub mod tests {
     fn an_explanation_is_not_repeated() {
         let rows = "| a | 1.8 (1.0) | Why. |\n| b | 1.8 (1.0) | As above. |\n";
         let outcomes = [an_outcome("a", &[]), an_outcome("b", &[])];
-        assert_eq!(explanations(&outcomes), EXPLAINED.head() + rows);
+        assert_eq!(text(&explanations(&outcomes)), EXPLAINED.head() + rows);
     }
 
     #[test]
-    fn the_page_has_the_text_that_is_generated() {
-        let page = include_str!("../../../docs/internals/benchmarks.md");
-        let timed = [COMPARED, ALONE, MEMORY, SIZES, EXPLAINED, SCALING];
-        let capture = [follow::UNDER_LOAD, follow::CATCH_UP, cost::LATENCY, follow::OTHER];
-        let sizes = [follow::LOG_SIZE, minutes::SECTION, levels::SECTION, salvage::SECTION];
-        let overhead = [hash_checks::SECTION, requests::SECTION, resident::SECTION];
-        let scale = [undo::SECTION, week::SECTION, many_clusters::SECTION, full_size::SECTION];
-        for section in timed.iter().chain(&capture).chain(&sizes).chain(&overhead).chain(&scale) {
-            assert!(page.contains(&section.head()), "{}", section.head());
-        }
-        assert!(page.starts_with(METHOD) && page.ends_with(RECORDED));
+    fn a_long_row_shows_the_limit_and_the_memory() {
+        let row = ["a", "1.10 s (1.00–1.20)", "SHA-256 alone: 1.00 s; 1.10x", "20 MiB"];
+        assert_eq!(long_row(&an_outcome("a", &[])), row);
     }
 }

@@ -15,8 +15,6 @@ use super::overhead::{Objects, object_names};
 use super::report::{Finding, Section};
 use super::series::Verdict;
 
-pub const NAME: &str = "S3 requests";
-
 pub const SECTION: Section = Section {
     title: "S3 requests of continuous backup",
     method: "One writer and two standbys run with default settings and an encrypted archive. MinIO counts their \
@@ -137,7 +135,6 @@ impl Deployment {
 impl Bench<'_> {
     /// Measures a busy and an idle deployment at the same time.
     pub fn s3_requests(&self) -> Result<[Finding; 2]> {
-        eprintln!("{NAME}");
         let mut busy = self.deploy("busy")?;
         let load = Writers::start(&busy.server.endpoint(), Plan::steady(RATE, 1000))?;
         let mut idle = self.deploy("idle")?;

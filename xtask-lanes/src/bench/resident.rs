@@ -12,8 +12,6 @@ use super::overhead::Objects;
 use super::report::{Finding, Section, mebibytes};
 use super::series::Verdict;
 
-pub const NAME: &str = "capture memory";
-
 pub const SECTION: Section = Section {
     title: "Memory of continuous backup",
     method: "`capture` runs with default settings and an encrypted archive. 300,000 updates of 1 KB to 20,000 keys are \
@@ -32,7 +30,6 @@ const MERGE_PAUSE: Duration = Duration::from_secs(15);
 
 impl Bench<'_> {
     pub fn resident_memory(&self, puts_per_transaction: u64) -> Result<Finding> {
-        eprintln!("{NAME}");
         let name = format!("resident-{puts_per_transaction}");
         let (server, archive) = (self.store.empty_server()?, self.in_folder(&name, true));
         self.init(&archive)?;

@@ -54,7 +54,7 @@ pub enum Input {
     NotInPageCache(PathBuf),
 }
 
-/// Paths of the programs that the benchmarks run.
+/// Paths of the programs that the benchmarks run. That of an example is empty if no requested part needs it.
 #[derive(Clone, Debug)]
 pub struct Programs {
     pub rekindle: String,
@@ -72,6 +72,7 @@ pub struct Programs {
     pub a_log: String,
     pub puts: String,
     pub drain_watch: String,
+    pub fleet: String,
 }
 
 /// Memory limit that is independent of the database size.

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::data::{self, Snapshot};
+use super::parts::Found;
 use super::report::{Finding, Section, mebibytes};
 use super::rows::{Input, Row, Who, line, row};
 use super::runner::Outcome;
@@ -40,7 +41,7 @@ const BRANCH_FLAG: u64 = 1;
 
 impl Bench<'_> {
     /// Measures both cases at a tenth of `size` GB, and at `size` GB.
-    pub fn salvage(&self, size: f64, found: &mut impl FnMut(Finding)) -> Result<()> {
+    pub fn salvage(&self, size: f64, found: Found<'_>) -> Result<()> {
         let mut per_gb_before = [None; CASES.len()];
         // The size is part of a file name, so it is rounded.
         for size in [(size * 100.0).round() / 1000.0, size] {

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use xtask::checkout;
 
+use super::parts::Found;
 use super::report::{Finding, Section, mebibytes};
 use super::rows::{Input, Job, Row, Who, line, row};
 use super::{Bench, data};
@@ -28,7 +29,7 @@ const OBJECTS: usize = 5000;
 const MEMORY_MAX: u64 = 256 << 20;
 
 impl Bench<'_> {
-    pub fn undo(&self, found: &mut impl FnMut(Finding)) -> Result<()> {
+    pub fn undo(&self, found: Found<'_>) -> Result<()> {
         let run = |words: &[&str]| checkout::run_quietly(&mut etcd::command(words));
         let (archive, records) = (self.in_folder(NAME, true), self.store.kept("undo-records"));
         self.init(&archive)?;

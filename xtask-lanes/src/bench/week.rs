@@ -1,5 +1,7 @@
 //! Measures how soon the plan of a restore appears from a week's archive in distant object storage.
 
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -8,10 +10,11 @@ use xtask::{checkout, etcd};
 
 use super::archive_rows::Kept;
 use super::minio::Minio;
+use super::parts::Found;
 use super::report::{Finding, Section};
 use super::rows::{Input, Job, Who, row};
 use super::series::Verdict;
-use super::{Bench, cost, data};
+use super::{Bench, cost};
 
 pub const NAME: &str = "busy week";
 
@@ -24,6 +27,8 @@ pub const SECTION: Section = Section {
     columns: &["Point", "Objects", "Plan", "Requests", "Listings among them"],
 };
 
+/// Source of the program that writes the week. The week is written again when it changes.
+const WRITER: &str = "crates/archive/examples/a_log/week.rs";
 const NODES: &str = "1000";
 /// Minutes of full load. They fill a segment of the last merge level, and exceed what a plan scans for lost changes.
 const BUSY_MINUTES: u64 = 300;
@@ -31,19 +36,15 @@ const LATENCY: Duration = Duration::from_millis(20);
 const SECONDS_MAX: f64 = 2.0;
 
 impl Bench<'_> {
-    pub fn week(&self, found: &mut impl FnMut(Finding)) -> Result<()> {
-        eprintln!("{NAME}");
+    pub fn week(&self, found: Found<'_>) -> Result<()> {
+        let packed = self.store.cached(("week", "tar"), WRITER, |file| self.pack_week(file))?;
         let memory = tempfile::tempdir_in(cost::MEMORY)?;
-        let files = memory.path().join("archive");
-        let local = Kept { place: files.display().to_string(), ..self.in_folder("week", true) };
-        let start = self.write_week(&local)?;
+        tar("--extract", &packed, memory.path(), &[])?;
+        let read = |name| fs::read_to_string(memory.path().join(name));
+        let (start, objects) = (read("start")?, read("objects")?);
         let minio = Minio::start(&memory.path().join("minio"))?;
-        let (stored, endpoint) = (minio.archive(local.clone()), minio.endpoint_url());
-        let words = [&*local.place, "--upload", &stored.place, endpoint];
-        let upload = Kept { options: Vec::new(), ..stored.clone() };
-        let objects = output(&upload.command(&self.programs.a_log, &words))?;
-        data::remove(&files)?;
-
+        let (stored, endpoint) =
+            (minio.archive(local_archive(memory.path())), minio.endpoint_url());
         let proxy = Proxy::start(endpoint, Fault::Latency(LATENCY));
         let distant = Kept { options: vec!["--endpoint-url".to_owned(), proxy.url()], ..stored };
         let target = self.store.output().display().to_string();
@@ -74,6 +75,21 @@ impl Bench<'_> {
         Ok(())
     }
 
+    /// Writes the week and uploads it. `file` gets MinIO's drive, the private key, a time at the
+    /// start of the week and the number of objects.
+    fn pack_week(&self, file: &Path) -> Result<()> {
+        let memory = tempfile::tempdir_in(cost::MEMORY)?;
+        let local = local_archive(memory.path());
+        fs::write(memory.path().join("start"), self.write_week(&local)?)?;
+        let minio = Minio::start(&memory.path().join("minio"))?;
+        let upload = Kept { options: Vec::new(), ..minio.archive(local.clone()) };
+        let words = [&*local.place, "--upload", &upload.place, minio.endpoint_url()];
+        let objects = output(&upload.command(&self.programs.a_log, &words))?;
+        fs::write(memory.path().join("objects"), objects)?;
+        drop(minio);
+        tar("--create", file, memory.path(), &["minio", "identity", "start", "objects"])
+    }
+
     /// Fills the archive, and returns a time in its first minute of change log.
     fn write_week(&self, archive: &Kept) -> Result<String> {
         self.init(archive)?;
@@ -95,6 +111,17 @@ impl Bench<'_> {
         }
         Ok(output(&words)?.replace(":00Z", ":30Z"))
     }
+}
+
+/// Describes an encrypted archive whose files and private key are in `directory`.
+fn local_archive(directory: &Path) -> Kept {
+    let path = |name: &str| directory.join(name).display().to_string();
+    Kept { place: path("archive"), identity: Some(path("identity")), ..Kept::default() }
+}
+
+fn tar(action: &str, file: &Path, directory: &Path, names: &[&str]) -> Result<()> {
+    let mut tar = etcd::command(&["tar", action, "--file"]);
+    checkout::run_quietly(tar.arg(file).arg("--directory").arg(directory).args(names)).map(drop)
 }
 
 fn output(words: &[String]) -> Result<String> {

@@ -1,8 +1,6 @@
-//! Tests the dashboard in a real browser for page size, speed and accessibility, and takes
-//! screenshots.
+//! Tests the dashboard in a real browser for page size and accessibility, and takes screenshots.
 
-mod browser;
-pub mod rate;
+pub mod browser;
 mod screenshots;
 
 use std::fs;
@@ -29,9 +27,10 @@ Serves 200 simulated clusters and visits every page with Chromium, at phone, lap
 in the light and dark themes. Screenshots are saved in target/pages. The command fails if:
 
 - axe-core finds an accessibility violation, or a control cannot be reached by keyboard
-- a page exceeds 200 KiB, paints 300 ms later than a blank page, shifts its layout, or overflows
-- the API's p99 latency exceeds 50 ms at 200 requests per second
+- a page exceeds 200 KiB, shifts its layout, or overflows
 - schemathesis gets a response that does not match the OpenAPI description
+
+`cargo xtask bench --only dashboard` measures the speed of the pages and the API.
 
 With --screenshots, it only saves each page in both themes, healthy and in an outage, and the
 README's picture as target/pages/dashboard.png. Copy that picture to docs/.
@@ -40,14 +39,12 @@ Requires Debian's chromium and chromium-driver, and installs them if run as root
     run,
 };
 
-const PACKAGES: [(&str, &str); 2] =
+pub const PACKAGES: [(&str, &str); 2] =
     [("chromium", "/usr/bin/chromium"), ("chromium-driver", "/usr/bin/chromedriver")];
 /// Viewports to test: the width in pixels, and whether the theme is dark.
 const LOOKS: [(u32, bool); 6] =
     [(390, true), (390, false), (1920, true), (1920, false), (1024, true), (1024, false)];
 const BYTES_MAX: f64 = 200.0 * 1024.0;
-const PAINT_MS_MAX: f64 = 300.0;
-const ANSWER_MAX: Duration = Duration::from_millis(50);
 /// Maximum cumulative layout shift. Users notice values from 0.1.
 const JUMP_MAX: f64 = 0.01;
 /// Timeout for the page to show the result of an action.
@@ -55,7 +52,7 @@ const SHOWS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Screenshot name and path of each page. They cover a healthy cluster, one with an alert, one with
 /// unreadable archives, and one in an outage.
-const PAGES: [(&str, &str); 24] = [
+pub const PAGES: [(&str, &str); 24] = [
     ("fleet", "/"),
     ("well", "/clusters/cluster-001"),
     ("urgent", "/clusters/cluster-030"),
@@ -123,14 +120,7 @@ fn check_all(
     let axe = fs::read_to_string(tools::folder("axe-core")?.join("axe.min.js"))?;
     let (agent, url, token) = serve(program, folder, &["200"], interrupt)?;
     browser.look(1024, false)?;
-    // Warm up the browser, because its first page load is much slower.
-    for _ in 0..2 {
-        browser.open(&format!("{url}/healthz"))?;
-    }
-    let blank = browser.wait_for(MEASURE)?["paint"].as_f64().unwrap_or_default();
-    println!("baseline first paint: {blank:.0} ms; a page may take {PAINT_MS_MAX:.0} ms longer");
-    let paint_max = blank + PAINT_MS_MAX;
-    let visit = Visit { browser, axe: &axe, pictures, paint_max };
+    let visit = Visit { browser, axe: &axe, pictures };
     browser.open(&url)?;
     let mut faults = visit.page("sign-in")?;
     sign_in(browser, &token, interrupt)?;
@@ -149,14 +139,6 @@ fn check_all(
     browser.look(1024, false)?;
     faults.extend(use_controls(browser, &url, interrupt)?);
     sign_in(browser, &token, interrupt)?;
-    for path in ["/api/v1/status", "/api/v1/clusters"] {
-        let took = rate::slowest_of_most(&url, path, &token)?;
-        println!(
-            "{path}: p99 latency {:.1} ms at 200 requests per second",
-            took.as_secs_f64() * 1e3
-        );
-        faults.extend((took > ANSWER_MAX).then(|| format!("{path}: {took:?}")));
-    }
     // Use only clusters with readable archives, because schemathesis treats a 503 as a failure.
     let (well, its_url, token) = serve(program, folder, &["13"], interrupt)?;
     faults.extend(conforms(&its_url, &token)?);
@@ -193,7 +175,7 @@ fn conforms(url: &str, token: &str) -> Result<Option<String>> {
 
 /// Starts the example server with the number of clusters and other arguments. Returns the process,
 /// its URL and a token.
-fn serve(
+pub fn serve(
     program: &Path,
     folder: &Path,
     args: &[&str],
@@ -209,7 +191,7 @@ fn serve(
 }
 
 /// Signs in using only the keyboard.
-fn sign_in(browser: &Browser, token: &str, interrupt: &Interrupt) -> Result<()> {
+pub fn sign_in(browser: &Browser, token: &str, interrupt: &Interrupt) -> Result<()> {
     browser.run("document.getElementById('token').focus()")?;
     browser.press(&format!("{token}{ENTER}"))?;
     // Poll from outside, because the navigation would end a script that waits in the page.
@@ -331,22 +313,20 @@ struct Visit<'a> {
     browser: &'a Browser,
     axe: &'a str,
     pictures: &'a Path,
-    /// Maximum time to first paint in milliseconds, calibrated for this machine.
-    paint_max: f64,
 }
 
 impl Visit<'_> {
     /// Measures the open page and takes screenshots. Returns the problems found.
     fn page(&self, name: &str) -> Result<Vec<String>> {
         let browser = self.browser;
-        let [bytes, paint, jump] = self.measure()?;
-        println!("{name:<14} {:>6.1} KiB, first paint after {paint:>4.0} ms", bytes / 1024.0);
+        let measured = browser.wait_for(MEASURE)?;
+        let [bytes, jump] = ["bytes", "jump"].map(|it| measured[it].as_f64().unwrap_or(f64::MAX));
+        println!("{name:<14} {:>6.1} KiB", bytes / 1024.0);
         let mut faults = Vec::new();
         let mut check = |is_good: bool, fault: String| {
             faults.extend((!is_good).then(|| format!("{name}: {fault}")));
         };
         check(bytes <= BYTES_MAX, format!("{:.0} KiB", bytes / 1024.0));
-        check(paint <= self.paint_max, format!("first paint after {paint:.0} ms"));
         check(jump <= JUMP_MAX, format!("layout shift: {jump}"));
         // Links on pages that deliberately show an error are expected to fail.
         let leads = !["denied", "fault", "sign-in"].iter().any(|it| name.ends_with(it));
@@ -368,24 +348,6 @@ impl Visit<'_> {
         Ok(faults)
     }
 
-    /// Returns the page's bytes, time to first paint in milliseconds, and layout shift. Takes the
-    /// fastest of up to five loads, to exclude other load on the machine.
-    fn measure(&self) -> Result<[f64; 3]> {
-        let url = self.browser.run("return location.href")?;
-        let mut best = [f64::MAX; 3];
-        for _ in 0..5 {
-            let measured = self.browser.wait_for(MEASURE)?;
-            let found =
-                ["bytes", "paint", "jump"].map(|it| measured[it].as_f64().unwrap_or(f64::MAX));
-            best = if found[1] < best[1] { found } else { best };
-            if best[1] <= self.paint_max {
-                break;
-            }
-            self.browser.open(url.as_str().unwrap_or_default())?;
-        }
-        Ok(best)
-    }
-
     /// Tabs through the page and returns the controls that never received focus.
     fn missed_by_keyboard(&self) -> Result<Vec<String>> {
         let count = self.browser.run(BEGIN_TABS)?;
@@ -403,7 +365,7 @@ fn texts(list: &Value) -> Vec<String> {
 }
 
 /// Script that measures the loaded bytes, the time to first paint and the layout shift.
-const MEASURE: &str = "
+pub const MEASURE: &str = "
     let jump = 0;
     new PerformanceObserver((list) => list.getEntries().forEach((it) => (jump += it.value)))
         .observe({ type: 'layout-shift', buffered: true });

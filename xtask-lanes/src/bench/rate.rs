@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
-use super::browser::body_of;
+use crate::pages::browser::body_of;
 
 /// Number of concurrent clients. With one request per `EVERY` each, they make 200 requests per
 /// second.
