@@ -47,8 +47,8 @@ impl Measured<'_> {
         let Self { part, findings, runs, setting } = self;
         let own = findings.iter().filter(|finding| finding.section == section);
         let table = section.render(own.map(|finding| finding.cells.clone()));
-        let flags = format!("--only '{}' --runs {runs}", part.name);
-        (!table.is_empty()).then(|| format!("{table}\nMeasured with `{flags}` {setting}."))
+        let origin = format!("Part `{}`, measured with `--runs {runs}` {setting}.", part.name);
+        (!table.is_empty()).then(|| format!("{table}\n{origin}"))
     }
 
     /// The page with this part's sections replaced. The other sections keep their text.
@@ -85,7 +85,7 @@ mod tests {
     fn a_part_replaces_only_its_own_sections() {
         let findings = [week::SECTION.finding(vec!["a".to_owned(), "b".to_owned()])];
         let new = week::SECTION.head()
-            + "| a | b |\n\nMeasured with `--only 'busy week' --runs 2` at commit `1234`, on a Z80.";
+            + "| a | b |\n\nPart `busy week`, measured with `--runs 2` at commit `1234`, on a Z80.";
         let expected = PAGE.replace(&find(PAGE, &week::SECTION).unwrap(), &new);
         assert_eq!(with_week(PAGE, &findings), expected);
         // A section that the page lacks is inserted at its place.
@@ -99,7 +99,7 @@ mod tests {
                 let Some(text) = find(PAGE, section) else { continue };
                 assert!(text.starts_with(&section.head()), "{}", section.head());
                 let origin = text.lines().last().unwrap();
-                let start = format!("Measured with `--only '{}' ", part.name);
+                let start = format!("Part `{}`, ", part.name);
                 assert!(origin.starts_with(&start) && origin.contains(" at commit `"), "{origin}");
             }
         }
