@@ -3,6 +3,7 @@
 mod command;
 mod edited_files;
 mod join;
+mod pod_processes;
 mod setting_text;
 mod static_pod;
 mod systemd;

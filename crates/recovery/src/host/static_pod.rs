@@ -1,44 +1,17 @@
 //! Stops and starts static pods by moving their manifests out of and into the kubelet's directory.
 
+use super::pod_processes::{self, PATIENCE, wait_until_running};
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, io_error, patch};
 use rekindle_config::static_pod::{HELD_DIR, current_manifest_path, diff_lines, held_path};
 use rekindle_ops::local_etcd::hold::original_path;
 use rekindle_os::fs::remove_if_exists;
-use rustix::process::{Pid, Signal, kill_process};
-use serde::Deserialize;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 /// Manifests of the control-plane components that depend on etcd and are stopped with it.
 const DEPENDENT_MANIFESTS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
-
-/// How long kube-apiserver may finish its requests. It would wait for its watches until the kubelet kills it
-/// after 30 s. It keeps no state outside etcd, which is stopping too.
-const APISERVER_GRACE: Duration = Duration::from_millis(500);
-
-/// Polling interval while waiting for processes to start or exit.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-#[derive(Deserialize)]
-struct Pod {
-    spec: PodSpec,
-}
-
-#[derive(Deserialize)]
-struct PodSpec {
-    containers: Vec<Container>,
-}
-
-#[derive(Deserialize)]
-struct Container {
-    #[serde(default)]
-    command: Vec<String>,
-    #[serde(default)]
-    args: Vec<String>,
-}
 
 /// The control-plane manifests that are currently in the directory of stopped pods.
 #[must_use]
@@ -96,7 +69,13 @@ pub(super) fn stop(manifest: &Path) -> Result<(), HostError> {
             manifest.display()
         )));
     }
-    wait_for(&held_manifests(manifest), false, START_STOP_TIMEOUT)
+    end_processes(manifest)
+}
+
+/// Waits until the pods whose manifests were moved away have no process.
+fn end_processes(manifest: &Path) -> Result<(), HostError> {
+    let restart_kubelet = || super::systemd::restart_if_running("kubelet.service");
+    pod_processes::end(&held_manifests(manifest), &PATIENCE, restart_kubelet)
 }
 
 /// Starts only etcd. [`finish`] starts the other components after etcd is available.
@@ -104,7 +83,7 @@ pub(super) fn start(manifest: &Path, settings: &StartSettings) -> Result<(), Hos
     let held = held_path(manifest);
     if held.exists() {
         // The kubelet may have restarted a component before it noticed the move. Its cache would be stale.
-        wait_for(&held_manifests(manifest), false, START_STOP_TIMEOUT)?;
+        end_processes(manifest)?;
         let before = std::fs::read_to_string(&held).map_err(io_error("reading", &held))?;
         let after = patch(&before, settings).map_err(|why| {
             HostError::UnexpectedState(format!("cannot edit manifest {}: {why}", held.display()))
@@ -154,7 +133,7 @@ pub(super) fn finish(manifest: &Path) -> Result<(), HostError> {
         .filter(|path| held_path(path).exists())
         .collect();
     back.iter().try_for_each(|path| release_manifest(path))?;
-    wait_for(&back, true, START_STOP_TIMEOUT)?;
+    wait_until_running(&back, START_STOP_TIMEOUT)?;
     let before = original_path(manifest);
     remove_if_exists(&before).map_err(io_error("removing", &before))
 }
@@ -188,85 +167,6 @@ fn control_plane_manifests(manifest: &Path) -> Vec<PathBuf> {
     std::iter::once(manifest.to_owned()).chain(beside).collect()
 }
 
-/// The command line of each container. An invalid manifest yields none, and is left for the kubelet
-/// to report.
-fn command_lines(manifest: &Path) -> Vec<Vec<String>> {
-    let pod = std::fs::read_to_string(manifest).ok();
-    let pod: Option<Pod> = pod.and_then(|text| serde_saphyr::from_str(&text).ok());
-    let containers = pod.map(|pod| pod.spec.containers).unwrap_or_default();
-    let lines = containers.into_iter().map(|it| [it.command, it.args].concat());
-    lines.filter(|line| !line.is_empty()).collect()
-}
-
-/// Waits until the manifests' processes are running, or have exited. It checks processes because a
-/// container runtime stops listing a container before it exits. kube-apiserver is killed if it does not exit.
-fn wait_for(manifests: &[PathBuf], should_run: bool, timeout: Duration) -> Result<(), HostError> {
-    let (began, until) = (Instant::now(), Instant::now() + timeout);
-    let is_apiserver = |manifest: &PathBuf| manifest.ends_with(DEPENDENT_MANIFESTS[0]);
-    // etcd waits for kube-apiserver's watches, so that comes first.
-    let (first, others): (Vec<_>, Vec<_>) = manifests.iter().partition(|it| is_apiserver(it));
-    for manifest in first.into_iter().chain(others) {
-        for line in command_lines(manifest) {
-            loop {
-                let found = find_pid(&line);
-                if found.is_some() == should_run {
-                    break;
-                }
-                if let Some(pid) =
-                    found.filter(|_| is_apiserver(manifest) && began.elapsed() >= APISERVER_GRACE)
-                {
-                    // Without the permission, the kubelet ends it.
-                    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-                    let _ = pid.map(|pid| kill_process(pid, Signal::KILL));
-                }
-                if Instant::now() >= until {
-                    let is = found.map_or("is not running".to_owned(), |pid| {
-                        format!("(process {pid}) is still running")
-                    });
-                    return Err(HostError::UnexpectedState(format!(
-                        "{} {is} {} s after its manifest was moved to {}. Check that the kubelet \
-                         is running",
-                        line[0],
-                        timeout.as_secs(),
-                        manifest.display(),
-                    )));
-                }
-                std::thread::sleep(POLL_INTERVAL);
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The ID of a process with this command line.
-fn find_pid(line: &[String]) -> Option<u32> {
-    let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    processes
-        .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
-        .find(|(_, path): &(u32, PathBuf)| matches_command_line(&command_line(path), line))
-        .map(|(pid, _)| pid)
-}
-
-/// Reads a process's command line. It is empty after the main thread exits, so the remaining
-/// threads are tried too.
-fn command_line(process: &Path) -> Vec<u8> {
-    let read = |path: &Path| std::fs::read(path.join("cmdline")).unwrap_or_default();
-    let own = read(process);
-    if !own.is_empty() {
-        return own;
-    }
-    let threads = std::fs::read_dir(process.join("task")).into_iter().flatten().flatten();
-    threads.map(|thread| read(&thread.path())).find(|found| !found.is_empty()).unwrap_or_default()
-}
-
-/// Compares command lines. An argument with a `$(VARIABLE)` reference matches any value.
-fn matches_command_line(found: &[u8], line: &[String]) -> bool {
-    let found: Vec<_> =
-        found.strip_suffix(b"\0").unwrap_or(found).split(|byte| *byte == 0).collect();
-    let is_same = |(word, want): (&&[u8], &String)| want.contains("$(") || *word == want.as_bytes();
-    found.len() == line.len() && found.iter().zip(line).all(is_same)
-}
-
 /// Replaces a manifest atomically, preserving its mode.
 fn replace_manifest(path: &Path, text: &str) -> Result<(), HostError> {
     let found = std::fs::metadata(path).map_err(io_error("inspecting", path))?;
@@ -286,7 +186,6 @@ fn replace_manifest(path: &Path, text: &str) -> Result<(), HostError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::Stdio;
 
     #[test]
     fn stop_and_start_move_and_patch_manifests() {
@@ -339,59 +238,5 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&etcd).unwrap(), was);
         let left = std::fs::read_dir(&manifests).unwrap().count();
         assert_eq!(left, 1, "the kubelet would run any leftover file");
-    }
-
-    #[test]
-    fn only_kube_apiserver_is_killed() {
-        use std::os::unix::process::ExitStatusExt;
-        let directory = tempfile::tempdir().unwrap();
-        let run = |name: &str| {
-            let manifest = directory.path().join(name);
-            let path = manifest.display().to_string();
-            std::fs::write(
-                &manifest,
-                format!("spec: {{containers: [{{command: [cat, '-', {path}]}}]}}"),
-            )
-            .unwrap();
-            let mut cat = std::process::Command::new("cat");
-            (
-                cat.args(["-", &path]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap(),
-                manifest,
-            )
-        };
-        let ((mut etcd, first), (mut apiserver, second)) =
-            (run("etcd.yaml"), run("kube-apiserver.yaml"));
-        let manifests = [first, second];
-        wait_for(&manifests, true, Duration::from_secs(60)).unwrap();
-        wait_for(&manifests, false, 4 * APISERVER_GRACE).unwrap_err();
-        assert_eq!(apiserver.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
-        assert!(etcd.wait().unwrap().success());
-    }
-
-    /// A process keeps running during its grace period.
-    #[test]
-    fn waits_for_running_processes() {
-        let directory = tempfile::tempdir().unwrap();
-        let manifest = directory.path().join("etcd.yaml");
-        let unique = directory.path().join("none").display().to_string();
-        let text =
-            format!("spec: {{containers: [{{command: [cat], args: ['-', $(X), {unique}]}}]}}");
-        std::fs::write(&manifest, text).unwrap();
-        let mut cat = std::process::Command::new("cat");
-        cat.args(["-", "x", &unique]).stdin(Stdio::piped()).stderr(Stdio::null());
-        let mut child = cat.spawn().unwrap();
-        let manifests = [manifest];
-        wait_for(&manifests, true, Duration::from_secs(60)).unwrap();
-        let fault = wait_for(&manifests, false, Duration::from_millis(10)).unwrap_err();
-        let pid = child.id().to_string();
-        assert!(
-            fault.to_string().contains(&format!("cat (process {pid}) is still running")),
-            "{fault}"
-        );
-        drop(child.stdin.take());
-        wait_for(&manifests, false, Duration::from_secs(60)).unwrap();
-        child.wait().unwrap();
-        let fault = wait_for(&manifests, true, Duration::from_millis(10)).unwrap_err();
-        assert!(fault.to_string().contains("cat is not running"), "{fault}");
     }
 }

@@ -167,6 +167,11 @@ pub(super) fn is_down(unit: &str) -> bool {
         && should_be_running(unit).is_ok_and(|runs| !runs)
 }
 
+/// Restarts the unit unless it is stopped. The caller finds out by itself whether that has helped.
+pub(super) fn restart_if_running(unit: &str) {
+    let _ = systemctl(&["try-restart", unit]);
+}
+
 pub(super) fn should_be_running(unit: &str) -> Result<bool, HostError> {
     let state = show_property(unit, "ActiveState")?;
     Ok(["active", "activating", "reloading"].contains(&state.trim()))

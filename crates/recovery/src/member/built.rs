@@ -229,8 +229,12 @@ impl DatabaseWriter<'_> {
     fn receive(mut self, mut input: impl BufRead) -> Result<Trailer, Failure> {
         let path = self.path;
         let failed = |error| Failure::io("writing", path, &error);
-        let cut =
-            |error| Failure::new(Code::Failed, format!("cannot receive the database: {error}"));
+        let cut = |error| {
+            Failure::new(
+                Code::Failed,
+                format!("the transfer of the database has ended early: {error}"),
+            )
+        };
         let (mut digest, mut batch) = (blake3::Hasher::new(), 0);
         read_frames(&mut input, cut, |pages| {
             digest.update(pages);

@@ -318,6 +318,16 @@ fn inspect_source(
     };
     let wal_fault = log.corruption().map(|found| WalFault::Corrupt(found.clone()).to_string());
     let Some(metadata) = log.state.metadata else {
+        // etcd leaves both files empty if it finds out that it cannot join its cluster.
+        let facts = Backend::open(&source).ok().and_then(|backend| backend.facts().ok());
+        if wal_fault.is_none()
+            && facts.is_some_and(|it| it.last_record.is_none() && it.members.is_empty())
+        {
+            return Err(Failure::new(
+                Code::NotFound,
+                "no data: etcd has exited before it stored any",
+            ));
+        }
         let message = wal_fault.as_deref().unwrap_or("the WAL has no cluster ID or member ID");
         return Err(corrupt(FailureKind::CorruptWal, message));
     };

@@ -82,7 +82,8 @@ impl Joiner<'_> {
         } else {
             let id = local.replacement_id()?;
             Fence::locate(&RealDisk, &local.paths, &id)?.open_empty(&RealDisk)?;
-            if let ServiceManager::Systemd { .. } = local.host {
+            // A unit's user may be unable to create them, and the kubelet would let everyone read them.
+            if !matches!(local.host, ServiceManager::Command { .. }) {
                 let wal = local.paths.wal.as_ref().map(|wal| &wal.wal_dir);
                 for path in std::iter::once(&local.paths.data_dir).chain(wal) {
                     create_missing_dir(local, path)?;

@@ -19,6 +19,7 @@ use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, Selector, selected};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +63,12 @@ impl LocalMember {
             ServiceManager::Command { start, .. } => {
                 settings.retain(|flag, _| !passes_flag(start, flag));
             }
-            ServiceManager::StaticPod { .. } => {}
+            ServiceManager::StaticPod { .. } => {
+                // Another order of the members is no reason to edit the manifest.
+                let items = |text: &str| BTreeSet::from_iter(text.split(',').map(str::to_owned));
+                let own = |flag: &str| self.etcd.as_ref()?.flag(flag).map(items);
+                settings.retain(|flag, value| own(flag) != Some(items(value)));
+            }
         }
         settings
     }

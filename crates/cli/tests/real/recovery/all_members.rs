@@ -104,11 +104,13 @@ fn the_id_alone_resumes_the_chosen_point_and_rolls_back() {
         command.args(more).env("HOME", scene.path(""));
         command
     };
-    // The host loses its connection after the others have been fenced, and stays away.
+    // Without room, the hosts are fenced first. One then loses its connection, and stays away.
     let away = scene.path("away");
     let script = format!(
         "case \"$NAME $1\" in m2*' on-host stage '*) touch {away};; esac\n\
-         [ $NAME != m2 ] || [ ! -e {away} ] || exit 255\nexec /bin/sh -c \"$1\""
+         [ $NAME != m2 ] || [ ! -e {away} ] || exit 255\n\
+         case \"$1\" in *' on-host look '*) /bin/sh -c \"$1\" | sed 's/spareBytes\":[0-9]*/spareBytes\":0/'; exit;; esac\n\
+         exec /bin/sh -c \"$1\""
     );
     scene.script("lie", &script);
     let latest = format!("{}@latest", scene.path("archive"));

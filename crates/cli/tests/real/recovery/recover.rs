@@ -113,8 +113,8 @@ fn prefers_surviving_disk_to_older_backup() {
         scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]),
     )
     .all();
-    // The number depends on whether the running members have flushed the writes of `has` yet.
-    assert!(text.contains(" revisions on m"), "{text}");
+    // A restore lies between the backup and the members' data, so their revisions are not compared.
+    assert!(text.contains("the later writes on m"), "{text}");
     scene.has(5);
 }
 
@@ -203,7 +203,8 @@ fn unreadable_archive_fails_before_etcd_is_stopped() {
     done(rekindle(["save", &sealed, "--endpoints", &scene.hosts.endpoints()]));
     // The private key is missing on the host.
     let moved = format!("mv {identity} {identity}.moved; exec /bin/sh -c \"$1\"");
-    let released = "/bin/sh -c \"$1\" | sed 's/\"frames\":true/\"frames\":false/'";
+    let released =
+        "/bin/sh -c \"$1\" | sed 's/\"frames\":true/\"frames\":false/;s/\"spareBytes\":[0-9]*,//'";
     scene.script(
         "lie",
         &format!("case \"$1\" in *' on-host read '*) {moved};; *) {released};; esac"),
@@ -436,11 +437,11 @@ fn killed_recovery_resumes() {
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();
-    for lines in [1, 4, 7, 10, 12] {
+    for lines in [1, 4, 7, 9] {
         scene.hosts.iter().for_each(Host::lose);
         let id = format!("--id=r{lines}");
         let words = [&*id, &scene.path("archive")];
-        if lines == 12 {
+        if lines == 9 {
             let (code, said) = interrupted_after(scene.recover(&words), lines);
             assert_eq!(code, Some(130), "{said}");
             assert!(
@@ -449,7 +450,7 @@ fn killed_recovery_resumes() {
                 ),
                 "{said}"
             );
-            assert!(said.contains("--resume r12"), "{said}");
+            assert!(said.contains("--resume r9"), "{said}");
         } else {
             assert!(killed_after(scene.recover(&words), lines), "it has ended before line {lines}");
         }

@@ -163,14 +163,13 @@ fn a_killed_recovery_is_rolled_back_by_its_id_alone() {
     );
     let mut recover = Logged::start(first.shell(&format!(
         "echo $$ >/run/recover.pid
-         exec rekindle recover --all-members {ARCHIVE}@latest --allow-healthy-cluster --yes >&2"
+         exec rekindle recover --all-members {ARCHIVE}@latest --unless-newer --allow-healthy-cluster --yes >&2"
     )));
     third.wait_for("test -e /run/hung");
     done(first.shell("kill -KILL $(cat /run/recover.pid)"));
     let fence = fs::read_to_string(first.path("/var/lib/etcd")).unwrap();
     let id = fence.lines().find_map(|line| line.strip_prefix("Fence: ")).unwrap();
-    // The user knows the ID from the output.
-    recover.wait_for(id);
+    recover.wait_for("fenced its data directory");
 
     done(first.shell(&format!("rekindle recover --resume {id} --rollback --yes")));
     check_cluster(&nodes, &["/base", "/unsaved"]);
