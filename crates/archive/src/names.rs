@@ -219,7 +219,17 @@ pub(crate) fn after_unmerged(name: &str) -> Option<String> {
 /// A name that sorts just before all unmerged segments of `epoch` that start at revision `first` or
 /// later.
 pub(crate) fn unmerged_list_start(timeline: TimelineId, epoch: Epoch, first: Revision) -> String {
-    format!("{}/{:020}-{:020}", unmerged_dir(timeline), epoch.0, first.get())
+    level_list_start(timeline, 0, epoch, first)
+}
+
+/// Like [`unmerged_list_start`], for the segments of any merge level.
+pub(crate) fn level_list_start(
+    timeline: TimelineId,
+    level: u8,
+    epoch: Epoch,
+    first: Revision,
+) -> String {
+    format!("{}/{level}/{:020}-{:020}", log(timeline), epoch.0, first.get())
 }
 
 /// The merge level of segments rewritten by an erasure. No base backup refers to such a segment.

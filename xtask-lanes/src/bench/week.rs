@@ -63,7 +63,9 @@ impl Bench<'_> {
             let row = row(&format!("{NAME}: {work}"), vec![job]);
             self.runner.once(&row)?;
             let requests = proxy.take_requests();
-            let listings = requests.iter().filter(|line| line.contains("list-type=2")).count();
+            let is_listing =
+                |line: &&String| line.contains("list-type=2") || line.contains("?versions");
+            let listings = requests.iter().filter(is_listing).count();
             let outcome = self.runner.run(row)?;
             proxy.take_requests();
             let time = outcome.time(|who| who == Who::Us).context("a time is missing")?;

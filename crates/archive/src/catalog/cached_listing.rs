@@ -8,10 +8,12 @@
 //! the store. So does a second look, which must use [`Archive::uncached`].
 
 use super::Archive;
+use super::index::IndexedObject;
 use super::marks::ErasedNames;
 use crate::error::Error;
 use crate::names;
 use crate::store::ListedObject;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::thread::{self, Scope, ScopedJoinHandle};
 
@@ -22,6 +24,9 @@ pub(super) struct CachedListing {
     bases: Vec<ListedObject>,
     /// A condensed listing of all timelines.
     timelines: Vec<ListedObject>,
+    /// The large segment that was opened last. Most checks open the one with the restore point, and
+    /// reading its index takes three requests.
+    last_index: Mutex<Option<IndexedObject>>,
 }
 
 impl Archive {
@@ -42,7 +47,8 @@ impl Archive {
         // A base backup is restorable without the marks, so only a reader that needs them may fail.
         let Ok(erased) = erased else { return Ok(archive) };
         let timelines = archive.list_condensed(names::TIMELINES, None)?;
-        Ok(Self { cached: Some(Arc::new(CachedListing { erased, bases, timelines })), ..archive })
+        let cached = CachedListing { erased, bases, timelines, last_index: Mutex::default() };
+        Ok(Self { cached: Some(Arc::new(cached)), ..archive })
     }
 
     /// This archive without a cached listing, so that readers see the store's present contents.
@@ -53,6 +59,10 @@ impl Archive {
 
     pub(crate) fn has_cached_listing(&self) -> bool {
         self.cached.is_some()
+    }
+
+    pub(super) fn last_index(&self) -> Option<&Mutex<Option<IndexedObject>>> {
+        self.cached.as_ref().map(|cached| &cached.last_index)
     }
 
     /// The names and sizes of the base backups in or below `folder`, for a reader.

@@ -85,7 +85,7 @@ impl Builder {
 }
 
 /// The parsed block index of a pack or segment, verified against its digest.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunIndex {
     blocks: Vec<(Range<usize>, BlockEntry)>,
     index_digest: [u8; DIGEST_LEN],

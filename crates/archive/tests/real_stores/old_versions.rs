@@ -1,12 +1,16 @@
 //! Old versions on MinIO: an archive that was overwritten and deleted can be read and undeleted.
 
-use crate::keyspaces::{Keyspace, all_of, forget, now, prepare, told, unwatched, verdict};
+use crate::keyspaces::{
+    Keyspace, all_of, forget, now, prepare, revision, told, unwatched, verdict,
+};
 use crate::real_object_lock::S3;
+use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::undelete::{self, UndeleteRequest};
 use rekindle_archive::{
     Archive, EncryptionMode, Identity, Location, Omission, Protection, Store, StoreOptions,
 };
+use rekindle_testkit::proxy::{Fault, Proxy};
 use rekindle_testkit::stores::Minio;
 
 fn overwrite(store: &Store, name: &str, bytes: Vec<u8>) {
@@ -125,4 +129,31 @@ fn deleted_objects_under_legacy_keys_come_back() {
         assert_eq!(open("o~", false).read(name, 9).unwrap(), "new");
     }
     assert!(undelete("o~").is_empty());
+}
+
+#[test]
+fn the_search_for_deleted_backups_skips_the_earlier_log() {
+    let minio = Minio::start();
+    let bucket = S3::with_locked_bucket(&minio).bucket;
+    let open = |endpoint_url| {
+        let (endpoint_url, variables) =
+            (Some(endpoint_url), bucket.variables.iter().cloned().collect());
+        let options = StoreOptions { endpoint_url, variables, ..StoreOptions::default() };
+        Store::open(&Location::parse(&bucket.url("backups")).unwrap(), &options).unwrap()
+    };
+    let (store, timeline) = (&open(bucket.endpoint_url.clone()), TimelineId([1; 16]));
+    let name =
+        |at: i64| format!("timelines/{timeline}/log/0/{:020}-{at:020}-{at:020}-{timeline}.seg", 1);
+    std::thread::scope(|scope| {
+        for first in 1..=4 {
+            let share = (first..=2100).step_by(4);
+            scope.spawn(move || share.for_each(|at| store.create(&name(at), vec![1]).unwrap()));
+        }
+    });
+    store.remove(&name(2100)).unwrap();
+    let proxy = Proxy::start(&bucket.endpoint_url, Fault::Latency(std::time::Duration::ZERO));
+    let deleted = open(proxy.url()).deleted_revision_after(timeline, revision(2099)).unwrap();
+    assert_eq!(deleted, Some(revision(2100)));
+    let requests = proxy.take_requests();
+    assert_eq!(requests.iter().filter(|line| line.contains("versions")).count(), 2, "{requests:?}");
 }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use ranged::RangedBody;
 use rekindle_etcd::Revision;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Number of bytes in the first read from the end of an object. Most indexes are shorter than this.
 const END_READ_BYTES: usize = 64 << 10;
@@ -44,6 +45,7 @@ pub(crate) fn is_large(bytes: u64) -> bool {
 }
 
 /// A pack or a segment whose index has been read, and whose blocks can be read on demand.
+#[derive(Clone)]
 pub(crate) struct IndexedObject {
     archive: Archive,
     pub object: ListedObject,
@@ -52,13 +54,20 @@ pub(crate) struct IndexedObject {
     body: Body,
 }
 
+impl std::fmt::Debug for IndexedObject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("IndexedObject").field(&self.object).finish()
+    }
+}
+
+#[derive(Clone)]
 enum Body {
     Loaded {
         notes: SegmentMeta,
         content: Bytes,
     },
     /// The body is still in the store. The `usize` is the offset of the first block in the body.
-    InStore(Box<RangedBody>, usize),
+    InStore(Arc<RangedBody>, usize),
 }
 
 /// An iterator that opens packs or segments in order, prefetching their indexes in batches.
@@ -104,10 +113,23 @@ impl IndexedObject {
     /// large.
     pub(crate) fn open(archive: &Archive, name: &str, bytes: u64) -> Result<Self, Error> {
         let object = ListedObject { name: name.to_owned(), bytes };
-        match is_large(bytes) {
-            true => Self::open_batch(archive, vec![object]).pop().unwrap_or(Err(Error::Panicked)),
-            false => Self::read_full(archive, &object),
+        if !is_large(bytes) {
+            return Self::read_full(archive, &object);
         }
+        let last = archive.last_index();
+        if let Some(known) =
+            last.and_then(|last| last.lock().clone()).filter(|it| it.object == object)
+        {
+            return Ok(known);
+        }
+        // The cache must not own a reference to itself.
+        let opened = Self::open_batch(&archive.uncached(), vec![object])
+            .pop()
+            .unwrap_or(Err(Error::Panicked))?;
+        if let Some(last) = last.filter(|_| matches!(opened.body, Body::InStore(..))) {
+            *last.lock() = Some(opened.clone());
+        }
+        Ok(opened)
     }
 
     pub(crate) fn read_full(archive: &Archive, object: &ListedObject) -> Result<Self, Error> {
@@ -171,7 +193,7 @@ impl IndexedObject {
             (body.len() - index).checked_sub(stored).filter(|blocks| *blocks >= DIGEST_LEN);
         let blocks =
             blocks.ok_or(FormatError::Truncated { what: "the data blocks" }).map_err(damaged)?;
-        let body = Body::InStore(Box::new(body), blocks);
+        let body = Body::InStore(Arc::new(body), blocks);
         Ok(Self { archive: archive.clone(), object, header, run, body })
     }
 

@@ -101,6 +101,22 @@ pub(super) fn unexplained_deletions(
     unexplained.collect()
 }
 
+/// The name at which a listing for [`deleted_revision_after`] may continue. It skips the segments that
+/// start before the latest restore point, and the logs of other timelines that have a base backup.
+pub(super) fn skip_earlier_segments(
+    histories: &Histories,
+    (timeline, latest): (TimelineId, Revision),
+) -> Option<String> {
+    let (last, _) = histories.last_key_value()?;
+    let (segment, owner) = (names::parse_segment(last)?, names::timeline_of(last)?);
+    if owner == timeline {
+        return Some(names::level_list_start(timeline, segment.level, segment.epoch, latest));
+    }
+    let mut bases = histories.range(names::bases(owner)..names::log(owner));
+    let has_base = bases.any(|(name, history)| Kind::of(name) == Kind::Base && history.exists());
+    has_base.then(|| names::packs(owner))
+}
+
 /// The highest revision in deleted base backups and segments that are newer than the latest restore
 /// point, which is `latest` in `timeline`. A prune or a merge never lowers the highest revision.
 pub(super) fn deleted_revision_after(

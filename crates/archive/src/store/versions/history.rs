@@ -123,6 +123,20 @@ pub(super) async fn list(
     before: Option<Moment>,
     max_pages: usize,
 ) -> object_store::Result<(Histories, bool)> {
+    list_skipping(store, s3, before, max_pages, &|_| None).await
+}
+
+/// Called after each page. If it returns a later name than the last one, the listing continues there.
+type Skip<'a> = &'a (dyn Fn(&Histories) -> Option<String> + Sync);
+
+/// Like [`list`], without the ranges of names that the caller does not need.
+pub(super) async fn list_skipping(
+    store: &dyn ObjectStore,
+    s3: &S3Client,
+    before: Option<Moment>,
+    max_pages: usize,
+    skip: Skip<'_>,
+) -> object_store::Result<(Histories, bool)> {
     let configured = &s3.settings().prefix;
     let legacy = legacy_path(configured);
     if legacy.as_ref() != configured {
@@ -130,15 +144,16 @@ pub(super) async fn list(
         let _ = store.head(&Path::from(names::ARCHIVE)).await;
     }
     let (prefix, legacy_prefix) = (s3.key(""), format!("{legacy}/"));
-    let (mut histories, is_complete) = list_under(s3, &prefix, before, max_pages).await?;
+    let (mut histories, is_complete) = list_under(s3, &prefix, before, max_pages, skip).await?;
     if legacy.is_root() || prefix == legacy_prefix || histories.contains_key(names::ARCHIVE) {
         return Ok((histories, is_complete));
     }
     // Plain snapshots can be under both prefixes.
-    let (older, is_older_complete) = match list_under(s3, &legacy_prefix, before, max_pages).await {
-        Err(error) if is_absent(&error, &legacy) => return Ok((histories, is_complete)),
-        listed => listed?,
-    };
+    let (older, is_older_complete) =
+        match list_under(s3, &legacy_prefix, before, max_pages, skip).await {
+            Err(error) if is_absent(&error, &legacy) => return Ok((histories, is_complete)),
+            listed => listed?,
+        };
     for (stored, older) in older {
         let Some(name) = decode_legacy_name(&stored) else { continue };
         let merged = match histories.remove(&name) {
@@ -155,6 +170,7 @@ async fn list_under(
     prefix: &str,
     before: Option<Moment>,
     max_pages: usize,
+    skip: Skip<'_>,
 ) -> object_store::Result<(Histories, bool)> {
     let (mut histories, mut after) = (Histories::new(), None);
     let mut last_heartbeats = BTreeMap::new();
@@ -186,6 +202,11 @@ async fn list_under(
         after = page.next;
         if after.is_none() {
             return Ok((histories, true));
+        }
+        if let Some(next) =
+            skip(&histories).filter(|next| histories.keys().next_back() < Some(next))
+        {
+            after = Some((format!("{prefix}{next}"), String::new()));
         }
     }
     Ok((histories, false))

@@ -183,7 +183,9 @@ impl Store {
         latest: Revision,
     ) -> Result<Option<Revision>, StoreError> {
         let Some(s3) = &self.inner.s3 else { return Ok(None) };
-        let listed = history::list(&*self.inner.store, s3, None, hidden::MAX_PAGES);
+        let skip =
+            |listed: &history::Histories| hidden::skip_earlier_segments(listed, (timeline, latest));
+        let listed = history::list_skipping(&*self.inner.store, s3, None, hidden::MAX_PAGES, &skip);
         let listed = self.runtime.block_on(listed);
         let (histories, is_complete) =
             listed.map_err(|error| self.inner.error("listing the versions in", "", &error))?;
