@@ -1,4 +1,5 @@
 # Starts PID 1 of a test machine: boot.sh ROOT WORLD CGROUP. Runs in new mount, PID, IPC and UTS namespaces.
+# shellcheck shell=sh
 set -eu
 echo 0 >"$3/cgroup.procs"
 mount -t tmpfs tmpfs "$2"

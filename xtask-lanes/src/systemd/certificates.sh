@@ -1,4 +1,5 @@
 # certificates.sh DIR: creates a CA, a server certificate and a client certificate, named as kubespray names them.
+# shellcheck shell=sh
 set -eu
 cd "$1"
 new_key="-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 365"

@@ -32,6 +32,10 @@ pub const LANES: &[Lane] = &[
     lane("setup", 1200, setup),
     lane("fmt", 20, fmt),
     lane("clippy", 240, clippy),
+    Lane {
+        requires: || packages::install(&[("shellcheck", "/usr/bin/shellcheck")]),
+        ..lane("shell", 20, shell)
+    },
     lane("unit", 260, unit),
     lane("doc", 40, doc),
     lane("real", 800, real),
@@ -69,6 +73,14 @@ fn clippy(_: &[String]) -> Result<Count> {
     let mut vet = tools::go("vet", "oracle");
     vet.arg(".");
     must_succeed(vet)
+}
+
+fn shell(_: &[String]) -> Result<Count> {
+    let mut find = Command::new("find");
+    find.args(["crates", "dist", "xtask-lanes", "-name", "*.sh", "-exec"]);
+    find.args(["shellcheck", "--severity=warning", ".ci/run", "{}", "+"])
+        .current_dir(checkout::root());
+    must_succeed(find)
 }
 
 /// Runs two test binaries at a time, because the last test of each leaves a core idle.

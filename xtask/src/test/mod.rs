@@ -27,6 +27,7 @@ Lanes, in this order. A lane that exceeds its time budget prints a warning:
   setup  1200 s  get the real servers (`cargo xtask tools`), fetch and compile
   fmt      20 s  rustfmt and gofmt
   clippy  240 s  clippy with warnings as errors, on the fuzz targets too; go vet
+  shell    20 s  shellcheck; skipped if it cannot be installed
   unit    260 s  tests of libraries, binaries and tests/*.rs; includes tidy
   doc      40 s  examples in documentation
   real    800 s  tests/real*.rs: the integration tests that run real servers and tools
@@ -205,7 +206,11 @@ seeds       0.0 s    100 s  skipped: it requires root
 
     #[test]
     fn lanes_are_chosen_by_name_or_by_what_a_filter_can_select() {
-        check_lanes(&[], false, &["setup", "fmt", "clippy", "unit", "doc", "real", "seeds"]);
+        check_lanes(
+            &[],
+            false,
+            &["setup", "fmt", "clippy", "shell", "unit", "doc", "real", "seeds"],
+        );
         check_lanes(&[], true, &["setup", "unit", "real"]);
         check_lanes(&["real", "fmt"], true, &["fmt", "real"]);
         assert!(choose(&["slow".to_owned()], false).is_err());
