@@ -46,7 +46,8 @@ fn main() {
     let directory = tempfile::tempdir().unwrap();
     let archive = directory.path().join(ARCHIVE).display().to_string();
     let identity = directory.path().join(IDENTITY).display().to_string();
-    let hosts = Hosts::start(Version::LATEST, Members(3), true);
+    let setup = Hosts::with(Version::LATEST, Members(3)).flag("--quota-backend-bytes=2147483648");
+    let hosts = setup.supervised().start();
     fill(&hosts, megabytes);
     run(program, &["archive", "init", &archive, "--generate-keys", &identity]);
     run(program, &["save", &archive, "--endpoints", &hosts.endpoints()]);

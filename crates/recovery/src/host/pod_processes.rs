@@ -3,6 +3,7 @@
 use super::{HostError, START_STOP_TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -34,14 +35,46 @@ struct Pod {
 #[derive(Deserialize)]
 struct PodSpec {
     containers: Vec<Container>,
+    #[serde(default)]
+    volumes: Vec<Volume>,
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Volume {
+    name: String,
+    host_path: Option<HostPath>,
+}
+
+#[derive(Deserialize)]
+struct HostPath {
+    path: PathBuf,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct VolumeMount {
+    name: String,
+    mount_path: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Container {
     #[serde(default)]
     command: Vec<String>,
     #[serde(default)]
     args: Vec<String>,
+    #[serde(default)]
+    volume_mounts: Vec<VolumeMount>,
+}
+
+/// The process that a container runs.
+struct Program<'a> {
+    manifest: &'a Path,
+    line: Vec<String>,
+    /// Each path in the container, with the host's path that is mounted there.
+    mounts: Vec<(String, PathBuf)>,
 }
 
 /// Waits until the processes of `manifests`, which the kubelet no longer has, have exited.
@@ -55,20 +88,18 @@ pub(super) fn end(
     restart_kubelet: impl FnOnce(),
 ) -> Result<(), HostError> {
     let (began, mut restart_kubelet) = (Instant::now(), Some(restart_kubelet));
-    let containers = containers(manifests);
+    let programs = programs(manifests);
     loop {
-        let running = containers.iter().filter_map(|it| Some((it, find_pid(&it.1)?)));
+        let running = programs.iter().flat_map(|it| it.pids().map(move |pid| (it, pid)));
         let (running, waited) = (Vec::from_iter(running), began.elapsed());
         let Some((first, pid)) = running.first() else { return Ok(()) };
         if waited >= patience.timeout {
-            return Err(timeout_error(
-                first,
-                &format!("(process {pid}) is still running"),
-                patience.timeout,
-            ));
+            return Err(
+                first.timeout_error(&format!("(process {pid}) is still running"), patience.timeout)
+            );
         }
-        for ((manifest, _), pid) in running {
-            let name = manifest.file_name().unwrap_or_default().to_string_lossy();
+        for (program, pid) in running.into_iter().filter(|(it, pid)| it.has_own_files(*pid)) {
+            let name = program.manifest.file_name().unwrap_or_default().to_string_lossy();
             // Only etcd has data of its own.
             let (signal, limit) = match &*name {
                 "kube-apiserver.yaml" => (Signal::KILL, patience.others),
@@ -77,7 +108,9 @@ pub(super) fn end(
                 }
                 _ => (Signal::TERM, patience.others),
             };
-            restart_kubelet.take_if(|_| waited >= limit).into_iter().for_each(|restart| restart());
+            if let Some(restart) = restart_kubelet.take_if(|_| waited >= limit) {
+                restart();
+            }
             if restart_kubelet.is_none()
                 || (name == "kube-apiserver.yaml" && waited >= patience.apiserver)
             {
@@ -98,10 +131,10 @@ pub(super) fn wait_until_running(
     timeout: Duration,
 ) -> Result<(), HostError> {
     let began = Instant::now();
-    for container in containers(manifests) {
-        while find_pid(&container.1).is_none() {
+    for program in programs(manifests) {
+        while program.pids().next().is_none() {
             if began.elapsed() >= timeout {
-                return Err(timeout_error(&container, "is not running", timeout));
+                return Err(program.timeout_error("is not running", timeout));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -109,43 +142,53 @@ pub(super) fn wait_until_running(
     Ok(())
 }
 
-fn timeout_error(
-    (manifest, line): &(&PathBuf, Vec<String>),
-    state: &str,
-    timeout: Duration,
-) -> HostError {
-    HostError::UnexpectedState(format!(
-        "{} {state} {} s after its manifest was moved to {}. Check that the kubelet is running",
-        line[0],
-        timeout.as_secs(),
-        manifest.display(),
-    ))
+/// The program of each container. An invalid manifest has none, and is left for the kubelet to report.
+fn programs(manifests: &[PathBuf]) -> Vec<Program<'_>> {
+    let mut programs = Vec::new();
+    for manifest in manifests {
+        let text = std::fs::read_to_string(manifest).unwrap_or_default();
+        let Ok(Pod { spec }) = serde_saphyr::from_str(&text) else { continue };
+        let with_host_path = |mount: VolumeMount| {
+            let volume = spec.volumes.iter().find(|volume| volume.name == mount.name)?;
+            Some((mount.mount_path, volume.host_path.as_ref()?.path.clone()))
+        };
+        programs.extend(spec.containers.into_iter().map(|it| Program {
+            manifest,
+            line: [it.command, it.args].concat(),
+            mounts: it.volume_mounts.into_iter().filter_map(with_host_path).collect(),
+        }));
+    }
+    programs.retain(|program| !program.line.is_empty());
+    programs
 }
 
-/// The manifest and the command line of each container.
-fn containers(manifests: &[PathBuf]) -> Vec<(&PathBuf, Vec<String>)> {
-    let of =
-        |manifest| command_lines(Path::new(manifest)).into_iter().map(move |line| (manifest, line));
-    manifests.iter().flat_map(of).collect()
-}
+impl Program<'_> {
+    /// The IDs of the processes with this command line.
+    fn pids(&self) -> impl Iterator<Item = u32> {
+        std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            matches_command_line(&command_line(&entry.path()), &self.line).then_some(pid)
+        })
+    }
 
-/// The command line of each container. An invalid manifest yields none, and is left for the kubelet
-/// to report.
-fn command_lines(manifest: &Path) -> Vec<Vec<String>> {
-    let pod = std::fs::read_to_string(manifest).ok();
-    let pod: Option<Pod> = pod.and_then(|text| serde_saphyr::from_str(&text).ok());
-    let containers = pod.map(|pod| pod.spec.containers).unwrap_or_default();
-    let lines = containers.into_iter().map(|it| [it.command, it.args].concat());
-    lines.filter(|line| !line.is_empty()).collect()
-}
+    /// Whether the process sees a file of this host at one of its mounts. The scheduler of a nested cluster
+    /// has the same command line.
+    fn has_own_files(&self, pid: u32) -> bool {
+        let id = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+        self.mounts.iter().any(|(inside, on_host)| {
+            let seen = id(format!("/proc/{pid}/root{inside}").as_ref());
+            seen.is_some() && seen == id(on_host)
+        })
+    }
 
-/// The ID of a process with this command line.
-fn find_pid(line: &[String]) -> Option<u32> {
-    let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    processes
-        .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
-        .find(|(_, path): &(u32, PathBuf)| matches_command_line(&command_line(path), line))
-        .map(|(pid, _)| pid)
+    fn timeout_error(&self, state: &str, timeout: Duration) -> HostError {
+        HostError::UnexpectedState(format!(
+            "{} {state} {} s after its manifest was moved to {}. Check that the kubelet is running",
+            self.line[0],
+            timeout.as_secs(),
+            self.manifest.display(),
+        ))
+    }
 }
 
 /// Reads a process's command line. It is empty after the main thread exits, so the remaining
@@ -180,7 +223,12 @@ mod tests {
     fn run(directory: &Path, name: &str) -> (Child, PathBuf) {
         let manifest = directory.join(name);
         let path = manifest.display().to_string();
-        let text = format!("spec: {{containers: [{{command: [cat], args: ['-', $(X), {path}]}}]}}");
+        let mounts = format!("volumeMounts: [{{name: v, mountPath: {}}}]", directory.display());
+        let volumes =
+            format!("volumes: [{{name: v, hostPath: {{path: {}}}}}]", directory.display());
+        let text = format!(
+            "spec: {{{volumes}, containers: [{{command: [cat], args: ['-', $(X), {path}], {mounts}}}]}}"
+        );
         std::fs::write(&manifest, text).unwrap();
         let mut cat = Command::new("cat");
         cat.args(["-", "/dev/null", &path]).stdin(Stdio::piped()).stdout(Stdio::null());
@@ -211,6 +259,18 @@ mod tests {
         end(&manifests, &patience, || panic!()).unwrap();
         let fault = wait_until_running(&manifests, Duration::ZERO).unwrap_err();
         assert!(fault.to_string().contains("cat is not running"), "{fault}");
+    }
+
+    #[test]
+    fn a_process_with_other_files_gets_no_signal() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut nested, manifest) = run(directory.path(), "kube-scheduler.yaml");
+        let text = std::fs::read_to_string(&manifest).unwrap();
+        std::fs::write(&manifest, text.replace("{path: ", "{path: /etc, was: ")).unwrap();
+        let patience =
+            Patience { controllers: Duration::ZERO, timeout: 3 * POLL_INTERVAL, ..PATIENCE };
+        end(&[manifest], &patience, || panic!()).unwrap_err();
+        assert!(nested.wait().unwrap().success());
     }
 
     #[test]

@@ -74,7 +74,12 @@ pub(super) fn stop(manifest: &Path) -> Result<(), HostError> {
 
 /// Waits until the pods whose manifests were moved away have no process.
 fn end_processes(manifest: &Path) -> Result<(), HostError> {
-    let restart_kubelet = || super::systemd::restart_if_running("kubelet.service");
+    let restart_kubelet = || {
+        tracing::warn!(
+            "the kubelet has not stopped the control plane: restarting it, and ending those processes"
+        );
+        super::systemd::restart_if_running("kubelet.service");
+    };
     pod_processes::end(&held_manifests(manifest), &PATIENCE, restart_kubelet)
 }
 

@@ -3,6 +3,7 @@
 //! The input of `on-host stage --built` is two sequences of [frames](super::framing): the pages of the
 //! database, and a [`Trailer`]. The coordinator sends the trailer only after it has verified its source.
 
+use super::drain::own_process;
 use super::framing::{FrameWriter, read_frames};
 use super::record::Record;
 use super::steps::{self, StagedSummary};
@@ -15,6 +16,7 @@ use rekindle_etcd::wal::SEGMENT_BYTES;
 use rekindle_etcd::{Backend, InitialCluster};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::restore::quota::parse_setting;
 use rekindle_ops::restore::{BuiltDatabase, leave_note};
 use rekindle_ops::source::find_database;
 use rekindle_ops::text::format_bytes;
@@ -106,7 +108,8 @@ pub(super) fn spare_bytes(local: &LocalMember) -> u64 {
 fn reserve_for_etcd(local: &LocalMember) -> u64 {
     let size = local.paths.data_dir.join("member/snap/db").metadata().map_or(0, |it| it.len());
     // Without a known limit, the database may grow by the default quota.
-    let quota = local.quota().unwrap_or(DEFAULT_QUOTA);
+    let of_process = || parse_setting(own_process(local)?.flags.get("quota-backend-bytes")?);
+    let quota = local.quota().or_else(of_process).unwrap_or(DEFAULT_QUOTA);
     let growth = quota.checked_sub(size).filter(|_| quota < u64::MAX).unwrap_or(DEFAULT_QUOTA);
     growth.saturating_add(WAL_GROWTH_BYTES + NEW_WAL_BYTES)
 }
@@ -133,6 +136,7 @@ pub(super) fn stage(
         }
         discard_abandoned(local, &fence)?;
         steps::create_parent(local, &fence)?;
+        Record::update(&fence, |record| record.has_prepared |= from.is_none())?;
         rekindle_os::fs::remove_if_exists(&path).map_err(failed)?;
         (RealDisk.create_files(&[&path], 0o600).map_err(failed)?, identity())
     };
@@ -145,7 +149,7 @@ pub(super) fn stage(
     let _lock = step_lock::acquire(context, local)?;
     if identity() != own {
         return Err(Failure::refused(
-            "the recovery was rolled back or resumed during the transfer",
+            "another command has replaced or rolled back this recovery during the transfer",
         ));
     }
     let staged = received.and_then(|Trailer { token, note, .. }| {
@@ -209,7 +213,8 @@ fn discard_abandoned(local: &LocalMember, fence: &Fence<'_>) -> Result<(), Failu
     for (_, id, _) in Record::list(fence).iter().filter(|(.., record)| record.is_only_prepared()) {
         let abandoned = Fence::locate(&RealDisk, &local.paths, id)?;
         abandoned.remove_staged(&RealDisk)?;
-        Record::update(&abandoned, |record| record.summary = None)?;
+        let _ = std::fs::remove_file(steps::received_db_path(&abandoned));
+        Record::update(&abandoned, |record| *record = Record::default())?;
     }
     Ok(())
 }

@@ -44,7 +44,8 @@ pub(super) fn without_drain<T>(local: &LocalMember, stop: impl FnOnce() -> T) ->
     })
 }
 
-fn own_process(local: &LocalMember) -> Option<EtcdProcess> {
+/// The etcd process of this member.
+pub(super) fn own_process(local: &LocalMember) -> Option<EtcdProcess> {
     etcd_processes().into_iter().find(|process| {
         process.advertises_any(&local.peer_urls) && process.has_data_dir(&local.paths.data_dir)
     })

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The extensions of the files in which release 0.1 stores the fields of a [`Record`], in their order.
+/// The extensions of the files in which release 0.1 stores `was_running`, `chosen`, `summary` and `source`.
 const OLD_EXTENSIONS: [&str; 4] = ["ran", "chosen", "proof", "from"];
 /// The content of the first of them if etcd was running.
 const OLD_WAS_RUNNING: &str = "it ran";
@@ -18,6 +18,8 @@ const OLD_WAS_RUNNING: &str = "it ran";
 pub(super) struct Record {
     /// Whether etcd was running when the recovery stopped it. `None` until then.
     pub was_running: Option<bool>,
+    /// Whether the recovery has begun to stage data beside a running etcd.
+    pub has_prepared: bool,
     /// The backup that the user chose, so that a resume from another host does not use other data.
     pub chosen: Option<String>,
     /// The summary of the staged data, once that is complete.
@@ -37,6 +39,7 @@ impl Record {
             old_paths(fence).map(|path| std::fs::read_to_string(path).ok());
         Self {
             was_running: ran.map(|text| text == OLD_WAS_RUNNING),
+            has_prepared: false,
             chosen,
             summary: summary.and_then(|text| serde_json::from_str(&text).ok()),
             source,
@@ -64,9 +67,9 @@ impl Record {
         if is_empty { remove_marker(&fence.record()) } else { Ok(()) }
     }
 
-    /// Whether data was staged beside a running etcd, which the recovery has not stopped since.
+    /// Whether data may be staged beside a running etcd, which the recovery has not stopped since.
     pub(super) fn is_only_prepared(&self) -> bool {
-        self.summary.is_some() && self.source.is_none() && self.was_running.is_none()
+        self.has_prepared && self.was_running.is_none()
     }
 
     /// The records of all operations on this member, each with the time of its last change and its ID.

@@ -22,7 +22,9 @@ fn with_later_writes(scene: Scene) -> Scene {
 /// Returns the cluster to its backup, as the recovery `id`.
 fn go_back(scene: &Scene, id: &str) -> Command {
     let archive = format!("{}@latest", scene.path("archive"));
-    scene.recover(&["--allow-healthy-cluster", "--resume", id, &archive])
+    let mut command = scene.recover(&["--allow-healthy-cluster", "--resume", id, &archive]);
+    command.env("HOME", scene.path(""));
+    command
 }
 
 /// Logs each step as `HOST STEP`. `cases` are further cases of a shell's `case "$NAME $1"`.
@@ -96,7 +98,8 @@ fn without_room_or_with_a_released_host_etcd_stops_first() {
     let report =
         |sed: &str| format!("m1*' on-host look '*) /bin/sh -c \"$1\" | sed '{sed}'; exit;;");
     log_steps(&scene, &report("s/\"spareBytes\":[0-9]*/\"spareBytes\":1/"));
-    done(go_back(&scene, "r1"));
+    let text = done(go_back(&scene, "r1"));
+    assert!(text.contains("because m1 lacks at least"), "{text}");
     assert_eq!(steps(&scene), ["fence", "stage", "open", "finish"]);
     scene.has(5);
 
@@ -141,6 +144,35 @@ fn the_data_of_a_killed_recovery_is_deleted_by_its_rollback_or_by_the_next_recov
     done(go_back(&scene, "r3"));
     assert_eq!(files_with(&scene, "-r2"), [""; 0]);
     scene.has(5);
+
+    scene.fill(5, 7);
+    kill("r4");
+    done(rekindle(["recover", "--yes", "--resume=r4"]).env("HOME", scene.path("")));
+    scene.has(5);
+}
+
+#[test]
+fn a_partly_received_database_is_deleted_by_the_rollback() {
+    let scene = with_later_writes(Scene::new(1));
+    let partial = scene.hosts.host(0).data_dir.with_extension("staged-r1.db");
+    let wait = format!("until [ -e {} ]; do sleep 0.05; done", partial.display());
+    let fifo = scene.path("fifo");
+    let kill =
+        format!("mkfifo {fifo}; /bin/sh -c \"exec $1\" <>{fifo} & {wait}; kill -9 $! $PPID; exit");
+    log_steps(&scene, &format!("*' on-host stage '*) {kill};;"));
+    assert_eq!(go_back(&scene, "r1").output().unwrap().status.code(), None);
+    assert!(partial.exists());
+    done(scene.recover(&["--resume=r1", "--rollback"]));
+    assert_eq!(files_with(&scene, "-r1"), [""; 0]);
+}
+
+#[test]
+fn the_running_etcd_keeps_room_for_its_own_quota() {
+    let setup =
+        Hosts::with(Version::LATEST, Members(1)).flag("--quota-backend-bytes=1000000000000000");
+    let scene = with_later_writes(Scene::of(setup.start(), None));
+    let text = done(go_back(&scene, "r1").arg("--dry-run"));
+    assert!(text.contains("etcd will stop before the restore"), "{text}");
 }
 
 /// The restored cluster would lack that member.

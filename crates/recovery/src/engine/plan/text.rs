@@ -6,7 +6,7 @@ use crate::engine::survey::{Answer, Question, SurveyedHost};
 use crate::member::{HostReport, NewerKeyCounts, Obstacle, StateAfterUndo};
 use crate::plan::recover::{Voter, is_older_than_backup};
 use rekindle_etcd::restore::DEFAULT_BUMP;
-use rekindle_ops::text::group_digits;
+use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_os::text::escape_controls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -162,7 +162,7 @@ impl Planner<'_> {
         }
         let running: Vec<_> =
             survey.reports().filter(|it| it.is_running).map(|it| &*it.name).collect();
-        if goal.options.dry_run && !running.is_empty() {
+        if goal.options.dry_run && !running.is_empty() && !survey.prepares(goal) {
             let _ = writeln!(
                 text,
                 "  etcd is running on {}. It will be stopped first, and its data inspected again",
@@ -252,6 +252,13 @@ impl Planner<'_> {
                 "  excluded members: {}. Their data was not inspected, and etcd must never start \
                  with that data again",
                 Vec::from_iter(omitted).join(", ")
+            );
+        }
+        for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
+            let _ = writeln!(
+                text,
+                "  etcd will stop before the restore, because {name} lacks at least {} of free space",
+                format_bytes(missing)
             );
         }
         let (before, after) = if survey.prepares(goal) {

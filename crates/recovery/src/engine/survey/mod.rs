@@ -224,17 +224,26 @@ impl Survey {
         self.reports().all(|report| report.spare_bytes.is_some())
     }
 
-    /// Whether the hosts get their data while the cluster still serves. That needs a backup that the user
-    /// chose, and room on every disk. A cluster that is behind the backup was emptied or set back, and must
-    /// not serve any longer.
+    /// Whether the hosts get their data while the cluster still serves.
     pub(super) fn prepares(&self, goal: &Goal) -> bool {
-        let Some(backup) = self.backup().filter(|it| it.directory.is_none()) else { return false };
-        let is_current = |revision| goal.options.copy || revision >= backup.revision;
-        self.is_backup_chosen(goal)
-            && matches!(self.serving(), Ok(Some(revision)) if is_current(revision))
-            && self
-                .reports()
-                .all(|it| it.was_running.is_none() && it.spare_bytes >= Some(backup.size_max))
+        self.lack_of_room(goal).is_some_and(|hosts| hosts.is_empty())
+    }
+
+    /// The hosts that lack room for that, each with the missing bytes. `None` if something else is against it:
+    /// the user must have chosen the backup, and a cluster that is behind it was emptied or set back.
+    pub(super) fn lack_of_room(&self, goal: &Goal) -> Option<Vec<(&str, u64)>> {
+        let backup =
+            self.backup().filter(|it| it.directory.is_none() && self.is_backup_chosen(goal))?;
+        let revision = self.serving().ok()??;
+        if (revision < backup.revision && !goal.options.copy) || self.holds_any_host() {
+            return None;
+        }
+        let mut hosts = Vec::new();
+        for report in self.reports() {
+            let missing = backup.size_max.saturating_sub(report.spare_bytes?);
+            hosts.extend((missing > 0).then_some((&*report.name, missing)));
+        }
+        Some(hosts)
     }
 
     /// Whether this host writes an archive's restore point to its spool before it stops any etcd, so that a

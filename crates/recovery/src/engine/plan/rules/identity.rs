@@ -53,7 +53,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         return Err(failure.remedy(remedy).into());
     }
     // The stored restore point was the newest one only at that time.
-    let has_begun = survey.reports().any(|host| host.was_running.is_some());
+    let has_begun = survey.reports().any(|host| host.was_running.is_some() || host.is_prepared);
     if goal.intent == Intent::Recover
         && goal.options.interrupted.source_label.is_some()
         && !has_begun
