@@ -13,7 +13,7 @@ pub const REPLICAS: usize = HOSTS.len();
 /// The kind, name and UID of the objects that no controller replaces.
 pub fn objects(lab: &Lab) -> Result<BTreeSet<String>> {
     let listed = lab.kubectl(
-        "get namespaces,nodes,configmaps,serviceaccounts,services,deployments,clusterroles \
+        "get namespaces,configmaps,serviceaccounts,services,deployments,clusterroles \
          --all-namespaces --no-headers --output custom-columns=:kind,:metadata.name,:metadata.uid",
     )?;
     Ok(listed.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect())
@@ -32,7 +32,7 @@ pub fn cluster_works(admin: &Administrator, before: &BTreeSet<String>) -> Result
     let missing: Vec<_> =
         before.difference(&after).filter(|object| !is_generated(object)).collect();
     ensure!(missing.is_empty(), "objects are missing: {missing:?}");
-    for replicas in [2 * REPLICAS, REPLICAS] {
+    for replicas in [0, REPLICAS] {
         lab.kubectl(&format!("--namespace shop scale deployment web --replicas {replicas}"))?;
         wait_for_pods(lab, replicas)?;
     }

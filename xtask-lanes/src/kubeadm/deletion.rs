@@ -15,7 +15,7 @@ pub fn undo(admin: &Administrator) -> Result<String> {
     let password = lab.kubectl(secret)?;
     for (damage, inspect, repair) in [
         ("delete namespace shop", &list, namespace),
-        ("delete deployment web --cascade foreground", &list, object),
+        ("delete deployment web --cascade=foreground", &list, object),
         ("scale deployment web --replicas 0", &history, put_back),
     ] {
         lab.kubectl(&format!("--namespace shop {damage}"))?;

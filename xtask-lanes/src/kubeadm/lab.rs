@@ -142,14 +142,14 @@ impl Lab {
         self.query(OUTSIDE, &format!("kubectl --kubeconfig admin.conf {arguments}"))
     }
 
-    /// Sends a signal to the running container of a static pod.
-    pub fn signal(&self, host: Host, container: &str, signal: &str) -> Result<()> {
+    /// Kills the running container of a static pod. The kubelet restarts it.
+    pub fn kill(&self, host: Host, container: &str) -> Result<()> {
         let ctr = "ctr --namespace k8s.io";
         let named = format!(
             "{ctr} containers list --quiet 'labels.\"io.kubernetes.container.name\"=={container}'"
         );
         let running = format!("{ctr} tasks list --quiet | grep --fixed-strings \"$({named})\"");
-        self.run(host, &format!("{ctr} tasks kill --signal SIG{signal} $({running})")).map(drop)
+        self.run(host, &format!("{ctr} tasks kill --signal SIGKILL $({running})")).map(drop)
     }
 
     /// Copies a file from the machine to a host.

@@ -15,6 +15,7 @@ const FIX: &str = "--initial-cluster-state=existing";
 /// Exit codes of `check`.
 const DEGRADED: i32 = 10;
 const NO_QUORUM: i32 = 11;
+const UNREACHABLE: i32 = 12;
 
 /// Whether the first node's manifest has [`FIX`].
 #[derive(Clone, Copy)]
@@ -25,7 +26,7 @@ enum FirstNode {
 
 /// The first node starts an empty cluster, which looks healthy.
 pub fn all_before_fix(admin: &Administrator) -> Result<String> {
-    write_kubeadm_manifests(admin, FirstNode::Unchanged)?;
+    reset_first_manifest(admin, FirstNode::Unchanged)?;
     let time = admin.now()?;
     admin.wait_for_backup()?;
     lose_disks(admin.lab, &HOSTS)?;
@@ -40,6 +41,7 @@ pub fn all_before_fix(admin: &Administrator) -> Result<String> {
 }
 
 pub fn one(admin: &Administrator) -> Result<String> {
+    reset_second_manifest(admin.lab)?;
     follow_doctor(admin)?;
     // The second node has no configuration.
     let without_config = format!(" --config {CONFIG}");
@@ -58,17 +60,39 @@ pub fn one(admin: &Administrator) -> Result<String> {
 }
 
 pub fn two(admin: &Administrator) -> Result<String> {
-    lose_quorum(admin, &[1, 2])
+    lose_two_disks(admin)?;
+    recover_quorum(admin, NO_QUORUM)
+}
+
+/// A kubelet that has never reached an API server, as after a reboot without a quorum, does not
+/// stop a static pod whose manifest is removed.
+pub fn two_with_new_kubelets(admin: &Administrator) -> Result<String> {
+    let lab = admin.lab;
+    lose_two_disks(admin)?;
+    for host in HOSTS {
+        // Otherwise the kubelet gets its pods from the API server's cache.
+        lab.kill(host, "kube-apiserver")?;
+        lab.run(host, "systemctl restart kubelet")?;
+        let is_up = "curl --silent --fail http://127.0.0.1:10248/healthz";
+        lab.wait_for("the kubelet has started", || lab.query(host, is_up))?;
+    }
+    recover_quorum(admin, NO_QUORUM)
 }
 
 pub fn three(admin: &Administrator) -> Result<String> {
-    lose_quorum(admin, &HOSTS)
+    reset_first_manifest(admin, FirstNode::Fixed)?;
+    lose_disks(admin.lab, &HOSTS)?;
+    recover_quorum(admin, UNREACHABLE)
 }
 
-fn lose_quorum(admin: &Administrator, hosts: &[Host]) -> Result<String> {
-    write_kubeadm_manifests(admin, FirstNode::Fixed)?;
-    lose_disks(admin.lab, hosts)?;
-    admin.diagnose(NO_QUORUM)?;
+fn lose_two_disks(admin: &Administrator) -> Result<()> {
+    reset_second_manifest(admin.lab)?;
+    reset_first_manifest(admin, FirstNode::Fixed)?;
+    lose_disks(admin.lab, &[1, 2])
+}
+
+fn recover_quorum(admin: &Administrator, check_code: i32) -> Result<String> {
+    admin.diagnose(check_code)?;
     let [plan, recover] = runbooks::commands(runbooks::QUORUM_LOST, &[])?;
     recover_with(admin, &plan, &recover)
 }
@@ -84,30 +108,38 @@ fn lose_disks(lab: &Lab, hosts: &[Host]) -> Result<()> {
     for host in hosts {
         lab.run(*host, "rm -r /var/lib/etcd/member")?;
     }
-    hosts.iter().try_for_each(|host| lab.signal(*host, "etcd", "KILL"))
+    hosts.iter().try_for_each(|host| lab.kill(*host, "etcd"))
 }
 
-/// Gives the manifests the members that kubeadm writes, which `recover` and `replace` change: each
-/// node lists itself and those that joined before it. The third node's list is complete anyway.
-fn write_kubeadm_manifests(admin: &Administrator, first: FirstNode) -> Result<()> {
-    let [one, two] = [1, 2].map(|host| format!("cp{host}=https://{}:2380", address(host)));
-    let state = match first {
-        FirstNode::Unchanged => String::new(),
-        FirstNode::Fixed => format!("\\n    - {FIX}"),
+/// Gives the first node the flags that kubeadm writes, which `recover` and `replace` change.
+fn reset_first_manifest(admin: &Administrator, first: FirstNode) -> Result<()> {
+    let flags = match first {
+        FirstNode::Unchanged => initial_cluster(&[1]),
+        FirstNode::Fixed => format!("{}\\n    - {FIX}", initial_cluster(&[1])),
     };
-    let list = |members: &str| format!("s|--initial-cluster=.*|--initial-cluster={members}|");
-    edit_manifest(admin.lab, 2, &list(&format!("{two},{one}")))?;
-    edit_manifest(admin.lab, 1, &format!("/--initial-cluster-state/d; {}", list(&(one + &state))))?;
+    let script = format!("/--initial-cluster-state/d; s|--initial-cluster=.*|{flags}|");
+    edit_manifest(admin.lab, 1, &script)?;
     checks::wait_for_control_plane(admin)
+}
+
+/// Gives the second node the two members that kubeadm writes, so that etcd exits without data.
+/// With all three, it may instead get the data from a new leader, and need no repair.
+fn reset_second_manifest(lab: &Lab) -> Result<()> {
+    edit_manifest(lab, 2, &format!("s|--initial-cluster=.*|{}|", initial_cluster(&[2, 1])))
+}
+
+fn initial_cluster(hosts: &[Host]) -> String {
+    let members = hosts.iter().map(|host| format!("cp{host}=https://{}:2380", address(*host)));
+    format!("--initial-cluster={}", members.collect::<Vec<_>>().join(","))
 }
 
 /// Checks that `doctor` advises [`FIX`] for kubeadm's manifest, and applies it.
 fn follow_doctor(admin: &Administrator) -> Result<()> {
-    write_kubeadm_manifests(admin, FirstNode::Unchanged)?;
+    reset_first_manifest(admin, FirstNode::Unchanged)?;
     let findings = admin.diagnose(0)?;
     let advice = format!("set {FIX} in manifest {MANIFEST}");
     ensure!(findings.contains(&advice), "doctor does not advise to {advice}:\n{findings}");
-    write_kubeadm_manifests(admin, FirstNode::Fixed)?;
+    reset_first_manifest(admin, FirstNode::Fixed)?;
     let findings = admin.diagnose(0)?;
     ensure!(!findings.contains(FINDING), "the fix did not clear the finding:\n{findings}");
     Ok(())

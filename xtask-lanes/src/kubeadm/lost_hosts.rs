@@ -75,7 +75,7 @@ fn finish(admin: &Administrator, hosts: &[Host]) -> Result<()> {
     checks::wait_for_api_servers(lab)?;
     for &host in hosts {
         let [exists, configure, restart] = runbooks::commands(runbooks::KUBELET_ROTATION, &[])?;
-        lab.wait_for("the kubelet has rotated its certificate", || lab.query(host, &exists))?;
+        lab.wait_for("the kubelet has stored its certificate", || lab.query(host, &exists))?;
         lab.run(host, &configure)?;
         lab.run(host, &restart)?;
         let users = "config view --raw --output jsonpath={.users[*].user}";

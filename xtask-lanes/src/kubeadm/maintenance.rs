@@ -11,7 +11,10 @@ const CONTROL_PLANE: [&str; 4] =
 
 /// The agent's host loses its member, manifest and certificates, and gets new ones.
 pub fn reset_and_join(admin: &Administrator) -> Result<String> {
-    admin.lab.run(AGENT, "kubeadm reset --force")?;
+    let printed = admin.lab.run(AGENT, "kubeadm reset --force")?;
+    // kubeadm only warns, and leaves the member in the cluster.
+    ensure!(!printed.contains("Unable to fetch"), "kubeadm lacks its configuration:\n{printed}");
+    admin.lab.kubectl("delete node cp1")?;
     admin.lab.control(&["join", "1", "2"])?;
     Ok("cp1 left the cluster and joined it again".to_owned())
 }
@@ -24,7 +27,7 @@ pub fn renew_certificates(admin: &Administrator) -> Result<String> {
         let after = lab.query(host, "cat /etc/kubernetes/pki/etcd/server.crt")?;
         ensure!(before != after, "kubeadm did not renew etcd's certificate on cp{host}");
         for container in CONTROL_PLANE {
-            lab.signal(host, container, "KILL")?;
+            lab.kill(host, container)?;
         }
         checks::wait_for_control_plane(admin)?;
     }

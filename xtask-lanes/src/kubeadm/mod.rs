@@ -43,13 +43,14 @@ docs/incident.md in these scenarios, or only in the named ones, in the given ord
   before-fix    all disks are lost while the first node has kubeadm's manifest, so it starts an empty cluster
   one-disk      the second node's disk is lost, and then the first node's
   two-disks     the disks of the first two nodes are lost
+  kubelets      the same, and then all kubelets restart without an API server
   three-disks   all disks are lost
   earlier-time  the healthy cluster returns to an earlier time; measures how long kubectl cannot write
   by-hand       the same with a script of the usual manual procedure, for comparison
-  rejoin        the first node runs kubeadm reset, and joins again
   certificates  kubeadm renews all certificates
   first-node    the first node is gone, with its agent
   all-nodes     all nodes are gone
+  rejoin        the first node runs kubeadm reset, and joins again
   undo          a namespace with running pods is deleted, a Deployment is deleted, and one is changed
 
 After each, no object is missing, a Deployment scales on every node, every API server gives the same answer, and backups
@@ -67,17 +68,19 @@ type Scenario = fn(&Administrator) -> Result<String>;
 /// The only scenario in which a member starts an empty cluster.
 const BEFORE_FIX: &str = "before-fix";
 
-const SCENARIOS: [(&str, Scenario); 11] = [
+const SCENARIOS: [(&str, Scenario); 12] = [
     (BEFORE_FIX, lost_disks::all_before_fix),
     ("one-disk", lost_disks::one),
     ("two-disks", lost_disks::two),
+    ("kubelets", lost_disks::two_with_new_kubelets),
     ("three-disks", lost_disks::three),
     ("earlier-time", earlier_time::with_recover),
     ("by-hand", earlier_time::by_hand),
-    ("rejoin", maintenance::reset_and_join),
     ("certificates", maintenance::renew_certificates),
     ("first-node", lost_hosts::first),
     ("all-nodes", lost_hosts::all),
+    // After the restore of the hosts, this also shows that kubeadm finds all its files.
+    ("rejoin", maintenance::reset_and_join),
     ("undo", deletion::undo),
 ];
 

@@ -242,8 +242,9 @@ fn the_plan_counts_members_and_not_endpoints() {
     let (cluster, host) = (Cluster::start(Version::LATEST, Members(3)), Host::new());
     let second_address = cluster.member(0).client_url().replace("127.0.0.1", "localhost");
     let plan = || {
-        let mut init = host.init("archive");
-        told(&init.args(["--dry-run", "--endpoints", &second_address]).output().unwrap())
+        let mut init = host.command(["init", "archive", "--dry-run", "--listen=off"]);
+        init.args(["--write-config=config.yaml", "--state-dir=state"]);
+        told(&init.args(["--endpoints", &second_address]).output().unwrap())
     };
     let all = plan();
     assert!(all.contains("3 of 3 members reachable"), "{all}");
