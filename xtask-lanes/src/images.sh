@@ -15,7 +15,7 @@ oci_blob() {
 image() {
   local out=$1/$2.tar work=$1/$2.work reference=$3 entry=$4 file layer digest config manifest
   shift 4
-  mkdir -p "$work"/root/{tmp,etc,proc,sys,dev} "$work/oci/blobs/sha256"
+  mkdir -p "$work/root"/{tmp,etc,proc,sys,dev} "$work/oci/blobs/sha256"
   chmod 1777 "$work/root/tmp"
   for file; do install -D "${file%%=*}" "$work/root/${file#*=}"; done
   printf 'root:x:0:0::/:/bin/sh\n' >"$work/root/etc/passwd"

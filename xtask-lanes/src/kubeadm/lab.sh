@@ -302,8 +302,8 @@ END
 
 join() {
   local n=$1 via=$2 key command
-  kubeadm_config >"$lab/n$via/root/root/kubeadm.yaml"
-  key=$(on "$via" kubeadm init phase upload-certs --upload-certs --config /root/kubeadm.yaml | tail -1)
+  kubeadm_config >"$lab/n$via/root/tmp/kubeadm.yaml"
+  key=$(on "$via" kubeadm init phase upload-certs --upload-certs --config /tmp/kubeadm.yaml | tail -1)
   command=$(on "$via" kubeadm token create --print-join-command)
   on "$n" sh -c "$command --control-plane --certificate-key $key --ignore-preflight-errors=SystemVerification"
 }
@@ -336,8 +336,8 @@ up() {
     booting+=($!)
   done
   for pid in "${booting[@]}"; do wait "$pid"; done
-  kubeadm_config >"$lab/n1/root/root/kubeadm.yaml"
-  on 1 kubeadm init --config /root/kubeadm.yaml
+  kubeadm_config >"$lab/n1/root/tmp/kubeadm.yaml"
+  on 1 kubeadm init --config /tmp/kubeadm.yaml
   join 2 1
   join 3 1
   # For clients on host 0.

@@ -1,6 +1,6 @@
 #!/bin/bash
 # restore_by_hand.sh: the usual manual restore of a kubeadm cluster, with each step on all hosts at once.
-# Runs on one of the hosts. Each host already has the snapshot in /root/snapshot.db.
+# Runs on one of the hosts. Each host already has the snapshot in ~/snapshot.db.
 set -euo pipefail
 
 stop() {
@@ -14,7 +14,7 @@ restore() {
   local name members=cp1=https://192.168.77.11:2380,cp2=https://192.168.77.12:2380,cp3=https://192.168.77.13:2380
   name=$(hostname)
   mv /var/lib/etcd "/var/lib/etcd.old-$1"
-  etcdutl snapshot restore /root/snapshot.db --data-dir /var/lib/etcd --name "$name" --initial-cluster $members \
+  etcdutl snapshot restore ~/snapshot.db --data-dir /var/lib/etcd --name "$name" --initial-cluster $members \
     --initial-advertise-peer-urls "https://192.168.77.1${name#cp}:2380" --initial-cluster-token "restored-$1" \
     --bump-revision 1000000000 --mark-compacted
   mv /etc/kubernetes/stopped/*.yaml /etc/kubernetes/manifests/
