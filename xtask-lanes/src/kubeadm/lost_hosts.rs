@@ -27,8 +27,8 @@ pub fn all(admin: &Administrator) -> Result<String> {
     for host in HOSTS {
         let plan = admin.lab.attempt(host, &format!("{restore} --dry-run"))?;
         if plan.code != Some(0) {
-            let members = runbooks::between(&plan.printed, "--initial-cluster cp", " ")?;
-            restore = format!("{restore} --initial-cluster cp{members}");
+            let members = runbooks::between(&plan.printed, "--initial-cluster=", " ")?;
+            restore = format!("{restore} --initial-cluster={members}");
         }
     }
     for host in HOSTS {
