@@ -142,14 +142,14 @@ impl Lab {
         self.query(OUTSIDE, &format!("kubectl --kubeconfig admin.conf {arguments}"))
     }
 
-    /// Kills the running container of a static pod. The kubelet restarts it.
-    pub fn kill(&self, host: Host, container: &str) -> Result<()> {
+    /// Sends a signal, such as `KILL`, to the running container of a static pod.
+    pub fn signal(&self, host: Host, container: &str, signal: &str) -> Result<()> {
         let ctr = "ctr --namespace k8s.io";
-        let named = format!(
-            "{ctr} containers list --quiet 'labels.\"io.kubernetes.container.name\"=={container}'"
-        );
-        let running = format!("{ctr} tasks list --quiet | grep --fixed-strings \"$({named})\"");
-        self.run(host, &format!("{ctr} tasks kill --signal SIGKILL $({running})")).map(drop)
+        let label = format!("labels.\"io.kubernetes.container.name\"=={container}");
+        let ids = format!("{ctr} containers list --quiet '{label}'");
+        // `ctr tasks kill` can fail because the container has exited from its signal.
+        let pid = format!("{ctr} tasks list | grep -F \"$({ids})\" | awk '/RUNNING/ {{print $2}}'");
+        self.run(host, &format!("kill -{signal} $({pid})")).map(drop)
     }
 
     /// Copies a file from the machine to a host.

@@ -71,7 +71,7 @@ pub fn two_with_new_kubelets(admin: &Administrator) -> Result<String> {
     lose_two_disks(admin)?;
     for host in HOSTS {
         // Otherwise the kubelet gets its pods from the API server's cache.
-        lab.kill(host, "kube-apiserver")?;
+        lab.signal(host, "kube-apiserver", "KILL")?;
         lab.run(host, "systemctl restart kubelet")?;
         let is_up = "curl --silent --fail http://127.0.0.1:10248/healthz";
         lab.wait_for("the kubelet has started", || lab.query(host, is_up))?;
@@ -106,9 +106,11 @@ fn recover_with(admin: &Administrator, plan: &str, recover: &str) -> Result<Stri
 
 fn lose_disks(lab: &Lab, hosts: &[Host]) -> Result<()> {
     for host in hosts {
+        // Otherwise etcd may notice the loss and exit before it is killed.
+        lab.signal(*host, "etcd", "STOP")?;
         lab.run(*host, "rm -r /var/lib/etcd/member")?;
     }
-    hosts.iter().try_for_each(|host| lab.kill(*host, "etcd"))
+    hosts.iter().try_for_each(|host| lab.signal(*host, "etcd", "KILL"))
 }
 
 /// Gives the first node the flags that kubeadm writes, which `recover` and `replace` change.

@@ -27,7 +27,7 @@ pub fn renew_certificates(admin: &Administrator) -> Result<String> {
         let after = lab.query(host, "cat /etc/kubernetes/pki/etcd/server.crt")?;
         ensure!(before != after, "kubeadm did not renew etcd's certificate on cp{host}");
         for container in CONTROL_PLANE {
-            lab.kill(host, container)?;
+            lab.signal(host, container, "KILL")?;
         }
         checks::wait_for_control_plane(admin)?;
     }
