@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -180,9 +181,11 @@ fn recover_command(program: &str, hosts: &Hosts, directory: &Path) -> (PathBuf, 
             "name": host.name, "peerUrls": [host.peer_url], "dataDir": host.data_dir,
             "start": host.start, "stop": stop_command(host),
         });
-        let endpoints = hosts.endpoints();
-        let text =
-            format!("clusters:\n- name: prod\n  endpoints: [{endpoints}]\n  member: {own}\n");
+        let (endpoints, archive) =
+            (hosts.endpoints(), directory.join(ARCHIVE).display().to_string());
+        let text = format!(
+            "clusters:\n- name: prod\n  endpoints: [{endpoints}]\n  member: {own}\n  archives: [{{place: {archive}}}]\n"
+        );
         fs::write(directory.join(format!("{}.yaml", host.name)), text).unwrap();
     }
     let ssh = directory.join("ssh");
@@ -260,8 +263,8 @@ fn delete_old_data(host: &Host) {
 /// Runs `method` while a client writes to every member. Returns the times between the accepted writes, from
 /// the start of `method` until the first write after its end.
 fn pauses_during(hosts: &Hosts, method: &dyn Fn()) -> Vec<Duration> {
-    let (began, has_ended) = (Instant::now(), &AtomicBool::new(false));
-    let write = |endpoint: String| async move {
+    let (began, has_ended) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+    let write = |endpoint: String, has_ended: Arc<AtomicBool>| async move {
         let mut accepted = Vec::new();
         loop {
             let is_last = has_ended.load(Ordering::Relaxed);
@@ -278,16 +281,15 @@ fn pauses_during(hosts: &Hosts, method: &dyn Fn()) -> Vec<Duration> {
             tokio::time::sleep(WRITE_INTERVAL).await;
         }
     };
-    let mut accepted = std::thread::scope(|threads| {
-        let start = |host: &Host| {
-            let writes = write(host.client_url.clone());
-            threads.spawn(|| runtime().block_on(writes))
-        };
-        let writers: Vec<_> = hosts.iter().map(start).collect();
-        method();
-        has_ended.store(true, Ordering::Relaxed);
-        Vec::from_iter(writers.into_iter().flat_map(|writer| writer.join().unwrap()))
-    });
+    let start = |host: &Host| {
+        let writes = write(host.client_url.clone(), Arc::clone(&has_ended));
+        std::thread::spawn(|| runtime().block_on(writes))
+    };
+    let writers: Vec<_> = hosts.iter().map(start).collect();
+    method();
+    has_ended.store(true, Ordering::Relaxed);
+    let mut accepted =
+        Vec::from_iter(writers.into_iter().flat_map(|writer| writer.join().unwrap()));
     accepted.push(began);
     accepted.sort_unstable();
     accepted.windows(2).map(|pair| pair[1] - pair[0]).collect()

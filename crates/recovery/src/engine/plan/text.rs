@@ -3,6 +3,7 @@
 use super::{Draft, Kind, Planner, Source, Step};
 use crate::engine::backup::Backup;
 use crate::engine::survey::{Answer, Question, SurveyedHost};
+use crate::member::data_dir::DataDirState;
 use crate::member::{HostReport, NewerKeyCounts, Obstacle, StateAfterUndo};
 use crate::plan::recover::{Voter, is_older_than_backup};
 use rekindle_etcd::restore::DEFAULT_BUMP;
@@ -95,6 +96,9 @@ impl Planner<'_> {
                 "wait for the learner to catch up, then promote it to a voting member".to_owned()
             }
             Step::Replace(at) => format!("replace member {}", name(at)),
+            Step::SetAside if hosts[0].contents == Some(DataDirState::Empty) => {
+                format!("stop etcd ({}) and fence its empty data directory", hosts[0].stops)
+            }
             Step::SetAside => format!(
                 "stop etcd ({}) and move its data to {}",
                 hosts[0].stops,
