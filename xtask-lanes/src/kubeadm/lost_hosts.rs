@@ -81,7 +81,8 @@ fn finish(admin: &Administrator, hosts: &[Host]) -> Result<()> {
         let users = "config view --raw --output jsonpath={.users[*].user}";
         let users = lab.query(host, &format!("kubectl --kubeconfig {KUBELET_CONF} {users}"))?;
         let expected = serde_json::json!({"client-certificate": ROTATED, "client-key": ROTATED});
-        ensure!(users == expected.to_string(), "{KUBELET_CONF} does not use only {ROTATED}");
+        let expected = expected.to_string();
+        ensure!(users == expected, "{KUBELET_CONF} does not use only {ROTATED}");
     }
     let [copy_key, init, check, list] = runbooks::commands(runbooks::RESUME_BACKUPS, &[])?;
     lab.run(AGENT, &copy_key)?;
