@@ -169,7 +169,7 @@ fn a_partly_received_database_is_deleted_by_the_rollback() {
 #[test]
 fn the_running_etcd_keeps_room_for_its_own_quota() {
     let setup =
-        Hosts::with(Version::LATEST, Members(1)).flag("--quota-backend-bytes=1000000000000000");
+        Hosts::with(Version::LATEST, Members(1)).flag("--quota-backend-bytes=8000000000000");
     let scene = with_later_writes(Scene::of(setup.start(), None));
     let text = done(go_back(&scene, "r1").arg("--dry-run"));
     assert!(text.contains("etcd will stop before the restore"), "{text}");
