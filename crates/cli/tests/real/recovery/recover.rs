@@ -113,7 +113,7 @@ fn prefers_surviving_disk_to_older_backup() {
         scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]),
     )
     .all();
-    // A restore lies between the backup and the members' data, so their revisions are not compared.
+    // The cluster was restored after this backup, so the revisions are not compared.
     assert!(text.contains("the later writes on m"), "{text}");
     scene.has(5);
 }

@@ -461,8 +461,8 @@ impl Planner<'_> {
     }
 }
 
-/// The number of revisions by which data of `cluster` is ahead of the backup. `None` if a restore lies
-/// between them, which may have bumped the revision.
+/// The number of revisions by which data of `cluster` is ahead of the backup. `None` if the cluster was
+/// restored since, which may have bumped the revision.
 fn revisions_after(backup: &Backup, cluster: u64, revision: i64) -> Option<i64> {
     let ahead = revision - backup.revision;
     let is_continued =
