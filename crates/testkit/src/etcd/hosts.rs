@@ -461,7 +461,7 @@ impl Host {
         // shows the lag.
         let flags = format!(
             "--name {name} --data-dir {data} --listen-client-urls {client_url} --advertise-client-urls {client_url} \
-             --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url} --quota-backend-bytes 8589934592 --backend-batch-interval 2s --heartbeat-interval 50 \
+             --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url} --quota-backend-bytes 2147483648 --backend-batch-interval 2s --heartbeat-interval 50 \
              --election-timeout 500{} {}",
             run.certificates.map(flags).unwrap_or_default(),
             run.flags.join(" ")
