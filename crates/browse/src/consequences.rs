@@ -1,8 +1,7 @@
 //! Describes what the restore of a Kubernetes cluster means for the systems that keep running.
 
-use crate::put_back::has_finished;
 use crate::text::printable;
-use rekindle_k8s::{Object, ObjectKey, is_routine, is_transient};
+use rekindle_k8s::{Object, ObjectKey, has_finished, is_routine, is_transient};
 use serde_json::Value;
 use std::collections::BTreeMap;
 

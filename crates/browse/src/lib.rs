@@ -56,7 +56,7 @@ pub use key_filter::KeyFilter;
 pub use keyspace::{Entry, Keyspace};
 pub use labels::{InvalidSelector, LabelSelector};
 pub use put_back::{
-    FIELD_MANAGER, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, SkipReason,
+    FIELD_MANAGER, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Revert, SkipReason,
     field_managers, managers_patch, released_claim, skip_reason, without_server_fields,
 };
 pub use selection::{Namespaces, Selection, Target};

@@ -5,17 +5,19 @@
 
 mod managers;
 mod reason;
+mod revert;
 
 use crate::changes::{FieldChange, object_changes};
 use crate::undo::containers_of;
 use crate::value::Secrets;
 use rekindle_k8s::{Object, ObjectKey, Owner, Resource};
+use revert::Reverted;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use managers::field_managers;
-pub(crate) use reason::has_finished;
 pub use reason::{SkipReason, skip_reason};
+pub use revert::Revert;
 
 /// Rekindle's field manager name, which the API server records for each field that it writes.
 pub const FIELD_MANAGER: &str = "rekindle";
@@ -29,6 +31,8 @@ pub struct ObjectRestore<'a> {
     pub backed_up: BTreeMap<ObjectKey, Object>,
     /// Whether transient objects are restored too.
     pub scope: RestoreScope,
+    /// The end of the period, if only what changed since the backup is reverted.
+    pub revert: Option<&'a Revert>,
 }
 
 /// The part of a selection that is restored.
@@ -51,6 +55,9 @@ pub struct ObjectStep {
     pub merged_managers: Vec<Value>,
     /// The action to take.
     pub action: ObjectAction,
+    /// For a revert of single fields, the paths of those that cannot be reverted. `merged_managers`
+    /// then has the earlier managers.
+    pub conflicts: Option<Vec<String>>,
 }
 
 /// The action that a [`ObjectStep`] takes for its object.
@@ -126,8 +133,15 @@ impl ObjectRestore<'_> {
     /// not selected.
     #[must_use]
     pub fn prerequisites(&self) -> BTreeSet<ObjectKey> {
-        let needed = self.backed_up.keys().flat_map(containers_of);
+        let needed = self.whole_objects().flat_map(|(key, _)| containers_of(key));
         needed.filter(|key| !self.backed_up.contains_key(key)).collect()
+    }
+
+    /// The objects that are restored as a whole, and may have to be created.
+    pub fn whole_objects(&self) -> impl Iterator<Item = (&ObjectKey, &Object)> {
+        let has_fields =
+            |key| self.revert.is_some_and(|it| matches!(it.changed.get(key), Some(Some(_))));
+        self.backed_up.iter().filter(move |(key, _)| !has_fields(*key))
     }
 
     /// Returns the objects whose current state the plan depends on, each with the API version to
@@ -135,7 +149,7 @@ impl ObjectRestore<'_> {
     #[must_use]
     pub fn objects_to_fetch(&self) -> BTreeMap<ObjectKey, String> {
         let mut requests = BTreeMap::new();
-        for object in self.backed_up.values() {
+        for (_, object) in self.whole_objects() {
             for owner in object.owners() {
                 requests.extend(self.owner_key(&owner, object).map(|key| (key, owner.api_version)));
             }
@@ -166,6 +180,9 @@ impl ObjectRestore<'_> {
                 || self.backed_up.get(key).is_some_and(|object| left(object).is_none())
         };
         let step = |(key, then): (&ObjectKey, &Object)| {
+            if let Some(step) = self.revert_step(key, now.get(key)) {
+                return step;
+            }
             let mut object = without_server_fields(then);
             self.drop_missing_owners(&mut object, will_be);
             let live = now.get(key);
@@ -175,11 +192,16 @@ impl ObjectRestore<'_> {
                 (None, None) => ObjectAction::Create,
                 (None, Some(live)) => choose_action(&object, then, live),
             };
+            // The object was deleted in the period, and has been created again.
+            let is_later = self.revert.is_some_and(|it| it.changed.contains_key(key))
+                && matches!(act, ObjectAction::Update(_));
+            let act = if is_later { ObjectAction::Skip(SkipReason::ChangedLater) } else { act };
             ObjectStep {
                 key: key.clone(),
                 merged_managers: merged_managers(then, live),
                 object,
                 action: act,
+                conflicts: None,
             }
         };
         let mut steps: Vec<ObjectStep> = self.backed_up.iter().map(step).collect();
@@ -190,6 +212,28 @@ impl ObjectRestore<'_> {
             (rank == LAST_RANK, generation.copied().unwrap_or_default(), rank)
         });
         steps
+    }
+
+    /// Plans the revert of an object's fields. `None` if the object is restored as a whole.
+    #[must_use]
+    pub fn revert_step(&self, key: &ObjectKey, live: Option<&Object>) -> Option<ObjectStep> {
+        let (revert, before) = (self.revert?, self.backed_up.get(key)?);
+        let after = revert.changed.get(key)?.as_ref()?;
+        let Reverted { object, conflicts } = revert.apply(before, after, live.unwrap_or(after));
+        let changes = |live| {
+            object_changes(
+                &normalize(comparable(live)),
+                &normalize(object.clone()),
+                Secrets::Hidden,
+            )
+        };
+        let action = match live.filter(|live| !live.is_terminating()).map(changes) {
+            Some(changes) if !changes.is_empty() => ObjectAction::Update(changes),
+            Some(_) if conflicts.is_empty() => ObjectAction::Unchanged,
+            _ => ObjectAction::Skip(SkipReason::ChangedLater),
+        };
+        let (key, merged_managers) = (key.clone(), managed_fields(before));
+        Some(ObjectStep { key, object, merged_managers, action, conflicts: Some(conflicts) })
     }
 
     /// Removes references to owners that will not exist, because the garbage collector would delete
@@ -265,7 +309,11 @@ impl ObjectRestore<'_> {
         live: &Object,
         uids: &BTreeMap<ObjectKey, String>,
     ) -> Value {
-        let mut wanted = self.with_owner_uids(step, uids);
+        let mut wanted = if step.conflicts.is_some() {
+            step.object.value.clone()
+        } else {
+            self.with_owner_uids(step, uids)
+        };
         let mut current = comparable(live).value;
         for value in [&mut wanted, &mut current] {
             value.as_object_mut().map(|fields| fields.remove("status"));
@@ -291,8 +339,13 @@ fn with_preconditions(mut patch: Value, live: &Object) -> Value {
 /// unknown.
 #[must_use]
 pub fn managers_patch(step: &ObjectStep, live: &Object) -> Option<Value> {
-    let patch = serde_json::json!({"metadata": {"managedFields": step.merged_managers}});
-    (!step.merged_managers.is_empty()).then(|| with_preconditions(patch, live))
+    let managers = if step.conflicts.is_some() {
+        managers::hand_back(live, &step.merged_managers)?
+    } else {
+        step.merged_managers.clone()
+    };
+    let patch = serde_json::json!({"metadata": {"managedFields": managers}});
+    (!managers.is_empty()).then(|| with_preconditions(patch, live))
 }
 
 /// Computes a JSON merge patch (RFC 7386) from `from` to `to`. Removed fields become null, and
@@ -484,7 +537,7 @@ mod tests {
         then: impl IntoIterator<Item = (&'static str, Object)>,
     ) -> ObjectRestore<'_> {
         let then = then.into_iter().map(|(text, object)| (key(text), object)).collect();
-        ObjectRestore { resources, backed_up: then, scope: RestoreScope::Durable }
+        ObjectRestore { resources, backed_up: then, scope: RestoreScope::Durable, revert: None }
     }
 
     fn config_map(uid: &str, value: &str) -> Object {
@@ -606,8 +659,12 @@ mod tests {
             let text = format!("configmaps/shop/{name}");
             (key(&text), make_object("v1", "ConfigMap", value(name)))
         });
-        let put_back =
-            ObjectRestore { resources: &all, backed_up: then.into(), scope: RestoreScope::All };
+        let put_back = ObjectRestore {
+            resources: &all,
+            backed_up: then.into(),
+            scope: RestoreScope::All,
+            revert: None,
+        };
         assert_eq!(put_back.plan(&BTreeMap::new()).len(), names.len());
     }
 

@@ -53,7 +53,8 @@ impl Selection {
     pub fn key_filter(&self) -> KeyFilter {
         let prefix = self.decoder.prefix();
         if self.targets.is_empty() {
-            return KeyFilter::prefix(format!("{prefix}/").as_bytes());
+            let prefixes = [prefix].into_iter().chain(self.decoder.openshift_prefix());
+            return KeyFilter::Prefixes(prefixes.map(|it| format!("{it}/").into_bytes()).collect());
         }
         let namespace = match &self.namespaces {
             Namespaces::All => None,

@@ -7,7 +7,7 @@ use crate::conversion::as_served;
 use crate::key::API_SERVER_STATE;
 use crate::protobuf::{Reader, text};
 use crate::resource::BUILT_IN;
-use crate::{Fault, Keys, Object, ObjectKey, scalar};
+use crate::{Fault, Keys, Object, ObjectKey, Resource, scalar};
 
 /// The prefix of values that Kubernetes stores as protobuf.
 pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
@@ -17,6 +17,9 @@ pub(crate) const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 /// The number of `deletionTimestamp` in the protobuf message `ObjectMeta`.
 const DELETION_TIMESTAMP_FIELD: u32 = 9;
+
+/// The key prefixes of OpenShift's own API servers, the longest first.
+const OPENSHIFT_PREFIXES: [&str; 2] = ["/openshift.io/oauth", "/openshift.io"];
 
 /// Decodes the keys and values of one Kubernetes cluster.
 #[derive(Clone, Debug)]
@@ -52,10 +55,27 @@ impl Decoder {
         &self.prefix
     }
 
-    /// Parses an etcd key. Returns `None` if it is not the key of an object.
+    /// The key prefix of OpenShift's own objects, if they would belong to this cluster.
+    #[must_use]
+    pub fn openshift_prefix(&self) -> Option<&'static str> {
+        ["/registry", "/kubernetes.io"].contains(&self.prefix()).then_some(OPENSHIFT_PREFIXES[1])
+    }
+
+    /// Parses an etcd key. Returns `None` if it is not the key of an object of this cluster.
     #[must_use]
     pub fn key(&self, key: &[u8]) -> Option<ObjectKey> {
-        ObjectKey::parse(key, &self.prefix)
+        ObjectKey::parse(key, &self.prefix).or_else(|| {
+            self.openshift_prefix()?;
+            OPENSHIFT_PREFIXES.iter().find_map(|prefix| ObjectKey::parse(key, prefix))
+        })
+    }
+
+    /// The prefixes under which `key` would be a built-in object.
+    pub fn possible_prefixes(key: &str) -> impl Iterator<Item = &str> {
+        key.match_indices('/').filter_map(|(at, _)| {
+            let (prefix, path) = key.split_at_checked(at)?;
+            Resource::at(path.strip_prefix('/')?).map(|_| prefix)
+        })
     }
 
     /// Whether `key` holds an API server's own state, such as its lease.
@@ -76,10 +96,21 @@ impl Decoder {
         Some(std::str::from_utf8(key).ok()?.strip_suffix(&path)?.to_owned())
     }
 
-    /// Whether a value is an object that is marked for deletion. It is much faster than decoding.
-    /// `None` if the value cannot be read.
+    /// Whether `key` is that of a Secret or ConfigMap that holds a revision of a Helm release.
+    #[must_use]
+    pub fn is_helm_release(key: &[u8]) -> bool {
+        let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+        name.starts_with(b"sh.helm.release.v1.")
+    }
+
+    /// Whether a value is an object that is marked for deletion, by Kubernetes or by `helm uninstall`.
+    /// It is much faster than decoding. `None` if the value cannot be read.
     #[must_use]
     pub fn is_terminating(&self, key: &[u8], value: &[u8]) -> Option<bool> {
+        if Self::is_helm_release(key) {
+            let object = self.decode(key, value, 0).ok()?;
+            return Some(object.is_terminating() || object.helm_status() == Some("uninstalling"));
+        }
         let decrypted = self.keys.decrypt(key, value).ok()?;
         let value = decrypted.as_deref().unwrap_or(value);
         let Some(envelope) = value.strip_prefix(PROTOBUF) else {
@@ -116,7 +147,7 @@ impl Decoder {
 }
 
 /// The bytes of a length-delimited field.
-fn find_field(message: &[u8], number: u32) -> Option<&[u8]> {
+pub(crate) fn find_field(message: &[u8], number: u32) -> Option<&[u8]> {
     Fields::of(message).map_while(Result::ok).find(|field| field.number == number)?.bytes().ok()
 }
 

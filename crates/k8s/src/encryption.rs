@@ -3,7 +3,7 @@
 //! The keys are never shown, not even by `{:?}`.
 
 use crate::Fault;
-use crate::decode::{CBOR, PROTOBUF};
+use crate::decode::{CBOR, PROTOBUF, find_field};
 use aes::{Aes128, Aes192, Aes256};
 use aes_gcm::AesGcm;
 use aes_gcm::aead::consts::U12;
@@ -83,6 +83,20 @@ pub fn encryption_key_of(value: &[u8]) -> Option<String> {
     let mut parts = value.strip_prefix(ENCRYPTED_PREFIX)?.split(|&byte| byte == b':');
     let (provider, name) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or_default());
     Some(String::from_utf8_lossy(&[provider, name].join(&b':')).into_owned())
+}
+
+/// Identifies the key of a value that is encrypted at rest. Unlike [`encryption_key_of`], it tells the
+/// keys of one KMS v2 provider apart. KMS v1 does not reveal its key.
+#[must_use]
+pub fn encryption_key_id(value: &[u8]) -> Option<String> {
+    let name = encryption_key_of(value)?;
+    // The provider's name is followed by an `EncryptedObject`, which has the key's ID in field 2.
+    let message = value.strip_prefix(b"k8s:enc:kms:v2:");
+    let message = message.and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1));
+    Some(match message.map(|message| find_field(message, 2)) {
+        Some(id) => format!("{name}:v2:{}", id.unwrap_or_default().escape_ascii()),
+        None => name,
+    })
 }
 
 impl Keys {

@@ -16,12 +16,12 @@
     )
 )]
 
-mod churn;
 mod conversion;
 mod decode;
 mod encryption;
 mod error;
 mod key;
+mod lifecycle;
 mod object;
 mod protobuf;
 mod resource;
@@ -29,11 +29,13 @@ mod scalar;
 mod schema;
 mod yaml;
 
-pub use churn::{is_routine, is_transient};
 pub use decode::Decoder;
-pub use encryption::{Keys, KeysFault, encryption_key_of};
+pub use encryption::{Keys, KeysFault, encryption_key_id, encryption_key_of};
 pub use error::Fault;
 pub use key::ObjectKey;
+pub use lifecycle::{
+    allocations, has_finished, is_derived, is_left_to_controller, is_routine, is_transient,
+};
 pub use object::{Object, Owner};
 pub use resource::Resource;
 pub use yaml::to_yaml;

@@ -66,6 +66,12 @@ impl Object {
         self.metadata("deletionTimestamp").is_some()
     }
 
+    /// The status of the Helm release that the object holds, such as `deployed`.
+    #[must_use]
+    pub fn helm_status(&self) -> Option<&str> {
+        self.label("status").filter(|_| self.label("owner") == Some("helm"))
+    }
+
     /// A label's value.
     #[must_use]
     pub fn label(&self, name: &str) -> Option<&str> {

@@ -18,7 +18,8 @@ pub struct Resource {
     pub group: Option<String>,
     /// Whether the resource is namespaced.
     pub namespaced: bool,
-    /// The path of its keys under the etcd prefix, such as `deployments` or `services/specs`.
+    /// The path of its keys under the etcd prefix, such as `deployments` or `services/specs`. A path
+    /// that starts with a slash has a prefix of its own.
     pub path: String,
 }
 
@@ -26,6 +27,7 @@ pub struct Resource {
 /// group and the path (`=` if it equals the plural). The singular is the kind in lower case.
 const NAMESPACED: &str = include_str!("resources/namespaced.txt");
 const CLUSTER_SCOPED: &str = include_str!("resources/cluster.txt");
+const OPENSHIFT: &str = include_str!("resources/openshift.txt");
 
 pub(crate) static BUILT_IN: LazyLock<Vec<Resource>> =
     LazyLock::new(|| Resource::built_in().collect());
@@ -37,6 +39,11 @@ impl Resource {
             text.lines().filter_map(move |line| Self::of_row(line, namespaced))
         };
         rows(NAMESPACED, true).chain(rows(CLUSTER_SCOPED, false))
+    }
+
+    /// The common resources of OpenShift's own API server. Their keys do not show their API groups.
+    pub fn of_openshift() -> impl Iterator<Item = Self> {
+        OPENSHIFT.lines().filter_map(|line| Self::of_row(line, true))
     }
 
     fn of_row(line: &str, namespaced: bool) -> Option<Self> {
@@ -108,7 +115,11 @@ impl Resource {
     /// to one namespace.
     #[must_use]
     pub fn key_prefix(&self, prefix: &str, namespace: Option<&str>) -> String {
-        let all = format!("{}/{}/", prefix.trim_end_matches('/'), self.path);
+        let all = if self.path.starts_with('/') {
+            format!("{}/", self.path)
+        } else {
+            format!("{}/{}/", prefix.trim_end_matches('/'), self.path)
+        };
         match namespace.filter(|_| self.namespaced) {
             Some(namespace) => format!("{all}{namespace}/"),
             None => all,

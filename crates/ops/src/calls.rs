@@ -41,6 +41,11 @@ impl CallRunner {
         })
     }
 
+    /// Makes a call that cleans up, even if the stop flag is set. Gives up after `limit`.
+    pub(crate) fn clean_up(&self, limit: Duration, call: impl Future) {
+        self.runtime.block_on(async { _ = tokio::time::timeout(limit, call).await });
+    }
+
     /// Sleeps for `duration`, or fails when the stop flag is set.
     pub fn sleep(&self, duration: Duration) -> Result<(), Failure> {
         self.wait(async {

@@ -4,6 +4,18 @@ use comfy_table::{CellAlignment, LineStyle, Table, presets};
 use rekindle_os::text::escape_controls_in_lines;
 pub use rekindle_os::text::{format_bytes, group_digits};
 
+/// Maximum number of names that [`name_some`] shows.
+const NAMES_SHOWN_MAX: usize = 5;
+
+/// Lists the first few names, and counts the others.
+pub(crate) fn name_some(names: &[impl AsRef<str>]) -> String {
+    let shown: Vec<_> = names.iter().take(NAMES_SHOWN_MAX).map(AsRef::as_ref).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {} more", shown.join(", "), group_digits(more)),
+    }
+}
+
 /// A table as etcdutl draws it.
 pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut table = Table::new();

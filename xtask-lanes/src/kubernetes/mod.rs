@@ -59,19 +59,31 @@ fn run_put_back(mut args: Parser) -> Result<ExitCode> {
 pub const UNDO: Command = Command {
     name: "undo",
     help: "
-Usage: cargo xtask undo
+Usage: cargo xtask undo [PART...] [KUBERNETES]
 
-Requires root. Starts a real API server and controller manager, deletes a namespace and a CRD, and runs `rekindle undo`.
-A minute later, every object must equal the original. Repeats this while the namespace is terminating. Then checks
-`put-back`, the drill of encrypted Secrets, and the manual's recipe for kubectl on a restore point.",
+Requires root. Starts a real API server and controller manager (default: kubernetes-1.34), and runs all or the named parts:
+
+  namespace  Deletes a namespace and a CRD. A minute after `rekindle undo`, every object must equal the original. Repeats
+             this while the namespace is terminating. Then checks `put-back`, the drill of encrypted Secrets, and the
+             manual's recipe for kubectl on a restore point.
+  helm       Undoes `helm uninstall` of an operator, with and without --keep-history, and upgrades the release.
+  revert     Reverts a change to 200 objects with `put-back --until`, and keeps later edits.
+  chains     Deletes the CRDs of 50 chains of owners five times. No object may be lost after the undo, or after a change
+             to its owner references. Fails too if the garbage collector no longer needs its reset.",
     run: run_undo,
 };
 
 fn run_undo(mut args: Parser) -> Result<ExitCode> {
-    if let Some(arg) = args.next()? {
-        return Err(arg.unexpected().into());
+    let (mut version, mut parts) = ("kubernetes-1.34".to_owned(), Vec::new());
+    while let Some(arg) = args.next()? {
+        let Arg::Value(name) = arg else { return Err(arg.unexpected().into()) };
+        match undo::PARTS.into_iter().find(|part| name == *part) {
+            Some(part) => parts.push(part),
+            None => version = name.to_string_lossy().into_owned(),
+        }
     }
-    undo::check("kubernetes-1.34", &Interrupt::listen()?)?;
+    let parts = if parts.is_empty() { &undo::PARTS[..] } else { &parts };
+    undo::check(&version, parts, &Interrupt::listen()?)?;
     Ok(ExitCode::SUCCESS)
 }
 

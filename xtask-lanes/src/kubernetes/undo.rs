@@ -1,4 +1,8 @@
-//! Deletes a namespace and a CRD under a real controller manager, and undoes the deletion.
+//! Undoes deletions and changes under a real controller manager.
+
+mod chains;
+mod helm;
+mod revert;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,8 +25,8 @@ const WIDGETS: usize = 100;
 const WITHIN: Duration = Duration::from_secs(180);
 /// Time for which the controllers act on the restored objects before those are compared.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
-/// Resources that controllers rewrite whenever pods come and go.
-const REWRITTEN: [&str; 4] = ["events", "pods", "endpoints", "endpointslices"];
+/// Resources whose objects Kubernetes creates again by itself.
+const REWRITTEN: [&str; 5] = ["events", "pods", "endpoints", "endpointslices", "apiservices"];
 
 fn encryption(secret: &str) -> String {
     let keys = json!({"keys": [{"name": "key1", "secret": secret.repeat(32)}]});
@@ -32,7 +36,10 @@ fn encryption(secret: &str) -> String {
         .to_string()
 }
 
-pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
+/// The parts of the lane, which are independent.
+pub const PARTS: [&str; 4] = ["namespace", "helm", "revert", "chains"];
+
+pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()> {
     let rekindle = checkout::build_workspace("rekindle")?;
     let mut server = ApiServer::start(version, Some(&encryption("A")), interrupt)?;
     let flag = |name: &str, file: &str| format!("--{name}={}", server.path(file).display());
@@ -48,12 +55,23 @@ pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
     scene.rekindle(0, "archive init archive --generate-keys key.txt")?;
     let mut capture = scene.command("capture --archive archive --flush-interval 1s --spool spool");
     let _capture = Process(capture.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
-    scene.fill()?;
-    scene.undo_namespace_and_crd()?;
-    scene.undo_terminating()?;
-    scene.put_back()?;
-    scene.drill()?;
-    scene.read_the_past(version)
+    for part in PARTS.into_iter().filter(|part| parts.contains(part)) {
+        println!("{part}");
+        match part {
+            "helm" => scene.undo_helm_uninstall()?,
+            "revert" => scene.revert_a_change()?,
+            "chains" => scene.undo_chains()?,
+            _ => {
+                scene.fill()?;
+                scene.undo_namespace_and_crd()?;
+                scene.undo_terminating()?;
+                scene.put_back()?;
+                scene.drill()?;
+                scene.read_the_past(version)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 struct Scene<'a> {
@@ -121,7 +139,7 @@ impl Scene<'_> {
             chart.join("templates/a.yaml"),
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: till}\n",
         )?;
-        self.helm("install till chart")?;
+        self.helm("install till chart -n shop")?;
         // The garbage collector learns of a new CRD only after a while.
         self.kubectl("delete gadget n19")?;
         self.kubectl("-n other wait --for=delete cm/n19 secret/n19 --timeout=3m")?;
@@ -132,8 +150,13 @@ impl Scene<'_> {
 
     fn helm(&self, line: &str) -> Result<()> {
         let mut helm = Command::new(tools::folder("helm")?.join("helm"));
-        helm.args(line.split(' ')).args(["-n", "shop"]).current_dir(self.server.path(""));
+        helm.args(line.split(' ')).current_dir(self.server.path(""));
         checkout::run_quietly(helm.env("KUBECONFIG", self.server.path("kubeconfig"))).map(drop)
+    }
+
+    /// The number of objects that `kubectl get` lists.
+    fn count(&self, what: &str) -> Result<usize> {
+        Ok(self.kubectl(&format!("get {what} -o name"))?.lines().count())
     }
 
     fn wait_until_bound(&self) -> Result<()> {
@@ -212,8 +235,7 @@ impl Scene<'_> {
 
     fn undo_namespace_and_crd(&self) -> Result<()> {
         let (before, revision) = (self.objects()?, self.wait_for_archive()?);
-        let now = checkout::run_quietly(Command::new("date").args(["-u", "+%FT%T.%3NZ"]))?.stdout;
-        let began = String::from_utf8(now)?;
+        let began = now()?;
         self.delete("namespace/shop crd/gadgets.shop.example")?;
         self.interrupt.until("the owned objects are collected", WITHIN, || {
             Ok((!self.objects()?.keys().any(|key| key.contains("/other/"))).then_some(()))
@@ -232,14 +254,14 @@ impl Scene<'_> {
         ensure!(history.contains("deleted"), "{history}");
         // The archive has no host files yet, so the Secrets cannot be decrypted.
         self.kubectl("-n other create secret generic later")?;
-        let undo = format!("undo archive --identity key.txt --yes --since {}", began.trim());
+        let undo = format!("undo archive --identity key.txt --yes --since {began}");
         print!("{}", self.rekindle(0, &undo)?);
         self.ensure_equals(&before)?;
         ensure!(
             self.kubectl("-n other get cm -l later=yes -o name")?.contains("edited"),
             "an edit was reverted"
         );
-        self.helm("status till")?;
+        self.helm("status till -n shop")?;
         self.kubectl("get secrets -A")?;
         let again = self.rekindle(0, "undo archive --identity key.txt -n shop --yes")?;
         ensure!(again.contains("nothing to restore"), "{again}");
@@ -343,6 +365,11 @@ impl Scene<'_> {
         println!("  kubectl reads a restore point, and cannot change it");
         Ok(())
     }
+}
+
+fn now() -> Result<String> {
+    let now = checkout::run_quietly(Command::new("date").args(["-u", "+%FT%T.%3NZ"]))?.stdout;
+    Ok(String::from_utf8(now)?.trim().to_owned())
 }
 
 /// Removes the times at which an object's status was written, and the list that is sorted by them.

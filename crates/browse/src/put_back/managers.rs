@@ -3,7 +3,7 @@
 use super::{FIELD_MANAGER, managed_fields};
 use crate::changes::join_path;
 use rekindle_k8s::Object;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 /// Returns the managers, other than Rekindle, of the field at `path` or of any field below it.
@@ -43,6 +43,132 @@ fn covers_path(fields: &Value, root: &str, path: &str) -> bool {
 fn is_within(path: &str, other: &str) -> bool {
     let rest = path.strip_prefix(other);
     other.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+}
+
+/// The managers that are parts of Kubernetes. They react to the changes of users.
+const KUBERNETES: [&str; 4] =
+    ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet"];
+
+fn entries(object: &Object) -> &[Value] {
+    object
+        .value
+        .pointer("/metadata/managedFields")
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
+}
+
+fn name_of(entry: &Value) -> &str {
+    entry["manager"].as_str().unwrap_or_default()
+}
+
+fn is_kubernetes(entry: &Value) -> bool {
+    KUBERNETES.contains(&name_of(entry)) || entry["subresource"] == "status"
+}
+
+fn is_same_manager(one: &Value, other: &Value) -> bool {
+    ["manager", "operation", "subresource"].iter().all(|name| one[name] == other[name])
+}
+
+/// The managers, other than Kubernetes, whose entries show a write between two versions of an object.
+pub(super) fn writers<'a>(before: &Object, after: &'a Object) -> BTreeSet<&'a str> {
+    let is_old = |entry: &Value| {
+        let fields = &entry["fieldsV1"];
+        let mut earlier = entries(before).iter().filter(|it| is_same_manager(it, entry));
+        earlier.any(|it| {
+            it["time"] == entry["time"] && shared(fields, &it["fieldsV1"]).as_ref() == Some(fields)
+        })
+    };
+    entries(after).iter().filter(|it| !is_kubernetes(it) && !is_old(it)).map(name_of).collect()
+}
+
+/// The managers of one field of an object.
+pub(super) struct FieldOwners<'a> {
+    /// The entries that name the field, each with its field set below that.
+    exact: Vec<(&'a Value, &'a Value)>,
+    /// The entries that own an enclosing field as a whole.
+    enclosing: Vec<&'a Value>,
+}
+
+impl<'a> FieldOwners<'a> {
+    pub(super) fn of(object: &'a Object) -> Self {
+        let exact = entries(object).iter().map(|entry| (entry, &entry["fieldsV1"])).collect();
+        Self { exact, enclosing: Vec::new() }
+    }
+
+    pub(super) fn of_field(&self, name: &str) -> Self {
+        self.below(|fields| fields.get(format!("f:{name}")))
+    }
+
+    pub(super) fn of_item(&self, item: &Value) -> Self {
+        let is_its_key = |step: &str| {
+            let key = step.strip_prefix("k:").map(serde_json::from_str::<Map<String, Value>>);
+            key.and_then(Result::ok)
+                .is_some_and(|key| key.iter().all(|(name, id)| item[name] == *id))
+        };
+        self.below(|fields| Some(fields.as_object()?.iter().find(|(step, _)| is_its_key(step))?.1))
+    }
+
+    fn below(&self, step: impl Fn(&'a Value) -> Option<&'a Value>) -> Self {
+        let exact = self.exact.iter().filter_map(|(entry, fields)| Some((*entry, step(fields)?)));
+        let whole =
+            self.exact.iter().filter(|(_, fields)| fields.as_object().is_some_and(Map::is_empty));
+        let enclosing = if self.exact.is_empty() {
+            self.enclosing.clone()
+        } else {
+            whole.map(|it| it.0).collect()
+        };
+        Self { exact: exact.collect(), enclosing }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &'a Value> {
+        let enclosing = self.enclosing.iter().filter(|_| self.exact.is_empty());
+        self.exact.iter().map(|(entry, _)| *entry).chain(enclosing.copied())
+    }
+
+    pub(super) fn contains(&self, manager: &str) -> bool {
+        self.all().any(|entry| name_of(entry) == manager)
+    }
+
+    /// Whether only Kubernetes manages the field.
+    pub(super) fn are_kubernetes(&self) -> bool {
+        self.all().next().is_some() && self.all().all(is_kubernetes)
+    }
+}
+
+/// The `managedFields` of `written`, in which Rekindle's fields belong to their `earlier` managers again.
+/// `None` if Rekindle has no field.
+pub(super) fn hand_back(written: &Object, earlier: &[Value]) -> Option<Vec<Value>> {
+    let (ours, mut all): (Vec<_>, Vec<_>) =
+        managed_fields(written).into_iter().partition(|entry| name_of(entry) == FIELD_MANAGER);
+    let ours = ours.first()?.get("fieldsV1")?;
+    for entry in earlier {
+        let Some(fields) = shared(&entry["fieldsV1"], ours) else { continue };
+        if let Some(present) = all.iter_mut().find(|it| is_same_manager(it, entry)) {
+            present.get_mut("fieldsV1").into_iter().for_each(|own| add_fields(own, &fields));
+        } else {
+            let mut entry = entry.clone();
+            entry.as_object_mut()?.insert("fieldsV1".to_owned(), fields);
+            all.push(entry);
+        }
+    }
+    Some(all)
+}
+
+/// The intersection of two field sets, unless it is empty.
+fn shared(one: &Value, other: &Value) -> Option<Value> {
+    let (one, other) = (one.as_object()?, other.as_object()?);
+    let both = one
+        .iter()
+        .filter_map(|(step, below)| Some((step.clone(), shared(below, other.get(step)?)?)));
+    let both: Map<_, _> = both.collect();
+    (one.is_empty() || !both.is_empty()).then(|| both.into())
+}
+
+fn add_fields(fields: &mut Value, more: &Value) {
+    let Some((fields, more)) = fields.as_object_mut().zip(more.as_object()) else { return };
+    for (step, below) in more {
+        add_fields(fields.entry(step).or_insert_with(|| Map::new().into()), below);
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Rules for the objects that a restore skips.
 
 use super::RestoreScope;
-use rekindle_k8s::{Object, Owner};
-use serde_json::{Map, Value};
+use rekindle_k8s::{Object, has_finished, is_derived};
 
 /// The reason why an object is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +18,12 @@ pub enum SkipReason {
     IsTerminating,
     /// The object cannot be fully decoded.
     Unreadable,
+    /// The object was created in the period that is reverted. Nothing is ever deleted.
+    Created,
+    /// The object was deleted in the period that is reverted, and no field manager is recorded for that.
+    Deleted,
+    /// The object was changed again or deleted after the period that is reverted.
+    ChangedLater,
 }
 
 /// Returns the reason to skip `object`, or `None` if it should be restored.
@@ -40,63 +45,13 @@ pub fn skip_reason(object: &Object, extent: RestoreScope) -> Option<SkipReason> 
     if has_finished(object) {
         return Some(SkipReason::Finished);
     }
-    is_recreated(object).then_some(SkipReason::Recreated)
-}
-
-pub(crate) fn has_finished(object: &Object) -> bool {
-    let status = |name: &str| object.value.get("status").and_then(|status| status.get(name));
-    match object.kind.as_str() {
-        "Pod" => status("phase").is_some_and(|phase| phase == "Succeeded" || phase == "Failed"),
-        "Job" => {
-            let is_end = |it: &Value| {
-                it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed")
-            };
-            status("conditions").and_then(Value::as_array).is_some_and(|all| all.iter().any(is_end))
-        }
-        _ => false,
-    }
-}
-
-/// Whether a built-in controller recreates `object`. Objects of third-party controllers are
-/// restored, because they may hold data that cannot be recreated.
-fn is_recreated(object: &Object) -> bool {
-    const MAKERS: &[&str] = &[
-        "Deployment",
-        "ReplicaSet",
-        "StatefulSet",
-        "DaemonSet",
-        "Job",
-        "CronJob",
-        "ReplicationController",
-        "Node",
-        "Service",
-        "Endpoints",
-    ];
-    const MADE: &[&str] = &["ReplicaSet", "Pod", "Job", "ControllerRevision", "EndpointSlice"];
-    let is_made = |owner: &Owner| owner.is_controller && MAKERS.contains(&owner.kind.as_str());
-    let annotated = |name: &str| {
-        let annotations = object.value.pointer("/metadata/annotations").and_then(Value::as_object);
-        annotations.is_some_and(|all: &Map<String, Value>| all.contains_key(name))
-    };
-    match (object.kind.as_str(), object.name()) {
-        ("ServiceAccount", "default") => !has_custom_settings(object),
-        ("ConfigMap", "kube-root-ca.crt") => true,
-        ("Endpoints", _) => annotated("endpoints.kubernetes.io/last-change-trigger-time"),
-        (kind, _) => MADE.contains(&kind) && object.owners().iter().any(is_made),
-    }
-}
-
-/// Whether a ServiceAccount has any settings beyond the defaults.
-fn has_custom_settings(account: &Object) -> bool {
-    const OWN: [&str; 3] =
-        ["/imagePullSecrets", "/automountServiceAccountToken", "/metadata/annotations"];
-    OWN.iter().any(|pointer| account.value.pointer(pointer).is_some())
+    is_derived(object).then_some(SkipReason::Recreated)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     #[test]
     fn skips_recreated_objects_unless_named() {

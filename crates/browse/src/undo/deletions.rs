@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
 /// A longer pause ends a burst, in milliseconds.
-const PAUSE_MS: i64 = 10_000;
+pub const PAUSE_MS: i64 = 10_000;
 /// Time for which the contents of a deleted namespace or CRD belong to its burst, in milliseconds.
-pub const SWEEP_MS: i64 = 600_000;
+pub(super) const SWEEP_MS: i64 = 600_000;
 /// Maximum number of names in the description of a burst.
 const NAMES_SHOWN_MAX: usize = 3;
 
 /// The start of a key's deletion: the write that marked its object as terminating, or else its removal.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Deletion {
     /// The etcd key.
     pub key: Box<[u8]>,
@@ -31,6 +31,8 @@ pub struct Deletion {
     pub is_swept: bool,
     /// Whether `at` is only the latest possible time, because the deletion was not observed.
     pub is_undated: bool,
+    /// The time at which a `helm uninstall` began that had not finished.
+    pub uninstall_began: Option<i64>,
 }
 
 /// Detects the deletions in records that arrive in revision order.
@@ -38,8 +40,12 @@ pub struct Deletion {
 pub struct DeletionLog {
     terminating: HashSet<Box<[u8]>>,
     leased: HashSet<Box<[u8]>>,
-    /// The namespaces and CRDs that were deleted and have not returned, by key.
-    swept: HashMap<Box<[u8]>, ObjectKey>,
+    /// The namespaces and CRDs that were deleted and have not returned.
+    swept: HashSet<ObjectKey>,
+    /// The keys of those. Most records need not be parsed.
+    swept_keys: HashSet<Box<[u8]>>,
+    /// The Helm releases that are being uninstalled, with the time at which that began.
+    uninstalls: HashMap<Box<[u8]>, i64>,
 }
 
 impl DeletionLog {
@@ -60,10 +66,14 @@ impl DeletionLog {
         {
             self.terminating.insert(kv.key.into())
         } else {
-            if !record.tombstone {
-                self.swept.remove(kv.key);
+            if !record.tombstone && self.swept_keys.remove(kv.key) {
+                decoder.key(kv.key).map(|name| self.swept.remove(&name));
             }
-            !self.terminating.remove(kv.key) && record.tombstone
+            let was_terminating = self.terminating.remove(kv.key);
+            if was_terminating {
+                self.uninstalls.remove(kv.key);
+            }
+            !was_terminating && record.tombstone
         };
         if !begins {
             return None;
@@ -71,9 +81,17 @@ impl DeletionLog {
         let name = decoder.key(kv.key);
         let is_ignored = name.as_ref().map_or_else(|| decoder.is_internal(kv.key), is_transient);
         let mut containers = name.iter().flat_map(containers_of);
-        let is_swept = containers.any(|container| self.swept.values().any(|it| *it == container));
-        self.swept.extend(name.clone().filter(is_container).map(|name| (kv.key.into(), name)));
+        let is_swept = containers.any(|container| self.swept.contains(&container));
+        if let Some(container) = name.clone().filter(is_container) {
+            self.swept.insert(container);
+            self.swept_keys.insert(kv.key.into());
+        }
+        let uninstall_began = self.uninstalls.values().max().copied();
+        if !record.tombstone && Decoder::is_helm_release(kv.key) {
+            self.uninstalls.insert(kv.key.into(), at);
+        }
         (!is_ignored).then(|| Deletion {
+            uninstall_began,
             is_swept,
             is_undated: false,
             key: kv.key.into(),
@@ -87,7 +105,7 @@ impl DeletionLog {
 
 /// Deletions that belong together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeletionBurst<'a> {
+pub(super) struct DeletionBurst<'a> {
     /// The deletion that started the burst.
     pub first: &'a Deletion,
     /// The time of the last deletion that is not routine.
@@ -97,7 +115,7 @@ pub struct DeletionBurst<'a> {
 }
 
 /// Groups deletions, which are in revision order. Routine deletions never start or prolong a burst.
-pub fn find_bursts<'a>(
+pub(super) fn find_bursts<'a>(
     deletions: impl IntoIterator<Item = &'a Deletion>,
 ) -> Vec<DeletionBurst<'a>> {
     let mut bursts: Vec<DeletionBurst<'a>> = Vec::new();
@@ -106,11 +124,15 @@ pub fn find_bursts<'a>(
         let containers = deletion.name.iter().filter(|_| deletion.is_swept).flat_map(containers_of);
         let sweep = containers.filter_map(|container| sweeps.get(&container).copied());
         let sweep = sweep.filter(|(_, began)| deletion.at.saturating_sub(*began) <= SWEEP_MS).max();
+        // Helm pauses for the hooks of a chart.
+        let is_uninstall = deletion
+            .uninstall_began
+            .is_some_and(|began| deletion.at.saturating_sub(began) <= SWEEP_MS);
         let index = match (sweep, bursts.last()) {
             (Some((index, _)), _) => index,
             _ if deletion.is_routine => continue,
             (_, Some(last))
-                if deletion.at.saturating_sub(last.last_at) <= PAUSE_MS
+                if (is_uninstall || deletion.at.saturating_sub(last.last_at) <= PAUSE_MS)
                     && last.first.is_undated == deletion.is_undated =>
             {
                 bursts.len() - 1
@@ -135,7 +157,7 @@ pub fn find_bursts<'a>(
 
 /// The deletions in `period`, and those of the namespaces and CRDs whose sweep reaches into it.
 /// `deletions` are in revision order.
-pub fn deletions_during<'a>(
+pub(super) fn deletions_during<'a>(
     deletions: &[&'a Deletion],
     period: &RangeInclusive<i64>,
 ) -> Vec<&'a Deletion> {
@@ -155,8 +177,7 @@ pub fn deletions_during<'a>(
 
 impl DeletionBurst<'_> {
     /// What was deleted, such as `namespace shop, 125 objects`.
-    #[must_use]
-    pub fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let names = || self.deletions.iter().filter_map(|deletion| deletion.name.as_ref());
         let count = self.deletions.len();
         if names().next().is_none() {

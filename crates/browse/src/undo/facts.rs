@@ -1,17 +1,20 @@
 //! What a raw write must know about a key: its object, and that object's links to others.
 
 use crate::keyspace::Entry;
-use crate::put_back::has_finished;
-use rekindle_k8s::{Decoder, Object, ObjectKey, Owner, Resource};
+use rekindle_k8s::{
+    Decoder, Object, ObjectKey, Owner, Resource, allocations, has_finished, is_derived,
+    is_left_to_controller, is_routine,
+};
 use serde_json::Value;
 
 const NAMESPACES: &str = "namespaces";
+pub(super) const VOLUMES: &str = "persistentvolumes";
 const DEFINITIONS: &str = "customresourcedefinitions";
 
 /// Whether an object is a namespace or a CustomResourceDefinition. Its deletion deletes its contents.
 #[must_use]
 pub fn is_container(name: &ObjectKey) -> bool {
-    name.namespace.is_none() && [NAMESPACES, DEFINITIONS].contains(&name.resource.as_str())
+    [NAMESPACES, DEFINITIONS].contains(&name.resource.as_str()) && !name.is_custom()
 }
 
 /// The namespace and the CustomResourceDefinition that an object needs.
@@ -50,7 +53,8 @@ impl KeyState {
         let name = decoder.key(key);
         let value = entry.value.as_deref().unwrap_or_default();
         let object = name.as_ref().and_then(|_| decoder.decode(key, value, 0).ok());
-        Self { key: key.into(), name, facts: object.as_ref().map(ObjectFacts::of), entry }
+        let facts = name.as_ref().zip(object.as_ref()).map(|(name, it)| ObjectFacts::of(name, it));
+        Self { key: key.into(), name, facts, entry }
     }
 
     /// The stored bytes.
@@ -72,18 +76,59 @@ impl KeyState {
         matches!(name, Some(("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt")))
     }
 
-    pub(super) fn uid(&self) -> Option<&str> {
-        self.facts.as_ref()?.uid.as_deref()
+    /// Whether the object is not written, because only its controller knows its true state.
+    #[must_use]
+    pub fn is_left_to_controller(&self) -> bool {
+        match &self.facts {
+            Some(facts) => facts.is_left_to_controller,
+            None => self.name.as_ref().is_some_and(|name| is_left_to_controller(name, None)),
+        }
     }
 
-    pub(super) fn is_resource(&self, resource: &str) -> bool {
+    /// Whether this is a pod or a Job that has run to its end.
+    #[must_use]
+    pub fn has_finished(&self) -> bool {
+        self.facts.as_ref().is_some_and(|facts| facts.has_finished)
+    }
+
+    /// Whether a controller makes up for this object if it does not return.
+    #[must_use]
+    pub fn is_replaceable(&self) -> bool {
+        let is_routine = self.name.as_ref().is_some_and(is_routine);
+        match &self.facts {
+            Some(facts) => facts.is_derived || (is_routine && !facts.owners.is_empty()),
+            None => self.is_created_with_namespace() || (is_routine && !self.is_resource(VOLUMES)),
+        }
+    }
+
+    /// Whether this is an object of a built-in resource, such as `secrets`.
+    #[must_use]
+    pub fn is_resource(&self, resource: &str) -> bool {
         self.name.as_ref().is_some_and(|name| name.resource == resource && !name.is_custom())
+    }
+
+    /// The addresses, volumes or devices that the object holds.
+    #[must_use]
+    pub fn allocations(&self) -> &[String] {
+        self.facts.as_ref().map_or(&[], |facts| &facts.allocations)
+    }
+
+    /// The start of the key that all objects of the resource share.
+    pub(super) fn resource_prefix(&self) -> Option<&[u8]> {
+        let ObjectKey { namespace, name, .. } = self.name.as_ref()?;
+        let own = name.len() + namespace.as_ref().map_or(0, |it| it.len() + 1);
+        self.key.get(..self.key.len().checked_sub(own)?)
+    }
+
+    pub(super) fn uid(&self) -> Option<&str> {
+        self.facts.as_ref()?.uid.as_deref()
     }
 
     /// The links by which other objects can refer to this one.
     pub(super) fn identities(&self) -> impl Iterator<Item = Link> {
         let uid = self.uid().map(|uid| Link::Uid(uid.to_owned()));
-        uid.into_iter().chain(self.name.clone().map(Link::Name))
+        let group = self.facts.as_ref().and_then(|facts| facts.defines.as_ref()?.group.clone());
+        uid.into_iter().chain(self.name.clone().map(Link::Name)).chain(group.map(Link::Group))
     }
 
     /// The objects whose controllers create or delete this one.
@@ -108,10 +153,13 @@ impl KeyState {
 pub(super) enum Link {
     Uid(String),
     Name(ObjectKey),
+    /// Any CRD of this API group.
+    Group(String),
 }
 
 /// The fields of an object that decide whether and when it can be written.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct ObjectFacts {
     /// The object's UID.
     pub uid: Option<String>,
@@ -119,15 +167,18 @@ pub struct ObjectFacts {
     pub api_version: String,
     /// The object's owner references.
     pub owners: Vec<Owner>,
-    /// The cluster IP addresses and node ports of a Service.
-    pub addresses: Vec<String>,
+    allocations: Vec<String>,
     /// The resource that a CustomResourceDefinition defines.
     pub defines: Option<Resource>,
     pub(super) defined_versions: Vec<String>,
     /// The owners, and the claim, Service or service account that the object belongs to.
     parents: Vec<Link>,
     pub(super) is_terminating: bool,
+    /// Whether this is a Helm release that `helm uninstall` has marked, or has kept as its history.
+    pub(super) is_uninstalled: bool,
     pub(super) has_finished: bool,
+    is_derived: bool,
+    is_left_to_controller: bool,
     /// Whether this is a volume whose storage is deleted with its claim.
     pub(super) loses_data: bool,
     /// The number of finalizers in a namespace's spec.
@@ -135,14 +186,14 @@ pub struct ObjectFacts {
 }
 
 impl ObjectFacts {
-    fn of(object: &Object) -> Self {
+    fn of(name: &ObjectKey, object: &Object) -> Self {
         let text = |pointer: &str| Some(object.value.pointer(pointer)?.as_str()?.to_owned());
         let list = |pointer: &str| {
             object.value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
         };
         let owners = object.owners();
         let mut parents = Vec::from_iter(owners.iter().map(|owner| Link::Uid(owner.uid.clone())));
-        let mut addresses = Vec::new();
+
         match (object.api_version.as_str(), object.kind.as_str()) {
             ("v1", "PersistentVolume") => parents.extend(text("/spec/claimRef/uid").map(Link::Uid)),
             ("v1", "Secret") => parents.extend(
@@ -156,13 +207,8 @@ impl ObjectFacts {
                     name,
                 })
             })),
-            ("v1", "Service") => {
-                let ips = list("/spec/clusterIPs").chain(object.value.pointer("/spec/clusterIP"));
-                let ips = ips.filter_map(Value::as_str).filter(|ip| !["", "None"].contains(ip));
-                let ports = list("/spec/ports").filter_map(|port| port.get("nodePort"));
-                let ports = ports.chain(object.value.pointer("/spec/healthCheckNodePort"));
-                let ports = ports.filter_map(Value::as_i64).filter(|port| *port != 0);
-                addresses.extend(ips.map(str::to_owned).chain(ports.map(|port| port.to_string())));
+            (_, "APIService") if is_derived(object) => {
+                parents.extend(text("/spec/group").map(Link::Group));
             }
             _ => {}
         }
@@ -171,12 +217,15 @@ impl ObjectFacts {
             uid: object.uid().map(str::to_owned),
             api_version: object.api_version.clone(),
             owners,
-            addresses,
+            allocations: allocations(name, object),
             defines: Resource::of_definition(object),
             defined_versions: list("/spec/versions").filter_map(version_name).collect(),
             parents,
             is_terminating: object.is_terminating(),
+            is_uninstalled: matches!(object.helm_status(), Some("uninstalling" | "uninstalled")),
             has_finished: has_finished(object),
+            is_derived: is_derived(object),
+            is_left_to_controller: is_left_to_controller(name, Some(object)),
             loses_data: text("/spec/persistentVolumeReclaimPolicy")
                 .is_some_and(|policy| policy != "Retain"),
             finalizers: list("/spec/finalizers").count(),

@@ -1,23 +1,26 @@
 //! Plans the undo of a deletion, by writing the deleted values back into etcd unchanged.
 //!
-//! 1. [`DeletionLog`] finds when each deletion began, and [`find_bursts`] groups the deletions.
+//! 1. [`DeletionLog`] finds when each deletion began. [`Incident`] groups the deletions into bursts,
+//!    and then applies the selection.
 //! 2. [`VersionLog`] keeps the versions of the keys concerned. It returns the selected keys and
 //!    those that were deleted with them, each with its value from before the deletion.
 //! 3. [`plan_undo`] compares these with the running cluster.
 //! 4. [`transactions`] orders the writes, so that Kubernetes neither deletes nor recreates an object.
 
+mod cluster;
 mod deletions;
 mod facts;
+mod incident;
 mod order;
 mod plan;
 #[cfg(test)]
 mod tests;
 mod versions;
 
-pub use deletions::{
-    Deletion, DeletionBurst, DeletionLog, SWEEP_MS, deletions_during, find_bursts,
-};
+pub use cluster::{ClusterState, Sampling};
+pub use deletions::{Deletion, DeletionLog, PAUSE_MS};
 pub use facts::{KeyState, ObjectFacts, containers_of, is_container};
+pub use incident::{BurstRole, Incident, ListedBurst, Period, REACH_MS};
 pub use order::transactions;
-pub use plan::{ClusterState, UndoAction, UndoNote, UndoSkip, UndoStep, plan_undo};
+pub use plan::{UndoAction, UndoNote, UndoSkip, UndoStep, plan_undo};
 pub use versions::{DeletedKey, VersionLog};

@@ -1,3 +1,4 @@
+use super::deletions::{DeletionBurst, find_bursts};
 use super::*;
 use crate::Entry;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
@@ -106,16 +107,19 @@ impl Log {
         for (key, entry) in &self.live {
             let state = KeyState::new(&Decoder::default(), key.as_bytes(), entry.clone());
             cluster.sample(&state);
-            cluster.add(state);
+            cluster.add(state, None);
         }
         let deleted = self.deleted_with(path);
         let line = |step: UndoStep<'_>| {
             let note = step.note.map(|note| format!(" {note:?}")).unwrap_or_default();
             let action = format!("{:?}", step.action);
             let action = if action.starts_with("Revive") { "Revive" } else { &action };
-            format!("{} {action}{note}", step.state.name.as_ref().unwrap().name)
+            format!("{} {action}{note}", step.state().name.as_ref().unwrap().name)
         };
-        plan_undo(&deleted, &cluster, include_terminating).into_iter().map(line).collect()
+        plan_undo(&Vec::from_iter(&deleted), &cluster, include_terminating)
+            .into_iter()
+            .map(line)
+            .collect()
     }
 }
 
@@ -142,14 +146,20 @@ fn a_namespace_returns_as_it_was_before_its_deletion_began() {
     log.delete("configmaps/shop/earlier");
     log.pause();
     log.mark("namespaces/shop");
-    log.edit("deployments/shop/web", "note", "changed by the sweep");
+    log.edit("deployments/shop/web", "note", "edited before its own deletion");
     log.put("events/shop/e", object("Event", "e"));
     sweep(&mut log);
     log.pause();
     log.delete("namespaces/shop");
     let want = ["shop Create", "web Create", "a Create", "p Skip(Pod)"];
     assert_eq!(log.plan("namespaces/shop", false), want);
-    assert!(log.deleted_with("namespaces/shop").iter().all(|key| key.state.entry.version == 1));
+    let deleted = log.deleted_with("namespaces/shop");
+    let edited = deleted.iter().filter(|key| key.state.entry.version > 1);
+    assert_eq!(
+        Vec::from_iter(edited.map(|key| &*key.state.key)),
+        [b"/registry/deployments/shop/web"]
+    );
+    assert_eq!(deleted.iter().filter(|key| key.had_dependents).count(), 2);
     let deletions = log.deletions();
     let bursts: Vec<_> = find_bursts(&deletions).iter().map(DeletionBurst::describe).collect();
     assert_eq!(bursts, ["configmaps/earlier in shop, 1 object", "namespace shop, 4 objects"]);
@@ -262,4 +272,118 @@ fn a_deletion_after_an_undo_is_a_new_one() {
     let deleted = versions.deleted_with(&[deletions[0].clone(), deletions[2].clone()]);
     let map = deleted.iter().find(|key| key.state.key.ends_with(b"/m")).unwrap();
     assert!(String::from_utf8_lossy(map.state.value()).contains("edited"));
+}
+
+fn release(status: &str) -> Value {
+    let mut value = object("Secret", "r");
+    value["metadata"]["labels"] = json!({"owner": "helm", "status": status});
+    value
+}
+
+#[test]
+fn a_helm_release_returns_as_deployed() {
+    let (mut log, path) = (shop(), "secrets/shop/sh.helm.release.v1.web.v1");
+    log.put(path, release("deployed"));
+    log.put(path, release("uninstalling"));
+    // A hook of the chart runs.
+    log.pause();
+    log.put(path, release("uninstalling"));
+    log.delete("deployments/shop/web");
+    assert_eq!(find_bursts(&log.deletions()).len(), 1);
+    // With --keep-history, the release stays.
+    log.put(path, release("uninstalled"));
+    assert!(log.plan(path, false).concat().ends_with("Skip(Terminating)"));
+    assert!(log.plan(path, true).concat().ends_with("Revive"));
+    assert_eq!(log.deleted_with(path)[0].state.value(), release("deployed").to_string().as_bytes());
+}
+
+#[test]
+fn a_kms_key_that_no_object_uses_is_retired() {
+    let value = |id: &str| [b"k8s:enc:kms:v2:vault:\n\x04data\x12\x01", id.as_bytes()].concat();
+    let mut log = shop();
+    for (name, id) in [("retired", "1"), ("current", "2"), ("kept", "2")] {
+        log.put_bytes(&format!("secrets/shop/{name}"), &value(id));
+    }
+    log.delete("secrets/shop/retired");
+    log.delete("secrets/shop/current");
+    assert_eq!(log.plan("retired", false), ["retired Skip(EncryptionKey)"]);
+    assert_eq!(log.plan("current", false), ["current Create"]);
+}
+
+#[test]
+fn what_another_object_was_given_since_is_not_restored() {
+    let with_spec = |kind: &str, uid: &str, spec: &Value| {
+        let mut value = object(kind, uid);
+        value["spec"] = spec.clone();
+        value
+    };
+    let handle = json!({"csi": {"driver": "d", "volumeHandle": "h"}});
+    for (path, kind, spec, want) in [
+        ("minions/", "Node", json!({"podCIDR": "10.1.0.0/24"}), "AddressInUse"),
+        ("persistentvolumes/", "PersistentVolume", handle, "VolumeOrDeviceInUse"),
+        (
+            "persistentvolumeclaims/shop/",
+            "PersistentVolumeClaim",
+            json!({"volumeName": "v"}),
+            "VolumeOrDeviceInUse",
+        ),
+    ] {
+        let (mut log, old) = (shop(), format!("{path}old"));
+        log.put(&format!("{path}shared"), with_spec(kind, "1", &spec));
+        log.put(&old, with_spec(kind, "2", &spec));
+        log.delete(&old);
+        assert_eq!(log.plan(&old, false), ["old Create"]);
+        log.put(&format!("{path}new"), with_spec(kind, "3", &spec));
+        assert_eq!(log.plan(&old, false), [format!("old Skip({want})")]);
+    }
+}
+
+#[test]
+fn the_api_service_of_a_crd_is_left_to_the_api_server() {
+    let (mut log, path) =
+        (Log::default(), "apiextensions.k8s.io/customresourcedefinitions/as.a.example");
+    let mut definition = object("CustomResourceDefinition", "d");
+    definition["spec"] =
+        json!({"group": "a.example", "scope": "Cluster", "names": {"plural": "as", "kind": "A"}});
+    let mut service = object("APIService", "s");
+    service["metadata"]["labels"] = json!({"kube-aggregator.kubernetes.io/automanaged": "true"});
+    service["spec"] = json!({"group": "a.example"});
+    for (path, value) in
+        [(path, definition), ("apiregistration.k8s.io/apiservices/v1.a.example", service)]
+    {
+        log.put(path, value);
+        log.delete(path);
+    }
+    assert_eq!(log.plan(path, false), ["as.a.example Create", "v1.a.example Skip(Controller)"]);
+}
+
+#[test]
+fn the_selection_is_applied_to_the_whole_burst() {
+    let mut log = Log::default();
+    let paths = (0..14)
+        .map(|it| format!("configmaps/{}/m{it}", if it % 12 == 0 { "shop" } else { "bank" }));
+    let paths: Vec<_> = paths.chain(["configmaps/shop/later".to_owned()]).collect();
+    paths.iter().for_each(|path| log.put(path, object("ConfigMap", path)));
+    paths[..14].iter().for_each(|path| log.delete(path));
+    log.pause();
+    log.delete(&paths[14]);
+    let all = log.deletions();
+    let find = |namespace: &str, since, until, has_whole_bursts| {
+        let is_match = |it: &Deletion| String::from_utf8_lossy(&it.key).contains(namespace);
+        let found =
+            Incident::find(&all, is_match, Period { since, until, has_whole_bursts }, false);
+        (
+            found.selected.len(),
+            found.others.len(),
+            Vec::from_iter(found.bursts.iter().map(|it| it.role)),
+        )
+    };
+    let (first, middle) = (vec![BurstRole::Selected, BurstRole::Later], all[5].at);
+    assert_eq!(find("shop", None, all[13].at, false), (2, 12, first.clone()));
+    assert_eq!(find("", Some(middle), middle, false), (1, 13, first.clone()));
+    assert_eq!(find("", Some(middle), middle, true), (14, 0, first));
+    assert_eq!(
+        find("shop", None, i64::MAX, false),
+        (1, 0, vec![BurstRole::Earlier, BurstRole::Selected])
+    );
 }

@@ -1,7 +1,7 @@
 //! Chooses the keys that were deleted together, and the version of each from before the deletion.
 
 use super::deletions::Deletion;
-use super::facts::{KeyState, Link, is_container};
+use super::facts::{KeyState, Link, VOLUMES, is_container};
 use crate::keyspace::Entry;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, is_transient};
@@ -33,6 +33,12 @@ impl Versions {
         last.map(|(revision, _)| self.deletion_start(*revision))
     }
 
+    /// The start of the first deletion from `revision` on.
+    fn next_deletion(&self, revision: Revision) -> Option<Revision> {
+        let mut later = self.0.range(revision..);
+        later.find(|(_, version)| !matches!(version, Version::Present(_))).map(|(at, _)| *at)
+    }
+
     /// Whether the key was deleted and written again between two revisions.
     fn has_returned(&self, from: Revision, to: Revision) -> bool {
         let is_present = |(_, version): &(_, &Version)| matches!(version, Version::Present(_));
@@ -57,6 +63,31 @@ pub struct DeletedKey {
     pub state: KeyState,
     /// Whether the version may already be terminating, because it cannot be decrypted.
     pub is_uncertain: bool,
+    /// The revision at which the deletion of the key, or of its earliest parent, began.
+    pub began: Revision,
+    /// Whether another deleted object may have had this one as its owner.
+    pub had_dependents: bool,
+}
+
+/// The links among the keys of a [`VersionLog`].
+#[derive(Debug, Default)]
+struct References<'a> {
+    /// The keys that refer to each object in any version.
+    dependents: BTreeMap<Link, Vec<&'a [u8]>>,
+    /// The UIDs and the names in all owner references.
+    owners: BTreeSet<String>,
+    /// The newest deletion of an object whose owners are unknown, because it cannot be decrypted.
+    last_unreadable: Option<Revision>,
+}
+
+impl References<'_> {
+    /// Whether an object whose deletion began at `began` may have had dependents.
+    fn may_own(&self, state: &KeyState, began: Revision) -> bool {
+        match (state.uid(), &state.name) {
+            (Some(uid), _) => self.owners.contains(uid) || self.last_unreadable >= Some(began),
+            (None, name) => name.as_ref().is_some_and(|name| self.owners.contains(&name.name)),
+        }
+    }
 }
 
 /// Collects versions in any order. Of those before a floor, it keeps only the last value of each key.
@@ -126,7 +157,10 @@ impl<'a> VersionLog<'a> {
     /// Returns the keys of `selected`, those that were deleted with them, and the deleted namespaces
     /// and CRDs that they need. A routine deletion is selected only if no controller explains it.
     #[must_use]
-    pub fn deleted_with(&self, selected: &[Deletion]) -> Vec<DeletedKey> {
+    pub fn deleted_with<'d>(
+        &self,
+        selected: impl IntoIterator<Item = &'d Deletion>,
+    ) -> Vec<DeletedKey> {
         let mut pending = Vec::new();
         for deletion in selected {
             let start = self.start_of(deletion);
@@ -139,7 +173,7 @@ impl<'a> VersionLog<'a> {
                 pending.push((start, state, false));
             }
         }
-        let dependents = self.dependents();
+        let references = self.references();
         let starts: BTreeMap<_, _> =
             pending.iter().map(|(start, state, _)| (state.key.clone(), *start)).collect();
         // A key that has returned since its parent's deletion has a later deletion of its own.
@@ -155,7 +189,7 @@ impl<'a> VersionLog<'a> {
                 continue;
             }
             for link in state.identities() {
-                for key in dependents.get(&link).into_iter().flatten() {
+                for key in references.dependents.get(&link).into_iter().flatten() {
                     let Some(child) = self.state(key, start).filter(|_| !is_separate(key, start))
                     else {
                         continue;
@@ -165,23 +199,41 @@ impl<'a> VersionLog<'a> {
                     if child.containers().any(|container| container == link)
                         || (was_deleted >= Some(start) && child.parents().contains(&link))
                     {
-                        pending.push((start, child, true));
+                        pending.push((start, self.last_version(child, start), true));
                     }
                 }
             }
             let is_opaque = state.name.is_some() && state.facts.is_none();
             // An object is never created as terminating.
             let is_uncertain = is_opaque && !is_dependent && state.entry.version > 1;
-            found.insert(state.key.clone(), DeletedKey { state, is_uncertain });
+            let had_dependents = references.may_own(&state, start);
+            let deleted = DeletedKey { state, is_uncertain, began: start, had_dependents };
+            found.insert(deleted.state.key.clone(), deleted);
         }
         let mut deleted: Vec<_> = found.into_values().collect();
-        deleted.extend(self.deleted_containers(&deleted));
+        deleted.extend(self.deleted_containers(&deleted, &references));
         deleted
     }
 
-    /// The keys that refer to each object in any version.
-    fn dependents(&self) -> BTreeMap<Link, Vec<&[u8]>> {
-        let mut dependents: BTreeMap<Link, Vec<&[u8]>> = BTreeMap::new();
+    /// The last version of a dependent before its own deletion. `child` is its version at `start`,
+    /// when the deletion of its parent began.
+    fn last_version(&self, child: KeyState, start: Revision) -> KeyState {
+        // A later write has released a volume, and may have marked an unreadable object for deletion.
+        if child.facts.is_none() || child.is_resource(VOLUMES) {
+            return child;
+        }
+        let last = self.keys.get(&child.key).and_then(|versions| {
+            let end = versions.next_deletion(start);
+            match versions.0.iter().rfind(|(at, _)| end.is_none_or(|end| **at < end))? {
+                (_, Version::Present(entry)) if *entry != child.entry => Some(entry.clone()),
+                _ => None,
+            }
+        });
+        last.map(|entry| KeyState::new(self.decoder, &child.key, entry)).unwrap_or(child)
+    }
+
+    fn references(&self) -> References<'_> {
+        let mut found = References::default();
         for (key, versions) in &self.keys {
             for version in versions.0.values() {
                 let Version::Present(entry) = version else { continue };
@@ -189,19 +241,28 @@ impl<'a> VersionLog<'a> {
                 if state.name.as_ref().is_none_or(is_transient) {
                     break;
                 }
+                if state.facts.is_none() {
+                    found.last_unreadable = found.last_unreadable.max(versions.last_deletion());
+                }
+                let owners = state.facts.iter().flat_map(|facts| &facts.owners);
+                found.owners.extend(owners.flat_map(|it| [it.uid.clone(), it.name.clone()]));
                 for link in state.containers().chain(state.parents()) {
-                    let keys = dependents.entry(link).or_default();
+                    let keys = found.dependents.entry(link).or_default();
                     if keys.last() != Some(&&**key) {
                         keys.push(key);
                     }
                 }
             }
         }
-        dependents
+        found
     }
 
     /// The deleted namespaces and CRDs that `keys` need and do not include.
-    fn deleted_containers(&self, keys: &[DeletedKey]) -> Vec<DeletedKey> {
+    fn deleted_containers(
+        &self,
+        keys: &[DeletedKey],
+        references: &References<'_>,
+    ) -> Vec<DeletedKey> {
         let mut needed: BTreeSet<_> = keys.iter().flat_map(|key| key.state.containers()).collect();
         for link in keys.iter().flat_map(|key| key.state.identities()) {
             needed.remove(&link);
@@ -209,8 +270,10 @@ impl<'a> VersionLog<'a> {
         let restore = |key: &[u8], versions: &Versions| {
             let name = self.decoder.key(key).filter(is_container)?;
             needed.contains(&Link::Name(name)).then_some(())?;
-            let state = self.state(key, versions.last_deletion()?)?;
-            Some(DeletedKey { state, is_uncertain: false })
+            let began = versions.last_deletion()?;
+            let state = self.state(key, began)?;
+            let had_dependents = references.may_own(&state, began);
+            Some(DeletedKey { state, is_uncertain: false, began, had_dependents })
         };
         self.keys.iter().filter_map(|(key, versions)| restore(key, versions)).collect()
     }

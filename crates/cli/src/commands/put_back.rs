@@ -13,6 +13,8 @@ use std::io::IsTerminal;
 /// controllers recreate. The command prints a plan of the missing and changed objects, then asks
 /// for confirmation. It never deletes an object, and skips any object that changes after the plan
 /// was printed.
+///
+/// With --until, it reverts only what changed between the restore point and that time.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PutBackArgs {
     #[command(flatten)]

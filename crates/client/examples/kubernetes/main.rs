@@ -124,7 +124,8 @@ impl Cluster {
     }
 
     fn at_rest(&self) -> Vec<Change> {
-        let mut changes = Vec::new();
+        let system = "/registry/namespaces/kube-system".to_owned();
+        let mut changes = vec![put(system, objects::namespace("kube-system"))];
         for node in 0..self.nodes {
             changes.extend([put_node(node, 0), put_lease(node, 0, 0)]);
         }

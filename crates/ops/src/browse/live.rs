@@ -7,11 +7,13 @@ use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ConnectOptions;
+use rekindle_archive::ancestry::has_restored_revisions;
 use rekindle_browse::KeyFilter;
-use rekindle_client::{Client, Error, EtcdFault, Keys, Range, Txn};
-use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_client::{Client, Error, EtcdFault, Keys, Member, Range, Txn};
+use rekindle_etcd::{ClusterId, KeyValue, RecordKey, Revision};
 use rekindle_protocol::exit::Code;
 use std::cell::Cell;
+use std::time::Duration;
 
 /// Number of keys in the first page, followed by the bounds for later pages.
 const FIRST_PAGE_KEYS: i64 = 200;
@@ -19,6 +21,7 @@ const MIN_PAGE_KEYS: i64 = 8;
 const MAX_PAGE_KEYS: i64 = 5000;
 /// Target page size in bytes. etcd builds each response in memory before sending it.
 const PAGE_BYTES: i64 = 2 << 20;
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running cluster that is read at one revision.
 pub struct LiveCluster {
@@ -64,9 +67,40 @@ impl LiveCluster {
             .unwrap_or_default()
     }
 
-    /// Runs a transaction, and returns whether its comparisons held.
-    pub(crate) fn commit(&self, txn: Txn) -> Result<bool, Failure> {
-        Ok(self.calls.wait(async { self.client.txn(txn).await.map_err(explain) })?.succeeded)
+    /// Runs a transaction. Returns its revision, or `None` if its comparisons did not hold.
+    pub(crate) fn commit(&self, txn: Txn) -> Result<Option<i64>, Failure> {
+        let result = self.calls.wait(async { self.client.txn(txn).await.map_err(explain) })?;
+        Ok(result.succeeded.then_some(result.header.revision))
+    }
+
+    /// The cluster's ID, from a read of `key`.
+    pub(crate) fn cluster_id(&self, key: &[u8]) -> Result<ClusterId, Failure> {
+        let range = Range::new(Keys::prefix(key.to_vec())).limit(1);
+        let page = self.calls.wait(async { self.client.range(range).await.map_err(explain) })?;
+        Ok(ClusterId(page.header.cluster_id))
+    }
+
+    /// Whether the cluster's counters prove that it was restored from a backup.
+    pub(crate) fn was_restored(&self) -> bool {
+        let shows_it = |member: &Member| {
+            let status = self.calls.wait(async { member.status().await.map_err(explain) });
+            status.is_ok_and(|it| has_restored_revisions(it.header.revision, it.raft_index, 0))
+        };
+        self.client.members().iter().any(shows_it)
+    }
+
+    /// Calls `work` with the ID of a new lease, and then revokes the lease. If this process dies, the
+    /// lease expires after `ttl`.
+    pub(crate) fn with_lease<T>(
+        &self,
+        ttl: Duration,
+        work: impl FnOnce(i64) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let grant = self.client.lease_grant(0, ttl.as_secs().cast_signed());
+        let lease = self.calls.wait(async { grant.await.map_err(explain) })?.id;
+        let result = work(lease);
+        self.calls.clean_up(REVOKE_TIMEOUT, self.client.lease_revoke(lease));
+        result
     }
 
     /// Visits every key that matches the filter.

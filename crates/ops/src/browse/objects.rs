@@ -152,7 +152,7 @@ pub fn resolve_targets_with_crds(
     Ok(resolve_targets(names, &resources))
 }
 
-/// Like [`resolve_targets_with_crds`], but also knows the CRDs that were deleted.
+/// Like [`resolve_targets_with_crds`], but also knows deleted CRDs and OpenShift's resources.
 pub(crate) fn resolve_targets_in_history(
     names: &[ResourceArg],
     source: &BrowseSource,
@@ -190,6 +190,7 @@ pub(crate) fn resolve_targets_in_history(
             Ok(())
         }))?,
     }
+    resources.extend(Resource::of_openshift().filter(|_| decoder.openshift_prefix().is_some()));
     Ok(resolve_targets(names, &resources))
 }
 

@@ -193,7 +193,8 @@ impl PrefixHistory<'_> {
                 let undo = ShellCommand::rekindle("undo").location(self.coverage.source());
                 let undo = undo
                     .flag("--since", format_time(Moment(first - MARK_TO_REMOVAL_MS)))
-                    .flag("--until", format_time(Moment(last)));
+                    .flag("--until", format_time(Moment(last)))
+                    .arg("--whole-burst");
                 self.with_selection(undo, key, |undo| {
                     undo.optional_flag("--prefix", Some(key).filter(|it| !it.is_empty()))
                 })

@@ -25,7 +25,7 @@ const SETTLING_RESOURCES: [&str; 2] = ["namespaces", "customresourcedefinitions"
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct KubeClient {
+pub(crate) struct KubeClient {
     client: Client,
     calls: CallRunner,
     /// URL of the API server.
@@ -35,7 +35,7 @@ pub(super) struct KubeClient {
 }
 
 /// The result of writing an object.
-pub(super) enum WriteOutcome {
+pub(crate) enum WriteOutcome {
     /// The write succeeded and returned this object.
     Done(Object),
     /// Another client has modified the object since it was read.
@@ -45,7 +45,7 @@ pub(super) enum WriteOutcome {
 }
 
 impl KubeClient {
-    pub(super) fn connect(
+    pub(crate) fn connect(
         context: &Context,
         kubeconfig: Option<&Path>,
         kube_context: Option<&str>,
@@ -69,7 +69,7 @@ impl KubeClient {
     }
 
     /// Fetches an object. Returns `None` if the object or its resource type does not exist.
-    pub(super) fn get(&self, key: &ObjectKey, version: &str) -> Result<Option<Object>, Failure> {
+    pub(crate) fn get(&self, key: &ObjectKey, version: &str) -> Result<Option<Object>, Failure> {
         let request = build_request(Method::GET, &api_path(key, version, Some(&key.name)), None)?;
         match self.send(request) {
             Ok(object) => Ok(Some(object)),
@@ -79,7 +79,7 @@ impl KubeClient {
     }
 
     /// Creates an object, which must not exist yet.
-    pub(super) fn create(
+    pub(crate) fn create(
         &self,
         key: &ObjectKey,
         version: &str,
@@ -105,7 +105,7 @@ impl KubeClient {
     }
 
     /// Updates an object with a JSON merge patch that includes the expected resource version.
-    pub(super) fn patch(
+    pub(crate) fn patch(
         &self,
         key: &ObjectKey,
         version: &str,

@@ -3,36 +3,41 @@
 //! The command prints a plan and executes exactly that plan. Objects that changed after planning
 //! are skipped and reported. Nothing is deleted, and an interrupted run can be repeated.
 
-mod api;
+pub(crate) mod api;
+mod execute;
 mod omissions;
+mod period;
 mod raw;
 mod report;
+mod text;
 pub(crate) mod write;
 
 use crate::browse::halt::ignore_early_stop;
 use crate::browse::objects::{self, KubernetesOptions};
 use crate::browse::open::{BrowseOptions, BrowseSource};
-use crate::browse::render::format_change;
+
 use crate::browse::selector::SelectorOptions;
 use crate::browse::suggest::SourceCommands;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
-use api::{KubeClient, WriteOutcome};
+use api::KubeClient;
 use clap::{Args, ValueEnum};
+use execute::PlanExecutor;
 use rekindle_browse::{
-    KeyFilter, Keyspace, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Selection,
-    SkipReason, field_managers, managers_patch, printable, printable_text, released_claim,
+    KeyFilter, Keyspace, Namespaces, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Revert,
+    Selection, SkipReason, printable, printable_text, released_claim,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey, Resource, to_yaml};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
-use report::{Item, Outcome, Report};
+use report::{Item, Report};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
+use text::plan_text;
 
 /// Settings of [`run`].
 #[derive(Clone, Debug, Args)]
@@ -47,6 +52,13 @@ pub struct PutBackOptions {
     /// Method used to restore the objects.
     #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
     pub way: PutBackMethod,
+    /// Revert only what changed between the restore point and this time, such as 5m. A field or key
+    /// returns only if it has not changed again. Without a selection, all objects are examined.
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    /// With --until, revert only the fields that this field manager set, such as kubectl-patch.
+    #[arg(long, value_name = "NAME", requires = "until", help_heading = "Kubernetes")]
+    pub manager: Option<String>,
     /// Print the plan without changing anything.
     #[arg(long)]
     pub dry_run: bool,
@@ -130,7 +142,16 @@ pub enum PutBackFormat {
 
 /// Restores the selected objects or keys. Prints the plan and the name of each restored object.
 pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
-    if options.what.is_empty() && !options.filter.is_set() {
+    let reverts_objects = options.until.is_some() && options.way == PutBackMethod::Api;
+    if !reverts_objects
+        && (options.manager.is_some()
+            || (options.until.is_some() && options.way == PutBackMethod::Manifest))
+    {
+        return Err(Failure::usage(
+            "--manager requires --as api, and --until requires --as api or --as raw",
+        ));
+    }
+    if options.what.is_empty() && !options.filter.is_set() && !reverts_objects {
         return Err(Failure::usage("no objects to restore were specified").remedy(
             "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
         ));
@@ -148,10 +169,11 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
             "the source of put-back must be a backup, not a running cluster",
         ));
     }
+    let end = period::open_end(context, options, &source)?;
     if options.way == PutBackMethod::Raw {
-        return raw::run(context, options, &source);
+        return raw::run(context, options, &source, end.as_ref());
     }
-    let mut backup = BackupObjects::read(context, options, &source)?;
+    let mut backup = BackupObjects::read(context, options, &source, end.as_ref())?;
     backup.warn_if_terminating(context);
     if options.way == PutBackMethod::Manifest && backup.scope == RestoreScope::Durable {
         backup.objects.extend(std::mem::take(&mut backup.dependencies));
@@ -171,6 +193,10 @@ struct BackupObjects {
     /// The volumes that the selected claims were bound to.
     volumes: BTreeMap<ObjectKey, Object>,
     scope: RestoreScope,
+    /// With `--until`, the objects at the end of the period.
+    revert: Option<Revert>,
+    /// With `--until`, the changed objects that are skipped whatever the cluster has.
+    left_out: Vec<(ObjectKey, SkipReason)>,
 }
 
 /// Builds the selection from the arguments. Returns `None` if they are not Kubernetes objects.
@@ -199,8 +225,9 @@ impl BackupObjects {
         context: &Context,
         options: &PutBackOptions,
         source: &BrowseSource,
+        end: Option<&BrowseSource>,
     ) -> Result<Self, Failure> {
-        let Some(selection) =
+        let Some(mut selection) =
             build_selection(options, source, &options.kubernetes.decoder(source)?)?
         else {
             return Err(Failure::new(
@@ -212,33 +239,41 @@ impl BackupObjects {
                      keys, add --as raw",
             ));
         };
-        let mut objects = read_objects(context, source, &selection, &selection.key_filter())?;
-        objects.retain(|_, object| selection.matches_labels(Some(object)));
-        let remedy = options.list_remedy(context);
-        ensure_all_in_backup(&selection, objects.keys(), &remedy)?;
-        if objects.is_empty() {
-            return Err(Failure::new(Code::NotFound, "no matching objects found in the backup")
-                .remedy(format!("{remedy}, or select another namespace with -n")));
-        }
         let mut resources: Vec<Resource> = Resource::built_in().collect();
         resources.extend(objects::custom_resources(source, &selection.decoder)?);
         let scope =
             if selection.targets.is_empty() { RestoreScope::Durable } else { RestoreScope::All };
-        let (dependencies, volumes) = Default::default();
-        let mut backup = Self { resources, objects, dependencies, volumes, scope };
+        let (objects, dependencies, volumes, revert, left_out) = Default::default();
+        let mut backup =
+            Self { resources, objects, dependencies, volumes, scope, revert, left_out };
+        if let Some(end) = end {
+            if options.what.is_empty() && !options.filter.is_set() {
+                selection.namespaces = Namespaces::All;
+            }
+            backup.read_changed((context, options), [source, end], &selection)?;
+        } else {
+            backup.objects = read_objects(context, source, &selection, &selection.key_filter())?;
+            backup.objects.retain(|_, object| selection.matches_labels(Some(object)));
+            let remedy = options.list_remedy(context);
+            ensure_all_in_backup(&selection, backup.objects.keys(), &remedy)?;
+            if backup.objects.is_empty() {
+                return Err(Failure::new(
+                    Code::NotFound,
+                    "no matching objects found in the backup",
+                )
+                .remedy(format!("{remedy}, or select another namespace with -n")));
+            }
+        }
         let mut needed = backup.request().prerequisites();
-        needed.extend(backup.objects.values().filter_map(volume_of));
+        needed.extend(backup.request().whole_objects().filter_map(|(_, object)| volume_of(object)));
         let etcd_key = |key: &ObjectKey| {
             let mut known = backup.resources.iter();
             let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
             Some((resource.key_prefix(selection.decoder.prefix(), None) + &key.name).into_bytes())
         };
         let wanted: BTreeSet<Vec<u8>> = needed.iter().filter_map(etcd_key).collect();
-        let everything = Selection {
-            targets: Vec::new(),
-            namespaces: rekindle_browse::Namespaces::All,
-            ..selection
-        };
+        let everything =
+            Selection { targets: Vec::new(), namespaces: Namespaces::All, ..selection };
         let found = read_objects(context, source, &everything, &KeyFilter::Keys(wanted))?;
         (backup.volumes, backup.dependencies) =
             found.into_iter().partition(|(key, _)| key.resource == VOLUMES);
@@ -267,6 +302,7 @@ impl BackupObjects {
             resources: &self.resources,
             backed_up: self.objects.clone(),
             scope: self.scope,
+            revert: self.revert.as_ref(),
         }
     }
 
@@ -295,12 +331,13 @@ impl BackupObjects {
             })
         };
         let steps = self.request().plan(&BTreeMap::new());
-        let checked = ensure_none_skipped(&steps);
+
         let item = |step: &ObjectStep| {
             let omissions = omissions::of_manifest(step, &self.objects[&step.key]);
             Item::new(format_object_key(&step.key), step.action.clone(), omissions)
         };
-        let items = steps.iter().map(item).collect();
+        let items: Vec<_> = steps.iter().map(item).collect();
+        let checked = ensure_none_skipped(&items);
         steps.into_iter().try_for_each(print)?;
         Report { context, options, target: String::new(), items }.show_omissions();
         checked
@@ -347,14 +384,19 @@ impl BackupObjects {
             current.extend(found.map(|object| (key, object)));
         }
         let steps = request.plan(&current);
-        let (todo, plan) = plan_text(&steps, &current);
+        let (todo, plan) = plan_text(&steps, &current, &self.left_out);
         let plan = format!("Plan for {}:\n{plan}", api.server);
         let item = |step: &ObjectStep| {
             let (stored, live) = (&self.objects[&step.key], current.get(&step.key));
             let omissions = omissions::of_step(step, stored, live);
-            Item::new(format_object_key(&step.key), step.action.clone(), omissions)
+            let mut item = Item::new(format_object_key(&step.key), step.action.clone(), omissions);
+            item.conflicts = step.conflicts.clone().unwrap_or_default();
+            item
         };
-        let items = steps.iter().map(item).collect();
+        let skipped = |(key, reason): &(ObjectKey, SkipReason)| {
+            Item::new(format_object_key(key), ObjectAction::Skip(*reason), Vec::new())
+        };
+        let items = steps.iter().map(item).chain(self.left_out.iter().map(skipped)).collect();
         let mut report = Report { context, options, target: api.server.clone(), items };
         report.show_plan(&plan)?;
         if options.dry_run {
@@ -365,10 +407,10 @@ impl BackupObjects {
             if !options.yes {
                 result = context.confirm(&format!("Objects that will be written: {todo}."));
             }
-            let executor = PlanExecutor { api, request, current, written: 0, skipped: Vec::new() };
+            let executor = PlanExecutor::new(api, request, current);
             result = result.and_then(|()| executor.execute(&mut report, &steps, todo));
         }
-        report.finish(result.and_then(|()| ensure_none_skipped(&steps)))
+        report.finish(result.and_then(|()| ensure_none_skipped(&report.items)))
     }
 }
 
@@ -453,8 +495,8 @@ fn ensure_none_missing(missing: BTreeSet<String>, remedy: &Advice) -> Result<(),
 
 /// Fails if any object was skipped because it is undecodable or still being deleted, so that a
 /// partial restore is not reported as a success.
-fn ensure_none_skipped(steps: &[ObjectStep]) -> Result<(), Failure> {
-    if steps.iter().any(|step| step.action == ObjectAction::Skip(SkipReason::IsTerminating)) {
+fn ensure_none_skipped(items: &[Item]) -> Result<(), Failure> {
+    if items.iter().any(|item| item.action == ObjectAction::Skip(SkipReason::IsTerminating)) {
         return Err(Failure::new(
             Code::Transient,
             "some objects were not restored, because they are still being deleted",
@@ -462,7 +504,7 @@ fn ensure_none_skipped(steps: &[ObjectStep]) -> Result<(), Failure> {
         .remedy("run the command again after the deletion has finished"));
     }
     let unread =
-        steps.iter().filter(|step| step.action == ObjectAction::Skip(SkipReason::Unreadable));
+        items.iter().filter(|item| item.action == ObjectAction::Skip(SkipReason::Unreadable));
     match unread.count() {
         0 => Ok(()),
         count => {
@@ -471,164 +513,6 @@ fn ensure_none_skipped(steps: &[ObjectStep]) -> Result<(), Failure> {
                 "pass --encryption-config if the objects are encrypted at rest, or use --as raw \
                  to write their original bytes",
             ))
-        }
-    }
-}
-
-/// Returns the number of objects to write, and the plan as text.
-fn plan_text(steps: &[ObjectStep], current: &BTreeMap<ObjectKey, Object>) -> (usize, String) {
-    let (mut todo, mut same, mut text) = (0, 0, String::new());
-    let mut skipped: BTreeMap<SkipReason, Vec<String>> = BTreeMap::new();
-    for ObjectStep { key, action: act, .. } in steps {
-        let name = format_object_key(key);
-        match act {
-            ObjectAction::Create => text += &format!("  create  {name}\n"),
-            ObjectAction::RestoreManagers => {
-                text += &format!("  update  {name}  (only metadata.managedFields differs)\n");
-            }
-            ObjectAction::Update(fields) => {
-                text += &format!("  update  {name}\n");
-                for field in fields {
-                    let by = current.get(key).map(|live| field_managers(live, &field.path));
-                    let by = by.into_iter().flatten().collect::<Vec<_>>().join(", ");
-                    let by = if by.is_empty() { by } else { format!("  (set by {by})") };
-                    text += &format!(
-                        "            {}{}\n",
-                        format_change(field),
-                        printable(by.as_bytes())
-                    );
-                }
-            }
-            ObjectAction::Unchanged => same += 1,
-            ObjectAction::Skip(reason) => skipped.entry(*reason).or_default().push(name),
-        }
-        todo += usize::from(matches!(
-            act,
-            ObjectAction::Create | ObjectAction::RestoreManagers | ObjectAction::Update(_)
-        ));
-    }
-    if same > 0 {
-        text += &format!("  objects that already match the backup: {same}\n");
-    }
-    text += &skipped_text(&skipped);
-    if todo == 0 {
-        text += "nothing to restore\n";
-    }
-    (todo, text)
-}
-
-fn skipped_text(left: &BTreeMap<SkipReason, Vec<String>>) -> String {
-    let line = |(reason, names): (&SkipReason, &Vec<String>)| {
-        format!("  skipped ({}): {}\n", describe_reason(*reason), names.join(", "))
-    };
-    left.iter().map(line).collect()
-}
-
-fn describe_reason(reason: SkipReason) -> &'static str {
-    match reason {
-        SkipReason::Recreated => {
-            "controllers recreate these objects; select them by name to restore them"
-        }
-        SkipReason::Finished => {
-            "these pods or jobs had finished; select them by name to restore them"
-        }
-        SkipReason::Transient => {
-            "events and leases are short-lived; select them by name to restore them"
-        }
-        SkipReason::WasTerminating => "these objects were being deleted at the restore point",
-        SkipReason::IsTerminating => {
-            "these objects are being deleted now; run the command again afterwards"
-        }
-        SkipReason::Unreadable => "these objects cannot be fully decoded",
-    }
-}
-
-/// State of a plan's execution.
-struct PlanExecutor<'a> {
-    api: KubeClient,
-    request: ObjectRestore<'a>,
-    current: BTreeMap<ObjectKey, Object>,
-    written: usize,
-    /// The objects that were not written, each with the reason.
-    skipped: Vec<String>,
-}
-
-impl PlanExecutor<'_> {
-    fn execute(
-        mut self,
-        report: &mut Report<'_>,
-        steps: &[ObjectStep],
-        todo: usize,
-    ) -> Result<(), Failure> {
-        for (index, step) in steps.iter().enumerate() {
-            let written = self.write(step).map_err(|failure| {
-                let progress_note = format!(
-                    "restored {} of {todo} objects; run the command again to restore the rest",
-                    self.written
-                );
-                match failure.code {
-                    Code::Interrupted => {
-                        Failure::new(Code::Interrupted, format!("interrupted: {progress_note}"))
-                    }
-                    _ => failure.append(&progress_note),
-                }
-            })?;
-            let name = format_object_key(&step.key);
-            match written {
-                None => {}
-                Some(WriteOutcome::Done(object)) => {
-                    report.record(index, Outcome::Restored);
-                    self.written += 1;
-                    self.current.insert(step.key.clone(), object);
-                }
-                Some(WriteOutcome::Conflict) => {
-                    report.record(index, Outcome::Conflict);
-                    self.skipped.push(format!(
-                        "{name}: modified in the cluster after the plan was created"
-                    ));
-                }
-                Some(WriteOutcome::Rejected(message)) => {
-                    report.record(index, Outcome::Rejected);
-                    self.skipped.push(format!("{name}: {message}"));
-                }
-            }
-        }
-        report.context.info(format!("restored {} of {todo} objects", self.written));
-        if self.skipped.is_empty() {
-            return Ok(());
-        }
-        let what = format!("these objects were not restored:\n  {}", self.skipped.join("\n  "));
-        Err(Failure::new(Code::Failed, what)
-            .remedy("run the command again to create a new plan for the remaining objects"))
-    }
-
-    fn write(&self, step: &ObjectStep) -> Result<Option<WriteOutcome>, Failure> {
-        let (key, version) = (&step.key, &step.object.api_version);
-        let uid =
-            |(key, object): (&ObjectKey, &Object)| Some((key.clone(), object.uid()?.to_owned()));
-        let uids = self.current.iter().filter_map(uid).collect();
-        let live = self.current.get(key);
-        let written = match (&step.action, live) {
-            (ObjectAction::Create, _) => {
-                self.api.create(key, version, &self.request.with_owner_uids(step, &uids))?
-            }
-            (ObjectAction::Update(_), Some(live)) => {
-                self.api.patch(key, version, &self.request.patch(step, live, &uids))?
-            }
-            (ObjectAction::RestoreManagers, Some(live)) => WriteOutcome::Done(live.clone()),
-            _ => return Ok(None),
-        };
-        // The write made Rekindle the manager of every field, which would cause conflicts in
-        // `kubectl apply`.
-        let managers = match &written {
-            WriteOutcome::Done(object) => managers_patch(step, object),
-            _ => None,
-        };
-        let Some(managers) = managers else { return Ok(Some(written)) };
-        match self.api.patch(key, version, &managers)? {
-            // A controller modified the object first, but the object is restored.
-            WriteOutcome::Conflict => Ok(Some(written)),
-            finished => Ok(Some(finished)),
         }
     }
 }

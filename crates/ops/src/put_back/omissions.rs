@@ -73,7 +73,7 @@ const REPLACED_FIELDS: [(&str, Omission); 6] = [
 /// Returns what a step leaves out of `stored`, the object in the backup. `live` is the object in
 /// the cluster.
 pub(super) fn of_step(step: &ObjectStep, stored: &Object, live: Option<&Object>) -> Vec<Omission> {
-    if matches!(step.action, ObjectAction::Skip(_)) {
+    if matches!(step.action, ObjectAction::Skip(_)) || step.conflicts.is_some() {
         return Vec::new();
     }
     let differs = |pointer: &str, other: Option<&Object>| {
@@ -137,7 +137,8 @@ mod tests {
             |value| Object { api_version: "v1".into(), kind: kind.into(), value, is_whole: true };
         let (stored, live) = (object(stored), live.map(object));
         let backed_up = [(key.clone(), stored.clone())].into();
-        let request = ObjectRestore { resources: &[], backed_up, scope: RestoreScope::All };
+        let request =
+            ObjectRestore { resources: &[], backed_up, scope: RestoreScope::All, revert: None };
         let steps = request.plan(&live.iter().map(|live| (key.clone(), live.clone())).collect());
         let omissions = of_step(&steps[0], &stored, live.as_ref());
         assert_eq!(omissions.iter().map(|omission| omission.id).collect::<Vec<_>>(), want);

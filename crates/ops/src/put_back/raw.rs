@@ -2,10 +2,11 @@
 
 use super::omissions::{LEASE, REVISIONS};
 use super::report::{Item, Outcome, Report};
-use super::write::{KeyWrite, write_keys};
+use super::text::skipped_text;
+use super::write::{KeyWrite, sample_cluster, write_keys};
 use super::{
     PutBackOptions, build_selection, ensure_all_in_backup, ensure_none_missing, format_object_key,
-    skipped_text,
+    period,
 };
 use crate::browse::halt::{Halt, ignore_early_stop};
 use crate::browse::live::LiveCluster;
@@ -13,12 +14,13 @@ use crate::browse::open::{BrowseSource, RecordVisitor};
 use crate::browse::render::key_bytes;
 use crate::context::Context;
 use crate::error::Failure;
-use rekindle_browse::undo::{KeyState, containers_of, is_container};
+use crate::text::name_some;
+use rekindle_browse::undo::{ClusterState, KeyState, UndoSkip, containers_of, is_container};
 use rekindle_browse::{
     Entry, KeyFilter, Keyspace, Namespaces, ObjectAction, RestoreScope, Selection, SkipReason,
     printable, skip_reason,
 };
-use rekindle_k8s::Decoder;
+use rekindle_k8s::{Decoder, encryption_key_of};
 use rekindle_os::advice;
 use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
@@ -39,29 +41,57 @@ pub(super) fn run(
     context: &Context,
     options: &PutBackOptions,
     source: &BrowseSource,
+    end: Option<&BrowseSource>,
 ) -> Result<(), Failure> {
     let mut skipped = Vec::new();
     let decoder = options.kubernetes.decoder(source)?;
-    let backup = read_selected(context, options, (source, &decoder), &mut skipped)?;
+    let (mut backup, key_filter) =
+        read_selected(context, options, (source, &decoder), &mut skipped)?;
     if backup.is_empty() {
         return Err(Failure::new(Code::NotFound, "no matching keys found in the backup").remedy(
             options.list_remedy(context).then(", or add --prefix to match keys by prefix"),
         ));
     }
     let live = LiveCluster::connect(context, &options.access.connect)?;
+    let mut left: BTreeMap<SkipReason, Vec<String>> = BTreeMap::new();
+    let mut after = None;
+    if let Some(end) = end {
+        let is_selected =
+            |key: &[u8]| backup.contains_key(key) || (options.prefix && key_filter.matches(key));
+        let changed =
+            collect_entries(&key_filter, is_selected, |each| end.for_each(&key_filter, each))?;
+        for key in changed.keys().filter(|key| !backup.contains_key(*key)) {
+            left.entry(SkipReason::Created).or_default().push(printable(key));
+        }
+        backup.retain(|key, entry| value_of(&changed, key) != entry.value.as_deref());
+        if backup.is_empty() && left.is_empty() {
+            return Err(period::nothing_changed(None, &[]));
+        }
+        after = Some(changed);
+    }
     let states = backup.into_iter().map(|(key, entry)| KeyState::new(&decoder, &key, entry));
     let (terminating, backup): (Vec<_>, Vec<_>) = states.partition(KeyState::is_terminating);
     let current = read_current(&live, &decoder, backup.iter().chain(&terminating))?;
     ensure_containers_stay(&decoder, (&backup, &terminating), &current)?;
-    let steps = plan_writes(&backup, &current);
+    let (steps, conflicts): (Vec<_>, Vec<_>) =
+        plan_writes(&backup, &current).into_iter().partition(|write| {
+            let key = &write.state.key;
+            after.as_ref().is_none_or(|after| value_of(after, key) == value_of(&current, key))
+        });
+    let terminating = terminating.iter().map(|state| (SkipReason::WasTerminating, state));
+    for (reason, state) in
+        terminating.chain(conflicts.iter().map(|it| (SkipReason::ChangedLater, it.state)))
+    {
+        left.entry(reason).or_default().push(printable(&state.key));
+    }
     let target = live.endpoint();
     let mut plan = format!("Plan for {target}:\n");
-    let reason = SkipReason::WasTerminating;
-    let names: Vec<_> = terminating.iter().map(|state| printable(&state.key)).collect();
-    skipped.extend(
-        names.iter().map(|it| Item::new(it.clone(), ObjectAction::Skip(reason), Vec::new())),
-    );
-    plan += &skipped_text(&(!names.is_empty()).then_some((reason, names)).into_iter().collect());
+    for (reason, names) in &left {
+        skipped.extend(
+            names.iter().map(|it| Item::new(it.clone(), ObjectAction::Skip(*reason), Vec::new())),
+        );
+    }
+    plan += &skipped_text(&left);
     for step in &steps {
         let (message, name) =
             (if step.mod_revision == 0 { "create" } else { "update" }, printable(&step.state.key));
@@ -87,6 +117,7 @@ pub(super) fn run(
                    and their owner references keep the old UIDs",
         );
     }
+    warn_of_encryption_keys(context, options, (&live, &decoder), &steps)?;
     let mut result = Ok(());
     if !options.dry_run {
         if !options.yes {
@@ -97,14 +128,43 @@ pub(super) fn run(
     report.finish(result)
 }
 
-/// Returns the selected keys from the backup. Adds the objects that
+fn value_of<'a>(entries: &'a Entries, key: &[u8]) -> Option<&'a [u8]> {
+    entries.get(key)?.value.as_deref()
+}
+
+/// Warns of values whose encryption key the API server may have lost.
+fn warn_of_encryption_keys(
+    context: &Context,
+    options: &PutBackOptions,
+    (live, decoder): (&LiveCluster, &Decoder),
+    steps: &[KeyWrite<'_>],
+) -> Result<(), Failure> {
+    let encrypted =
+        || steps.iter().map(|it| it.state).filter(|it| encryption_key_of(it.value()).is_some());
+    let present = Decoder::new(decoder.prefix()).with_keys(options.kubernetes.present_keys()?);
+    let mut cluster = ClusterState::new(present, Vec::new());
+    sample_cluster((live, decoder), &mut cluster, encrypted())?;
+    let doubtful =
+        encrypted().filter(|it| cluster.format_fault(it, None) == Some(UndoSkip::EncryptionKey));
+    let names: Vec<_> = doubtful.map(|state| printable(&state.key)).collect();
+    if !names.is_empty() {
+        context.warn(format!(
+            "no existing object uses the encryption key of {}. If the API server has lost that key, \
+             every list of that resource will fail",
+            name_some(&names)
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the selected keys from the backup, and a filter that includes them. Adds the objects that
 /// are left out to `skipped`.
 fn read_selected(
     context: &Context,
     options: &PutBackOptions,
     (source, decoder): (&BrowseSource, &Decoder),
     skipped: &mut Vec<Item>,
-) -> Result<Entries, Failure> {
+) -> Result<(Entries, KeyFilter), Failure> {
     let typed: BTreeSet<Vec<u8>> = options.what.iter().map(|key| key_bytes(key).to_vec()).collect();
     let are_keys = options.prefix || typed.iter().any(|key| key.starts_with(b"/"));
     if are_keys && options.filter.is_set() {
@@ -121,7 +181,7 @@ fn read_selected(
         let objects = read_object_keys(context, options, source, &selection, skipped)?;
         // An argument that matches no object may be a key that looks like one, such as job/42.
         if !objects.is_empty() || options.filter.is_set() {
-            return Ok(objects);
+            return Ok((objects, selection.key_filter()));
         }
     }
     let key_filter = match options.prefix {
@@ -140,7 +200,7 @@ fn read_selected(
             &options.list_remedy(context),
         )?;
     }
-    Ok(backup)
+    Ok((backup, key_filter))
 }
 
 /// Reads the current state of the given keys, and of the namespaces that they are in.
@@ -260,7 +320,8 @@ fn apply_writes(
     steps: &[KeyWrite<'_>],
 ) -> Result<(), Failure> {
     let (context, mut changed) = (report.context, Vec::new());
-    write_keys(live, steps, |index, is_written| {
+    write_keys(live, steps, |index, revision| {
+        let is_written = revision.is_some();
         report.record(index, if is_written { Outcome::Restored } else { Outcome::Conflict });
         changed.extend((!is_written).then(|| printable(&steps[index].state.key)));
     })?;

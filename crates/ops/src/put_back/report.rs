@@ -4,12 +4,10 @@ use super::omissions::Omission;
 use super::{PutBackMethod, PutBackOptions};
 use crate::context::Context;
 use crate::error::Failure;
+use crate::text::name_some;
 use rekindle_browse::{ObjectAction, SkipReason, printable_json};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-
-/// Maximum number of objects or keys that the text names for each omission.
-const NAMES_SHOWN_MAX: usize = 3;
 
 /// The state of a planned write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +26,8 @@ pub(super) struct Item {
     pub name: String,
     pub action: ObjectAction,
     pub omissions: Vec<Omission>,
+    /// The paths of the fields that a revert leaves as they are.
+    pub conflicts: Vec<String>,
     /// `None` if nothing is to be written.
     outcome: Option<Outcome>,
 }
@@ -35,7 +35,13 @@ pub(super) struct Item {
 impl Item {
     pub(super) fn new(name: String, action: ObjectAction, omissions: Vec<Omission>) -> Self {
         let is_write = !matches!(action, ObjectAction::Unchanged | ObjectAction::Skip(_));
-        Self { name, action, omissions, outcome: is_write.then_some(Outcome::Planned) }
+        Self {
+            name,
+            action,
+            omissions,
+            conflicts: Vec::new(),
+            outcome: is_write.then_some(Outcome::Planned),
+        }
     }
 
     fn json(&self) -> Value {
@@ -51,6 +57,9 @@ impl Item {
             ObjectAction::Unchanged => json!({"action": "unchanged"}),
             ObjectAction::Skip(reason) => json!({"action": "skip", "reason": reason_id(*reason)}),
         };
+        if !self.conflicts.is_empty() {
+            json["conflicts"] = self.conflicts.clone().into();
+        }
         json["name"] = self.name.as_str().into();
         json["notRestored"] = self.omissions.iter().map(|omission| omission.id).collect();
         json["result"] = json!(self.outcome.map(|outcome| match outcome {
@@ -71,6 +80,9 @@ fn reason_id(reason: SkipReason) -> &'static str {
         SkipReason::WasTerminating => "wasTerminating",
         SkipReason::IsTerminating => "isTerminating",
         SkipReason::Unreadable => "unreadable",
+        SkipReason::Created => "created",
+        SkipReason::Deleted => "deleted",
+        SkipReason::ChangedLater => "changedLater",
     }
 }
 
@@ -98,12 +110,7 @@ impl Report<'_> {
     /// Shows what the plan does not restore.
     pub(super) fn show_omissions(&self) {
         let line = |(omission, names): (Omission, Vec<&str>)| {
-            let shown = names[..names.len().min(NAMES_SHOWN_MAX)].join(", ");
-            let more = match names.len().saturating_sub(NAMES_SHOWN_MAX) {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
-            format!("  {}: {} ({shown}{more})\n", omission.name, omission.effect)
+            format!("  {}: {} ({})\n", omission.name, omission.effect, name_some(&names))
         };
         let lines: String = self.omissions(|_| true).into_iter().map(line).collect();
         if !lines.is_empty() {
@@ -137,6 +144,17 @@ impl Report<'_> {
         let lost: Vec<_> = self.omissions(is_restored).keys().map(|it| it.name).collect();
         if !lost.is_empty() {
             self.context.info(format!("restored without the original {}", lost.join(", ")));
+        }
+        let is_kept = |item: &&Item| {
+            !item.conflicts.is_empty()
+                || item.action == ObjectAction::Skip(SkipReason::ChangedLater)
+        };
+        let kept: Vec<_> = self.items.iter().filter(is_kept).map(|item| &item.name).collect();
+        if !kept.is_empty() && !self.options.dry_run {
+            self.context.warn(format!(
+                "not fully reverted, because of the conflicts in the plan: {}",
+                name_some(&kept)
+            ));
         }
         if !self.options.prints_json() {
             return result;

@@ -1,9 +1,12 @@
 //! Writes stored values into a running cluster, in an order that Kubernetes accepts.
 
+use crate::browse::halt::{Halt, ignore_early_stop};
 use crate::browse::live::LiveCluster;
 use crate::error::Failure;
-use rekindle_browse::undo::{KeyState, transactions};
+use rekindle_browse::undo::{ClusterState, KeyState, Sampling, transactions};
+use rekindle_browse::{Entry, KeyFilter};
 use rekindle_client::{Compare, CompareIs, Op, Put, Txn};
+use rekindle_k8s::Decoder;
 use rekindle_protocol::exit::Code;
 
 /// A key to write.
@@ -13,12 +16,39 @@ pub(crate) struct KeyWrite<'a> {
     pub mod_revision: i64,
 }
 
+/// Visits keys of the cluster.
+pub(crate) fn read_states(
+    (live, decoder): (&LiveCluster, &Decoder),
+    keys: &KeyFilter,
+    mut visit: impl FnMut(KeyState) -> Result<(), Halt>,
+) -> Result<(), Failure> {
+    ignore_early_stop(
+        live.for_each(keys, &mut |_, kv| {
+            visit(KeyState::new(decoder, kv.key, Entry::new(kv, true)))
+        }),
+    )
+}
+
+/// Reads enough objects to know whether the API server would accept `states`.
+pub(crate) fn sample_cluster<'a>(
+    source: (&LiveCluster, &Decoder),
+    cluster: &mut ClusterState,
+    states: impl Iterator<Item = &'a KeyState>,
+) -> Result<(), Failure> {
+    Sampling::of(states).iter().try_for_each(|(prefix, sampling)| {
+        read_states(source, &KeyFilter::prefix(prefix), |state| {
+            cluster.sample(&state);
+            if cluster.has_sampled(prefix, sampling) { Err(Halt::Stopped) } else { Ok(()) }
+        })
+    })
+}
+
 /// Writes each key that is unchanged since planning. `record` receives the index of each write, and
-/// whether it was made.
+/// its revision if it was made.
 pub(crate) fn write_keys(
     live: &LiveCluster,
     writes: &[KeyWrite<'_>],
-    mut record: impl FnMut(usize, bool),
+    mut record: impl FnMut(usize, Option<i64>),
 ) -> Result<(), Failure> {
     let states: Vec<_> = writes.iter().map(|write| write.state).collect();
     let mut pending = transactions(&states);
@@ -30,7 +60,7 @@ pub(crate) fn write_keys(
             txn.when(Compare::mod_revision(key(), CompareIs::Equal, write.mod_revision))
                 .then(Op::Put(Put::new(key(), write.state.value().to_vec())))
         });
-        let is_written = live.commit(txn).map_err(|failure| {
+        let written = live.commit(txn).map_err(|failure| {
             let progress = format!(
                 "restored {done} of {} keys; run the command again to restore the rest",
                 writes.len()
@@ -42,9 +72,9 @@ pub(crate) fn write_keys(
                 _ => failure.append(&progress),
             }
         })?;
-        if is_written || indexes.len() == 1 {
-            done += if is_written { indexes.len() } else { 0 };
-            indexes.into_iter().for_each(|index| record(index, is_written));
+        if written.is_some() || indexes.len() == 1 {
+            done += if written.is_some() { indexes.len() } else { 0 };
+            indexes.into_iter().for_each(|index| record(index, written));
         } else {
             // A conflict concerns only its own key.
             pending.extend(indexes.into_iter().rev().map(|index| vec![index]));

@@ -1,18 +1,20 @@
 //! Compares the deleted keys with the running cluster, writes them, and checks that they stay.
 
 use super::UndoOptions;
-use super::report::{Outcome, Report};
+use super::collector::Collector;
+use super::report::Report;
 use super::search::Found;
-use crate::browse::halt::{Halt, ignore_early_stop};
 use crate::browse::live::LiveCluster;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::put_back::write::{KeyWrite, write_keys};
+use crate::put_back::write::{KeyWrite, read_states, sample_cluster, write_keys};
+use rekindle_browse::KeyFilter;
 use rekindle_browse::undo::{
-    ClusterState, KeyState, UndoAction, UndoSkip, UndoStep, is_container, plan_undo,
+    ClusterState, DeletedKey, UndoAction, UndoSkip, UndoStep, is_container, plan_undo,
 };
-use rekindle_browse::{Entry, KeyFilter};
-use rekindle_k8s::{Decoder, is_routine};
+use rekindle_k8s::Decoder;
+use rekindle_protocol::exit::Code;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// Time in which Kubernetes deletes a restored object again, if it does.
@@ -21,8 +23,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 const SWEEP_PAUSE: Duration = Duration::from_secs(6);
 /// Maximum number of pauses to wait for a sweep, and of attempts to write what it deletes.
 const ROUNDS_MAX: usize = 5;
-/// Number of objects between two checks of whether a resource has been sampled enough.
-const SAMPLE_SIZE: usize = 100;
+
+/// The revision at which this run has written each key.
+type Written<'a> = HashMap<&'a [u8], i64>;
 
 pub(super) struct Undo<'a> {
     pub context: &'a Context,
@@ -36,75 +39,78 @@ pub(super) struct Undo<'a> {
 }
 
 impl<'a> Undo<'a> {
-    fn read(
-        &self,
-        keys: &KeyFilter,
-        mut visit: impl FnMut(KeyState) -> Result<(), Halt>,
-    ) -> Result<(), Failure> {
-        ignore_early_stop(self.live.for_each(keys, &mut |_, kv| {
-            visit(KeyState::new(self.decoder, kv.key, Entry::new(kv, true)))
-        }))
-    }
-
-    /// The UID of `kube-system` identifies a Kubernetes cluster, also after a restore.
-    pub(super) fn ensure_same_cluster(&self) -> Result<(), Failure> {
-        let key = format!("{}/namespaces/kube-system", self.decoder.prefix());
-        let uid = |state: &KeyState| state.facts.as_ref()?.uid.clone();
-        let archived = self.found.containers.iter().find(|state| *state.key == *key.as_bytes());
-        let Some(archived) = archived.and_then(uid) else { return Ok(()) };
-        let mut live = None;
-        self.read(&KeyFilter::single(key.as_bytes()), |state| {
-            live = uid(&state);
-            Ok(())
-        })?;
-        if live == Some(archived) {
-            return Ok(());
-        }
-        let message = format!(
-            "{} does not belong to the Kubernetes cluster of this archive: the namespace \
-             kube-system is missing or has another UID",
-            self.live.endpoint()
-        );
-        Err(Failure::refused(message).remedy(
-            "check --endpoints and the archive. To copy objects into another cluster, use \
-             `rekindle put-back`",
-        ))
-    }
-
-    /// Plans against the cluster's current state.
+    /// Plans the selected keys against the cluster's current state.
     pub(super) fn plan(&self) -> Result<Vec<UndoStep<'a>>, Failure> {
+        self.plan_after(&Written::new())
+    }
+
+    fn plan_after(&self, written: &Written<'_>) -> Result<Vec<UndoStep<'a>>, Failure> {
+        self.plan_keys(&Vec::from_iter(&self.found.keys), written)
+    }
+
+    /// Plans the keys outside the selection, as if they were undone with it.
+    pub(super) fn plan_rest(&self) -> Result<Vec<UndoStep<'a>>, Failure> {
+        let Found { keys, rest, .. } = self.found;
+        if rest.is_empty() {
+            return Ok(Vec::new());
+        }
+        let outside: HashSet<_> = rest.iter().map(|key| &key.state.key).collect();
+        match self.plan_keys(&Vec::from_iter(keys.iter().chain(rest)), &Written::new()) {
+            Ok(mut steps) => {
+                steps.retain(|step| outside.contains(&step.state().key));
+                Ok(steps)
+            }
+            Err(failure) if failure.code == Code::Interrupted => Err(failure),
+            // The etcd user may be allowed to read only the selected keys.
+            Err(failure) => {
+                self.context.warn(format!(
+                    "cannot read the keys outside the selection: {}",
+                    failure.message
+                ));
+                Ok(rest
+                    .iter()
+                    .map(|deleted| UndoStep { deleted, action: UndoAction::Create, note: None })
+                    .collect())
+            }
+        }
+    }
+
+    fn plan_keys(
+        &self,
+        deleted: &[&'a DeletedKey],
+        written: &Written<'_>,
+    ) -> Result<Vec<UndoStep<'a>>, Failure> {
         self.live.refresh();
-        let deleted = &self.found.keys;
+        let source = (self.live, self.decoder);
+        let states =
+            || deleted.iter().map(|key| &key.state).filter(|it| !it.is_left_to_controller());
         let mut cluster = ClusterState::new(self.present.clone(), self.found.resources());
-        self.read(&KeyFilter::Keys(cluster.keys_to_read(deleted)), |state| {
-            cluster.add(state);
+        read_states(source, &KeyFilter::Keys(cluster.keys_to_read(states())), |state| {
+            let written_at = written.get(&*state.key).copied();
+            cluster.add(state, written_at);
             Ok(())
         })?;
-        for (prefix, needs_all) in cluster.prefixes_to_sample(deleted) {
-            let mut count = 0;
-            self.read(&KeyFilter::prefix(&prefix), |state| {
-                cluster.sample(&state);
-                count += 1;
-                let is_enough =
-                    !needs_all && count % SAMPLE_SIZE == 1 && cluster.has_formats(deleted, &prefix);
-                if is_enough { Err(Halt::Stopped) } else { Ok(()) }
-            })?;
-        }
+        sample_cluster(source, &mut cluster, states())?;
         Ok(plan_undo(deleted, &cluster, self.options.include_terminating))
     }
 
     fn write<'s>(
         &self,
-        steps: impl Iterator<Item = &'s UndoStep<'s>>,
-        report: &mut Report<'_>,
-    ) -> Result<(), Failure> {
-        let write = |step: &UndoStep<'s>| {
-            Some(KeyWrite { state: step.state, mod_revision: step.expected_revision()? })
+        steps: impl Iterator<Item = &'s UndoStep<'a>>,
+        written: &mut Written<'a>,
+        report: &mut Report<'a>,
+    ) -> Result<(), Failure>
+    where
+        'a: 's,
+    {
+        let write = |step: &UndoStep<'a>| {
+            Some(KeyWrite { state: step.state(), mod_revision: step.expected_revision()? })
         };
         let writes: Vec<_> = steps.filter_map(write).collect();
-        write_keys(self.live, &writes, |index, is_written| {
-            let outcome = if is_written { Outcome::Restored } else { Outcome::Conflict };
-            report.record(&writes[index].state.key, outcome);
+        write_keys(self.live, &writes, |index, revision| {
+            let key = &*writes[index].state.key;
+            written.extend(revision.map(|revision| (key, revision)));
+            report.record_write(key, revision.is_some());
         })
     }
 
@@ -112,37 +118,43 @@ impl<'a> Undo<'a> {
     pub(super) fn execute(
         &self,
         mut steps: Vec<UndoStep<'a>>,
-        report: &mut Report<'_>,
+        report: &mut Report<'a>,
     ) -> Result<(), Failure> {
-        let calls = self.context.calls()?;
+        let (calls, mut written) = (self.context.calls()?, Written::new());
         let is_revival = |step: &&UndoStep<'_>| matches!(step.action, UndoAction::Revive(_));
         let is_under_way = steps.iter().any(|step| is_revival(&step));
         let stops_sweep = |step: &&UndoStep<'_>| {
-            is_revival(step) && step.state.name.as_ref().is_some_and(is_container)
+            is_revival(step) && step.state().name.as_ref().is_some_and(is_container)
         };
         if steps.iter().any(|step| stops_sweep(&step)) {
-            let is_urgent =
-                |step: &&UndoStep<'_>| stops_sweep(step) || step.state.is_created_with_namespace();
-            self.write(steps.iter().filter(is_urgent), report)?;
+            let is_urgent = |step: &&UndoStep<'_>| {
+                stops_sweep(step) || step.state().is_created_with_namespace()
+            };
+            self.write(steps.iter().filter(is_urgent), &mut written, report)?;
             self.context.info("waiting until Kubernetes stops deleting");
             for _ in 0..ROUNDS_MAX {
                 calls.sleep(SWEEP_PAUSE)?;
-                let earlier = std::mem::replace(&mut steps, self.plan()?);
+                let earlier = std::mem::replace(&mut steps, self.plan_after(&written)?);
                 if count_writes(&earlier) == count_writes(&steps) {
                     break;
                 }
             }
         }
         for _ in 0..if is_under_way { ROUNDS_MAX } else { 1 } {
-            self.write(steps.iter(), report)?;
-            if steps.iter().any(|step| step.state.name.is_some()) {
+            if !self.options.skip_gc_reset && steps.iter().any(UndoStep::recreates_owner) {
+                Collector { context: self.context, live: self.live, decoder: self.decoder }
+                    .reset()?;
+                steps = self.plan_after(&written)?;
+            }
+            self.write(steps.iter(), &mut written, report)?;
+            if steps.iter().any(|step| step.state().name.is_some()) {
                 let seconds = SETTLE_TIME.as_secs();
                 self.context.info(format!(
                     "waiting {seconds} s to see whether Kubernetes keeps the objects"
                 ));
                 calls.sleep(SETTLE_TIME)?;
             }
-            steps = self.plan()?;
+            steps = self.plan_after(&written)?;
             if !steps.iter().any(is_missing) {
                 break;
             }
@@ -159,11 +171,11 @@ fn count_writes(steps: &[UndoStep<'_>]) -> (usize, usize) {
     (created, steps.iter().filter_map(UndoStep::expected_revision).count())
 }
 
-/// Whether a key is absent or terminating. Controllers may delete objects of routine kinds at any time.
+/// Whether a key is absent or terminating, although no controller deletes it in normal operation.
 fn is_missing(step: &UndoStep<'_>) -> bool {
-    let may_vanish = step.state.name.as_ref().is_some_and(|name| {
-        is_routine(name) && !["persistentvolumes", "replicasets"].contains(&name.resource.as_str())
-    });
+    let state = step.state();
+    let may_vanish =
+        state.has_finished() || (state.is_replaceable() && !state.is_resource("replicasets"));
     let is_gone = matches!(step.action, UndoAction::Skip(UndoSkip::Terminating));
     !may_vanish && (is_gone || step.expected_revision().is_some())
 }

@@ -1,29 +1,37 @@
 //! `rekindle undo`: writes deleted keys back into the running cluster, byte for byte.
 
+mod collector;
 mod execute;
+mod identity;
 mod report;
 mod search;
+mod text;
 
 use crate::browse::live::LiveCluster;
 use crate::browse::objects::KubernetesOptions;
 use crate::browse::open::{BrowseOptions, BrowseSource};
+use crate::browse::suggest::SourceCommands;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
 use crate::put_back::PutBackFormat;
 use crate::source::ArchivePoint;
-use crate::time::{format_time, parse_time};
+use crate::time::{format_time, now, parse_time};
 use clap::Args;
 use execute::Undo;
+use rekindle_browse::undo::{PAUSE_MS, Period};
 use rekindle_k8s::Decoder;
+use rekindle_os::command::ShellCommand;
 use report::Report;
-use search::Search;
+use search::{Found, Search};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Time to wait for continuous backup to upload the newest changes: three default flush intervals.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for which `--whole-burst` waits until a burst ends.
+const BURST_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings of [`run`].
@@ -49,6 +57,13 @@ pub struct UndoOptions {
     /// Ignore the deletions that began after this time.
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
+    /// Undo all of a burst of deletions, also if it began before --since or ended after --until.
+    #[arg(long)]
+    pub whole_burst: bool,
+    /// Do not clear the cache of the Kubernetes garbage collector. Use this if you have restarted
+    /// kube-controller-manager since the deletion.
+    #[arg(long)]
+    pub skip_gc_reset: bool,
     /// Also replace terminating objects, except pods, by their versions from before the deletion.
     #[arg(long)]
     pub include_terminating: bool,
@@ -84,6 +99,29 @@ impl UndoOptions {
         !self.what.is_empty() || self.namespace.is_some() || self.prefix.is_some()
     }
 
+    /// Whether the source names a restore point, after which nothing is read.
+    fn has_fixed_end(&self) -> bool {
+        self.source.to_string_lossy().contains('@') && !self.source.exists()
+    }
+
+    fn period(&self) -> Result<Period, Failure> {
+        let now = jiff::Timestamp::now();
+        let parse = |text: &String| parse_time(text, now).map(jiff::Timestamp::as_millisecond);
+        let since = self.since.as_ref().map(parse).transpose()?;
+        let until = self.until.as_ref().map(parse).transpose()?.unwrap_or(i64::MAX);
+        if since > Some(until) {
+            return Err(Failure::usage("--since is later than --until"));
+        }
+        Ok(Period { since, until, has_whole_bursts: self.whole_burst })
+    }
+
+    /// Adds the flags with which a suggested command reads the same archive.
+    fn with_decoding(&self, context: &Context, command: ShellCommand) -> ShellCommand {
+        let (source, store) = (self.source.clone(), self.store.clone());
+        let (kubernetes, context) = (self.kubernetes.clone(), context.clone());
+        SourceCommands { source, store, kubernetes, context }.with_decoding(command)
+    }
+
     fn check(&self) -> Result<(), Failure> {
         // An empty shell variable must not select everything.
         if self.prefix.as_ref().is_some_and(|it| it.is_empty())
@@ -115,19 +153,19 @@ fn archive_point(source: &BrowseSource) -> Result<&ArchivePoint, Failure> {
 fn open_current(
     context: &Context,
     options: &UndoOptions,
+    until: i64,
 ) -> Result<(BrowseSource, LiveCluster), Failure> {
     let open = || options.access.open(context, &options.source, &options.store);
     let mut source = open()?;
     archive_point(&source)?;
     let live = LiveCluster::connect(context, &options.access.connect)?;
-    let has_end = options.source.to_string_lossy().contains('@') && !options.source.exists();
+
     let (calls, deadline) = (context.calls()?, Instant::now() + FLUSH_TIMEOUT);
-    let until =
-        options.until.as_ref().map(|text| parse_time(text, jiff::Timestamp::now())).transpose()?;
+
+    let has_period = |point: &ArchivePoint| !options.whole_burst && until <= point.time().0;
     loop {
         let point = archive_point(&source)?;
-        let has_period = until.is_some_and(|until| until.as_millisecond() <= point.time().0);
-        if has_end || has_period || point.revision() >= live.revision() {
+        if options.has_fixed_end() || has_period(point) || point.revision() >= live.revision() {
             return Ok((source, live));
         }
         if Instant::now() >= deadline {
@@ -138,9 +176,10 @@ fn open_current(
                 format_time(point.time()),
                 live.revision()
             );
-            if options.yes && !options.dry_run && until.is_none() {
+            if options.yes && !options.dry_run && (options.until.is_none() || options.whole_burst) {
                 return Err(Failure::refused(message).remedy(
-                    "start continuous backup, or remove --yes and check the plan, or add --until TIME",
+                    "start continuous backup, or remove --yes and check the plan, or give --until \
+                     TIME without --whole-burst",
                 ));
             }
             context.warn(message);
@@ -151,27 +190,47 @@ fn open_current(
     }
 }
 
+/// Finds the selected deletions. With `--whole-burst`, it waits for a burst that is still under way.
+fn find(
+    context: &Context,
+    options: &UndoOptions,
+) -> Result<(Found, LiveCluster, Decoder), Failure> {
+    let (period, deadline) = (options.period()?, Instant::now() + BURST_TIMEOUT);
+    let awaits_end = options.whole_burst && !options.dry_run && !options.has_fixed_end();
+    loop {
+        let began = now();
+        let (source, live) = open_current(context, options, period.until)?;
+        let decoder = options.kubernetes.decoder(&source)?;
+        let mut search = Search::new(context, options, &source, &decoder)?;
+        let incident = search.select(period)?;
+        let is_under_way = awaits_end && began.0.saturating_sub(incident.span().1) <= PAUSE_MS;
+        if !is_under_way || Instant::now() >= deadline {
+            let found = Found { is_under_way, ..search.read_deleted(incident)? };
+            identity::ensure_same_cluster(options, &source, (&live, &decoder), &found)?;
+            return Ok((found, live, decoder));
+        }
+        context.info("the last deletion was only seconds ago; waiting for the burst to end");
+        context.calls()?.sleep(Duration::from_millis(PAUSE_MS.unsigned_abs()))?;
+    }
+}
+
 /// Finds the selected deletions, prints the plan, and undoes them after confirmation.
 pub fn run(context: &Context, options: &UndoOptions) -> Result<(), Failure> {
     options.check()?;
-    let (source, live) = open_current(context, options)?;
-    let point = archive_point(&source)?;
-    let decoder = options.kubernetes.decoder(&source)?;
-    let search = Search::new(context, options, point, &decoder)?;
-    let selection = search.select(&source)?;
-    let found = search.read_deleted(&selection.deletions)?;
+    let (found, live, decoder) = find(context, options)?;
     let present = Decoder::new(decoder.prefix()).with_keys(options.kubernetes.present_keys()?);
     let undo = Undo { context, options, live: &live, decoder: &decoder, present, found: &found };
-    undo.ensure_same_cluster()?;
     let steps = undo.plan()?;
-    let mut report = Report::new(context, options, live.endpoint(), &selection.bursts, &steps);
+    let mut report = Report::new(context, options, live.endpoint(), &found);
+    report.add(&steps, true);
+    report.add(&undo.plan_rest()?, false);
     report.show_plan()?;
     let mut result = Ok(());
     if !options.dry_run && report.planned() > 0 {
         if !options.yes {
             result = context.confirm("The deletion will be undone as shown above.");
         }
-        result = result.and_then(|()| undo.execute(steps.clone(), &mut report));
+        result = result.and_then(|()| undo.execute(steps, &mut report));
     }
     report.finish(result)
 }

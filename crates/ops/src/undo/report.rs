@@ -1,21 +1,22 @@
-//! The plan and the result of `undo`. They hold names, never values.
+//! The state of each key of an incident, the command's status, and its JSON. It holds names, never
+//! values.
 
 use super::UndoOptions;
-use super::search::ListedBurst;
+use super::search::Found;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::put_back::{PutBackFormat, format_object_key};
-use crate::text::group_digits;
+use crate::text::name_some;
 use crate::time::format_time;
-use rekindle_browse::undo::{UndoAction, UndoNote, UndoSkip, UndoStep};
+use rekindle_archive::format::header::Moment;
+use rekindle_browse::undo::{BurstRole, UndoAction, UndoNote, UndoSkip, UndoStep};
 use rekindle_browse::{printable, printable_json};
-use rekindle_k8s::is_routine;
+use rekindle_k8s::ObjectKey;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
-
-/// Maximum number of objects or keys that a line of the text names.
-const NAMES_SHOWN_MAX: usize = 5;
 
 /// The state of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -29,107 +30,116 @@ pub(super) enum Outcome {
     Removed,
 }
 
-struct Item {
-    name: String,
-    /// The resource, or `keys` for another application.
-    kind: String,
-    action: UndoAction,
-    note: Option<UndoNote>,
-    outcome: Option<Outcome>,
-    /// Whether a controller creates such an object by itself.
-    is_recreated: bool,
+/// How a key counts against its incident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Share {
+    /// It was restored, or will be.
+    Returning,
+    /// It exists.
+    Existing,
+    /// A controller, or the holder of its lease, creates it again if it is needed.
+    LeftToController,
+    /// A new object has its name.
+    NameReused,
+    /// It cannot be restored for another reason, or did not stay.
+    Failed,
+    /// It is missing, and is not selected.
+    Outside,
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct UndoJson<'a> {
-    target: &'a str,
-    dry_run: bool,
-    deletions: Vec<BurstJson<'a>>,
-    planned: usize,
-    restored: usize,
-    items: Vec<ItemJson<'a>>,
+pub(super) struct Item<'a> {
+    pub name: String,
+    /// The step in the plan that was shown.
+    pub step: UndoStep<'a>,
+    pub is_selected: bool,
+    pub outcome: Option<Outcome>,
+    /// Whether the object is gone after the writes, and no controller explains that.
+    is_lost: bool,
 }
 
-#[derive(Serialize)]
-struct BurstJson<'a> {
-    since: String,
-    until: String,
-    description: &'a str,
-    selected: bool,
+impl Item<'_> {
+    pub(super) fn share(&self, is_finished: bool) -> Share {
+        use UndoSkip::{Controller, Lease, NameReused, Pod, Terminating};
+        let is_replaceable = self.step.state().is_replaceable();
+        match (self.outcome, self.step.action) {
+            (Some(Outcome::Restored), _) => Share::Returning,
+            (Some(Outcome::Planned), _) => {
+                if is_finished {
+                    Share::Failed
+                } else {
+                    Share::Returning
+                }
+            }
+            (Some(Outcome::Removed), _) if self.is_lost => Share::Failed,
+            (Some(Outcome::Conflict), _) if !is_replaceable => Share::Failed,
+            (Some(_), _) | (None, UndoAction::Skip(Pod | Controller | Lease)) => {
+                Share::LeftToController
+            }
+            (None, UndoAction::Unchanged) => Share::Existing,
+            (None, UndoAction::Skip(reason)) if is_replaceable && reason != Terminating => {
+                Share::LeftToController
+            }
+            (None, UndoAction::Skip(NameReused)) => Share::NameReused,
+            (None, _) if self.is_selected => Share::Failed,
+            (None, _) => Share::Outside,
+        }
+    }
+
+    fn json(&self) -> Value {
+        let action = match self.step.action {
+            UndoAction::Create => "create",
+            UndoAction::Revive(_) => "replace",
+            UndoAction::Unchanged => "unchanged",
+            UndoAction::Skip(_) => "skip",
+        };
+        let mut json =
+            json!({"key": printable(&self.step.state().key), "name": self.name, "action": action});
+        if let UndoAction::Skip(reason) = self.step.action {
+            json["reason"] = reason_id(reason).into();
+        }
+        if let Some(note) = self.step.note {
+            json["note"] = json!(match note {
+                UndoNote::VolumeData => "volumeData",
+                UndoNote::Uncertain => "uncertain",
+            });
+        }
+        json["result"] = json!(self.outcome);
+        json
+    }
 }
 
-#[derive(Serialize)]
-struct ItemJson<'a> {
-    key: String,
-    name: &'a str,
-    action: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    note: Option<&'static str>,
-    result: Option<Outcome>,
-}
-
-/// The JSON name of a reason, and its explanation.
-fn describe_skip(reason: UndoSkip) -> (&'static str, &'static str) {
+fn reason_id(reason: UndoSkip) -> &'static str {
     match reason {
-        UndoSkip::Terminating => {
-            ("terminating", "they, or their namespace, CRD or owner, are still terminating")
-        }
-        UndoSkip::EncryptionKey => (
-            "encryptionKey",
-            "the API server may be unable to decrypt them. Pass its present file with \
-             --encryption-config, or restore them with put-back",
-        ),
-        UndoSkip::StorageVersion => {
-            ("storageVersion", "the cluster no longer uses their API version")
-        }
-        UndoSkip::AddressInUse => {
-            ("addressInUse", "another Service has their cluster IP address or node port")
-        }
-        UndoSkip::MissingParent => (
-            "missingParent",
-            "their namespace, CRD or owner is missing or was replaced, so Kubernetes would delete them",
-        ),
-        UndoSkip::NameReused => (
-            "nameReused",
-            "their names are in use again. To restore one, delete the new one, and add --until with \
-             a time before that",
-        ),
-        UndoSkip::Lease => ("lease", "they had a lease, and would never expire"),
-        UndoSkip::Pod => ("pod", "controllers start these pods again"),
+        UndoSkip::Terminating => "terminating",
+        UndoSkip::EncryptionKey => "encryptionKey",
+        UndoSkip::StorageVersion => "storageVersion",
+        UndoSkip::AddressInUse => "addressInUse",
+        UndoSkip::VolumeOrDeviceInUse => "volumeOrDeviceInUse",
+        UndoSkip::MissingParent => "missingParent",
+        UndoSkip::NameReused => "nameReused",
+        UndoSkip::Lease => "lease",
+        UndoSkip::Pod => "pod",
+        UndoSkip::Controller => "controller",
     }
 }
 
-fn describe_note(note: UndoNote) -> (&'static str, &'static str) {
-    match note {
-        UndoNote::VolumeData => {
-            ("volumeData", "the data of these volumes was probably deleted, and is not restored")
-        }
-        UndoNote::Uncertain => (
-            "uncertain",
-            "these objects cannot be decrypted, so their last version may already be terminating",
-        ),
-    }
+pub(super) fn display_name(key: &[u8], name: Option<&ObjectKey>) -> String {
+    name.map_or_else(|| printable(key), format_object_key)
 }
 
-fn sample<'a>(items: impl Iterator<Item = &'a Item>) -> Option<String> {
-    let names: Vec<_> = items.map(|item| item.name.as_str()).collect();
-    let shown = names[..names.len().min(NAMES_SHOWN_MAX)].join(", ");
-    match names.len() {
-        0 => None,
-        1..=NAMES_SHOWN_MAX => Some(shown),
-        count => Some(format!("{shown} and {} more", group_digits(count - NAMES_SHOWN_MAX))),
-    }
+pub(super) fn sample<'i, 'a: 'i>(items: impl IntoIterator<Item = &'i Item<'a>>) -> Option<String> {
+    let names: Vec<_> = items.into_iter().map(|item| item.name.as_str()).collect();
+    (!names.is_empty()).then(|| name_some(&names))
 }
 
 pub(super) struct Report<'a> {
-    context: &'a Context,
-    options: &'a UndoOptions,
-    target: String,
-    bursts: &'a [ListedBurst],
-    items: BTreeMap<Box<[u8]>, Item>,
+    pub context: &'a Context,
+    pub options: &'a UndoOptions,
+    pub target: String,
+    pub found: &'a Found,
+    items: BTreeMap<&'a [u8], Item<'a>>,
+    /// Whether the writes are over, so that a planned one has not happened.
+    is_finished: bool,
 }
 
 impl<'a> Report<'a> {
@@ -137,122 +147,105 @@ impl<'a> Report<'a> {
         context: &'a Context,
         options: &'a UndoOptions,
         target: String,
-        bursts: &'a [ListedBurst],
-        steps: &[UndoStep<'_>],
+        found: &'a Found,
     ) -> Self {
-        let item = |step: &UndoStep<'_>| {
-            let name = step.state.name.as_ref();
-            let item = Item {
-                name: name.map_or_else(|| printable(&step.state.key), format_object_key),
-                kind: name
-                    .map_or_else(|| "keys".to_owned(), |it| printable(it.resource.as_bytes())),
-                action: step.action,
-                note: step.note,
-                outcome: step.expected_revision().map(|_| Outcome::Planned),
-                is_recreated: step.state.is_created_with_namespace()
-                    || name.is_some_and(|it| is_routine(it) && it.resource != "persistentvolumes"),
-            };
-            (step.state.key.clone(), item)
-        };
-        Self { context, options, target, bursts, items: steps.iter().map(item).collect() }
+        Self { context, options, target, found, items: BTreeMap::new(), is_finished: false }
+    }
+
+    pub(super) fn add(&mut self, steps: &[UndoStep<'a>], is_selected: bool) {
+        for step in steps {
+            let state = step.state();
+            let outcome =
+                step.expected_revision().filter(|_| is_selected).map(|_| Outcome::Planned);
+            let name = display_name(&state.key, state.name.as_ref());
+            self.items.insert(
+                &state.key,
+                Item { name, step: *step, is_selected, outcome, is_lost: false },
+            );
+        }
+    }
+
+    pub(super) fn selected(&self) -> impl Iterator<Item = &Item<'a>> {
+        self.items.values().filter(|item| item.is_selected)
+    }
+
+    pub(super) fn with_share(&self, share: Share) -> impl Iterator<Item = &Item<'a>> {
+        self.items.values().filter(move |item| item.share(self.is_finished) == share)
+    }
+
+    /// The number of keys in the incident.
+    pub(super) fn total(&self) -> usize {
+        self.items.len() + self.found.without_version.len()
+    }
+
+    /// The number of keys that are neither back nor outside the selection.
+    pub(super) fn not_restored(&self) -> usize {
+        let failed = self.with_share(Share::NameReused).chain(self.with_share(Share::Failed));
+        failed.count() + self.found.without_version.len()
     }
 
     pub(super) fn planned(&self) -> usize {
         self.items.values().filter(|item| item.outcome.is_some()).count()
     }
 
-    fn with_outcome(&self, outcome: Outcome) -> impl Iterator<Item = &Item> {
-        self.items.values().filter(move |item| item.outcome == Some(outcome))
+    fn restored(&self) -> usize {
+        self.items.values().filter(|item| item.outcome == Some(Outcome::Restored)).count()
     }
 
-    fn skipped(&self) -> BTreeMap<UndoSkip, Vec<&Item>> {
-        let mut skipped: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for item in self.items.values() {
-            if let UndoAction::Skip(reason) = item.action {
-                skipped.entry(reason).or_default().push(item);
-            }
-        }
-        skipped
+    pub(super) fn has_objects(&self) -> bool {
+        self.items.values().any(|item| item.step.state().name.is_some())
     }
 
-    pub(super) fn record(&mut self, key: &[u8], outcome: Outcome) {
+    pub(super) fn record_write(&mut self, key: &[u8], is_written: bool) {
         if let Some(item) = self.items.get_mut(key) {
-            item.outcome = Some(outcome);
+            item.outcome = Some(if is_written { Outcome::Restored } else { Outcome::Conflict });
         }
     }
 
     /// Records what a new plan says about a key after the writes.
     pub(super) fn record_final_state(&mut self, step: &UndoStep<'_>, is_missing: bool) {
-        let Some(item) = self.items.get_mut(&step.state.key) else { return };
+        let Some(item) = self.items.get_mut(&*step.state().key) else { return };
+        let is_expendable = step.state().is_replaceable() || step.state().has_finished();
         item.outcome = match (item.outcome, step.action) {
             (Some(_), UndoAction::Unchanged) => Some(Outcome::Restored),
-            (
-                Some(Outcome::Restored),
-                UndoAction::Skip(UndoSkip::NameReused | UndoSkip::MissingParent),
-            ) if !item.is_recreated => Some(Outcome::Removed),
-            (Some(Outcome::Planned), UndoAction::Skip(_)) => Some(Outcome::Conflict),
-            (Some(Outcome::Restored), _) if is_missing => Some(Outcome::Removed),
-            (None, _) if is_missing && item.action == UndoAction::Unchanged => {
+            (Some(Outcome::Restored), _) => Some(Outcome::Removed),
+            (Some(_), _) => Some(Outcome::Conflict),
+            (None, _) if is_missing && item.step.action == UndoAction::Unchanged => {
                 Some(Outcome::Removed)
             }
-            (outcome, _) => outcome,
+            (None, _) => None,
         };
+        item.is_lost = is_missing || !is_expendable;
     }
 
-    fn burst_lines(&self) -> String {
-        let mut text = "Deletions (* will be undone):\n".to_owned();
-        for burst in self.bursts {
-            let mark = if burst.is_selected { '*' } else { ' ' };
-            text += &format!("{mark} {}  {}\n", format_time(burst.first), burst.description);
-        }
-        if let Some(earlier) = self.bursts.iter().rfind(|burst| !burst.is_selected) {
-            text += &format!(
-                "To undo an earlier one, select its objects, or add its time: --until {}\n",
-                format_time(earlier.last)
-            );
-        }
-        text
+    /// The command that undoes what is outside the selection.
+    pub(super) fn command_for_rest(&self) -> Option<ShellCommand> {
+        let is_terminating = |item: &Item<'_>| {
+            matches!(
+                item.step.action,
+                UndoAction::Revive(_) | UndoAction::Skip(UndoSkip::Terminating)
+            )
+        };
+        self.with_share(Share::Outside).next()?;
+        let (first, last) = self.found.incident.span();
+        let command = ShellCommand::rekindle("undo")
+            .location(self.options.source.display())
+            .flag("--since", format_time(Moment(first)))
+            .flag("--until", format_time(Moment(last)))
+            .arg("--whole-burst")
+            .args(
+                self.with_share(Share::Outside)
+                    .any(is_terminating)
+                    .then_some("--include-terminating"),
+            )
+            .args(self.options.skip_gc_reset.then_some("--skip-gc-reset"));
+        Some(self.options.with_decoding(self.context, command))
     }
 
-    fn plan_lines(&self) -> String {
-        let mut text = format!("Plan for {}:\n", self.target);
-        let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-        let with =
-            |test: fn(&UndoAction) -> bool| self.items.values().filter(move |it| test(&it.action));
-        for item in with(|action| *action == UndoAction::Create) {
-            *kinds.entry(&item.kind).or_default() += 1;
-        }
-        let width = kinds.values().map(|count| group_digits(count).len()).max().unwrap_or_default();
-        for (kind, count) in kinds {
-            text += &format!("  create  {:>width$} {kind}\n", group_digits(count));
-        }
-        if let Some(names) = sample(with(|action| matches!(action, UndoAction::Revive(_)))) {
-            text += &format!("  replace these terminating objects: {names}\n");
-        }
-        if let count @ 1.. = with(|action| *action == UndoAction::Unchanged).count() {
-            text += &format!("  keep {} that still exist\n", group_digits(count));
-        }
-        for (reason, items) in self.skipped() {
-            let (count, why) = (group_digits(items.len()), describe_skip(reason).1);
-            let names = sample(items.into_iter()).unwrap_or_default();
-            text += &format!("  skip {count}, because {why}:\n    {names}\n");
-        }
-        for note in [UndoNote::VolumeData, UndoNote::Uncertain] {
-            if let Some(names) = sample(self.items.values().filter(|it| it.note == Some(note))) {
-                text += &format!("  warning: {}:\n    {names}\n", describe_note(note).1);
-            }
-        }
-        if self.planned() == 0 {
-            text += "  nothing to restore\n";
-        }
-        if self.needs_flag() {
-            text += "To stop the deletion of terminating objects, add --include-terminating.\n";
-        }
-        text
-    }
-
-    fn needs_flag(&self) -> bool {
-        !self.options.include_terminating && self.skipped().contains_key(&UndoSkip::Terminating)
+    pub(super) fn needs_flag(&self) -> bool {
+        let is_terminating =
+            |item: &Item<'_>| item.step.action == UndoAction::Skip(UndoSkip::Terminating);
+        !self.options.include_terminating && self.selected().any(is_terminating)
     }
 
     fn prints_json(&self) -> bool {
@@ -260,65 +253,62 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn show_plan(&self) -> Result<(), Failure> {
-        let text = self.burst_lines() + &self.plan_lines();
         if self.options.dry_run && !self.prints_json() {
-            return self.context.print(&text);
+            return self.context.print(&self.plan_text());
         }
-        self.context.show(&text);
+        self.context.show(&self.plan_text());
         Ok(())
     }
 
-    /// Fails unless every deleted key exists again, or is not meant to.
+    /// Fails unless every selected key exists again, or is not meant to.
     fn ensure_complete(&self) -> Result<(), Failure> {
-        if let Some(names) = sample(self.with_outcome(Outcome::Removed)) {
+        let failed =
+            |outcome| sample(self.with_share(Share::Failed).filter(|it| it.outcome == outcome));
+        if let Some(names) = failed(Some(Outcome::Removed)) {
             let message = format!("these were deleted again after they were restored: {names}");
             return Err(Failure::new(Code::Failed, message).remedy(
                 "stop what deletes them, such as a GitOps tool or an operator, and run the command again",
             ));
         }
-        if let Some(names) =
-            sample(self.with_outcome(Outcome::Conflict).filter(|it| !it.is_recreated))
-        {
+        if let Some(names) = failed(Some(Outcome::Conflict)) {
             let message = format!(
-                "these were not restored, because another client wrote them first: {names}"
+                "these were not restored, because the cluster changed after the plan was made: {names}"
             );
-            return Err(Failure::new(Code::Failed, message).remedy(
-                "check the new versions. To revert their fields, use `rekindle put-back`",
-            ));
+            return Err(
+                Failure::new(Code::Failed, message).remedy("run the command again for a new plan")
+            );
         }
         if self.needs_flag() {
             return Err(Failure::refused("the deletion was not fully undone, because objects are still terminating")
                 .remedy("add --include-terminating, or run the command again when the deletion has finished")
                 .or_again_with(["--include-terminating"], "stop the deletion, and undo it"));
         }
-        let is_expected = |reason: &UndoSkip| {
-            matches!(reason, UndoSkip::NameReused | UndoSkip::Lease | UndoSkip::Pod)
-        };
-        let skipped = self.skipped().into_iter().filter(|(reason, _)| !is_expected(reason));
-        let Some(names) =
-            sample(skipped.flat_map(|(_, items)| items).filter(|it| !it.is_recreated))
-        else {
-            return Ok(());
-        };
-        Err(Failure::new(Code::Failed, format!("these were not restored: {names}")).remedy(
-            "see the plan for the reasons. `rekindle put-back` creates such objects through the API \
-             server, with new UIDs",
-        ))
+        if let Some(names) = failed(None) {
+            return Err(Failure::new(Code::Failed, format!("these were not restored: {names}")).remedy(
+                "see the plan for the reasons. `rekindle put-back` creates such objects through the API \
+                 server, with new UIDs",
+            ));
+        }
+        if self.found.is_under_way {
+            return Err(Failure::new(
+                Code::Failed,
+                "the deletions have not ended, so later ones were not undone",
+            )
+            .remedy("stop what deletes the objects, and run the command again"));
+        }
+        Ok(())
     }
 
     /// Prints the result, also of a run that failed, and returns the command's status.
-    pub(super) fn finish(&self, result: Result<(), Failure>) -> Result<(), Failure> {
-        let restored = self.with_outcome(Outcome::Restored).count();
-        let has_objects = self.items.values().any(|item| item.kind != "keys");
+    pub(super) fn finish(mut self, result: Result<(), Failure>) -> Result<(), Failure> {
+        self.is_finished = !self.options.dry_run;
+        let restored = self.restored();
         if self.prints_json() {
-            let json = serde_json::to_string(&self.json(restored)).unwrap_or_default();
-            self.context.print_data(&format!("{}\n", printable_json(&json)))?;
-        } else if restored > 0 {
-            let unit = if has_objects { "objects" } else { "keys" };
-            let (restored, planned) = (group_digits(restored), group_digits(self.planned()));
-            self.context.print(&format!("Restored {restored} of {planned} {unit}.\n"))?;
+            self.context.print_data(&format!("{}\n", printable_json(&self.json().to_string())))?;
+        } else if restored > 0 || (self.is_finished && self.planned() > 0 && result.is_ok()) {
+            self.context.print(&self.result_text())?;
         }
-        if restored > 0 && has_objects {
+        if restored > 0 && self.has_objects() {
             self.context.info(
                 "If a GitOps tool deleted the objects, it may delete them again. Correct its source or pause it.",
             );
@@ -326,37 +316,40 @@ impl<'a> Report<'a> {
         if self.options.dry_run { result } else { result.and_then(|()| self.ensure_complete()) }
     }
 
-    fn json(&self, restored: usize) -> UndoJson<'_> {
-        let deletions = self.bursts.iter().map(|burst| BurstJson {
-            since: format_time(burst.first),
-            until: format_time(burst.last),
-            description: &burst.description,
-            selected: burst.is_selected,
+    fn json(&self) -> Value {
+        let time = |at: i64| format_time(Moment(at));
+        let bursts = self.found.incident.bursts.iter().filter(|it| it.role != BurstRole::Later);
+        let deletions = bursts.map(|burst| {
+            let is_selected = burst.role == BurstRole::Selected;
+            let (since, until) = (time(burst.first), time(burst.last));
+            json!({"since": since, "until": until, "description": burst.description, "selected": is_selected})
         });
-        let items = self.items.iter().map(|(key, item)| {
-            let (action, reason) = match item.action {
-                UndoAction::Create => ("create", None),
-                UndoAction::Revive(_) => ("replace", None),
-                UndoAction::Unchanged => ("unchanged", None),
-                UndoAction::Skip(reason) => ("skip", Some(describe_skip(reason).0)),
-            };
-            let note = item.note.map(|note| describe_note(note).0);
-            ItemJson {
-                key: printable(key),
-                name: &item.name,
-                action,
-                reason,
-                note,
-                result: item.outcome,
-            }
+        let count = |share| self.with_share(share).count();
+        let (first, last) = self.found.incident.span();
+        let without_version =
+            self.found.without_version.iter().map(|deletion| printable(&deletion.key));
+        let incident = json!({
+            "since": time(first),
+            "until": time(last),
+            "total": self.total(),
+            "returning": count(Share::Returning),
+            "existing": count(Share::Existing),
+            "leftToControllers": count(Share::LeftToController),
+            "notRestored": self.not_restored(),
+            "outsideSelection": count(Share::Outside),
+            "withoutVersion": without_version.collect::<Value>(),
+            "command": self.command_for_rest().map(|command| command.words()),
         });
-        UndoJson {
-            target: &self.target,
-            dry_run: self.options.dry_run,
-            deletions: deletions.collect(),
-            planned: self.planned(),
-            restored,
-            items: items.collect(),
-        }
+        let others = self.items.values().filter(|item| !item.is_selected);
+        json!({
+            "target": self.target,
+            "dryRun": self.options.dry_run,
+            "deletions": deletions.collect::<Value>(),
+            "planned": self.planned(),
+            "restored": self.restored(),
+            "items": self.selected().map(Item::json).collect::<Value>(),
+            "incident": incident,
+            "otherItems": others.map(Item::json).collect::<Value>(),
+        })
     }
 }

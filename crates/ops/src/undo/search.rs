@@ -1,6 +1,6 @@
 //! Finds the selected deletions in an archive, and reads the deleted values.
 
-use super::UndoOptions;
+use super::{UndoOptions, archive_point};
 use crate::browse::halt::ignore_early_stop;
 use crate::browse::history::{HistoryReport, format_gap};
 use crate::browse::objects;
@@ -9,50 +9,41 @@ use crate::browse::render::key_bytes;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::source::ArchivePoint;
-use crate::time::{format_time, parse_time};
+use crate::time::format_time;
 use rekindle_archive::WriteTime;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Catalog;
-use rekindle_browse::Target;
 use rekindle_browse::undo::{
-    DeletedKey, Deletion, DeletionBurst, DeletionLog, KeyState, SWEEP_MS, VersionLog,
-    containers_of, deletions_during, find_bursts, is_container,
+    DeletedKey, Deletion, DeletionLog, Incident, KeyState, Period, REACH_MS, VersionLog,
+    containers_of, is_container,
 };
+use rekindle_browse::{KeyFilter, Keyspace, Target};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, ObjectKey, Resource};
 use rekindle_protocol::exit::Code;
-use std::cell::RefCell;
 use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
 /// The period that is searched first if `--since` is not given, in milliseconds.
 const RECENT_MS: i64 = 86_400_000;
-/// Time after a deletion in which its dependents are looked for, in milliseconds.
-const CASCADE_MS: i64 = 3_600_000;
-/// Routine deletions this close to a burst may belong to it, in milliseconds.
-const MARGIN_MS: i64 = 2000;
-/// Maximum number of bursts that are listed.
-const BURSTS_SHOWN_MAX: usize = 10;
 
-/// A burst of deletions, as it is listed.
-pub(super) struct ListedBurst {
-    pub first: Moment,
-    pub last: Moment,
-    pub description: String,
-    pub is_selected: bool,
-}
+/// The key of the namespace that identifies a Kubernetes cluster, below its prefix.
+pub(super) const SYSTEM_NAMESPACE: &str = "/namespaces/kube-system";
 
-/// The deletions to undo, and the recent bursts that match the selection.
-pub(super) struct Selection {
-    pub deletions: Vec<Deletion>,
-    pub bursts: Vec<ListedBurst>,
-}
-
-/// What the archive has about the selected deletions.
+/// What the archive has about an incident.
 pub(super) struct Found {
+    pub incident: Incident,
+    /// The selected keys, and those that were deleted with them.
     pub keys: Vec<DeletedKey>,
+    /// The other keys of the incident.
+    pub rest: Vec<DeletedKey>,
+    /// The deletions for which the archive has no earlier version.
+    pub without_version: Vec<Deletion>,
     /// The last known version of every namespace and CRD.
     pub containers: Vec<KeyState>,
+    pub history: HistoryReport,
+    /// Whether the burst was meant to be undone as a whole, but has not ended.
+    pub is_under_way: bool,
 }
 
 impl Found {
@@ -66,22 +57,24 @@ impl Found {
 pub(super) struct Search<'a> {
     context: &'a Context,
     options: &'a UndoOptions,
+    source: &'a BrowseSource,
     point: &'a ArchivePoint,
     decoder: &'a Decoder,
     history: HistoryReport,
     /// Every deletion in the period that was searched, in revision order.
-    deletions: RefCell<Vec<Deletion>>,
+    deletions: Vec<Deletion>,
 }
 
 impl<'a> Search<'a> {
     pub(super) fn new(
         context: &'a Context,
         options: &'a UndoOptions,
-        point: &'a ArchivePoint,
+        source: &'a BrowseSource,
         decoder: &'a Decoder,
     ) -> Result<Self, Failure> {
+        let point = archive_point(source)?;
         let history = HistoryReport::of_point(point, &Catalog::read(&point.archive)?)?;
-        Ok(Self { context, options, point, decoder, history, deletions: RefCell::default() })
+        Ok(Self { context, options, source, point, decoder, history, deletions: Vec::new() })
     }
 
     /// Visits the wanted records from `from` on. A corrupt object fails the search, because an older
@@ -98,7 +91,7 @@ impl<'a> Search<'a> {
         errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
     }
 
-    fn read_deletions(&self, from: Revision) -> Result<(), Failure> {
+    fn read_deletions(&self, from: Revision) -> Result<Vec<Deletion>, Failure> {
         let (mut log, mut deletions) = (DeletionLog::default(), Vec::new());
         self.scan(
             from,
@@ -112,28 +105,55 @@ impl<'a> Search<'a> {
             },
         )?;
         deletions.sort_by_key(|deletion| deletion.revision);
-        self.deletions.replace(deletions);
-        Ok(())
+        Ok(deletions)
     }
 
-    /// Finds the deletions that the options select.
-    pub(super) fn select(&self, source: &BrowseSource) -> Result<Selection, Failure> {
-        let now = jiff::Timestamp::now();
-        let parse = |text: &String| parse_time(text, now).map(jiff::Timestamp::as_millisecond);
-        let since = self.options.since.as_ref().map(parse).transpose()?;
-        let until = self.options.until.as_ref().map(parse).transpose()?.unwrap_or(i64::MAX);
-        if since > Some(until) {
-            return Err(Failure::usage("--since is later than --until"));
+    /// The key prefixes of the other Kubernetes clusters that share this etcd and have deletions.
+    fn other_clusters(&self, deletions: &[Deletion]) -> Result<KeyFilter, Failure> {
+        let unknown = deletions.iter().filter(|deletion| deletion.name.is_none());
+        let prefixes =
+            unknown.flat_map(|it| str::from_utf8(&it.key)).flat_map(Decoder::possible_prefixes);
+        let prefixes = prefixes.filter(|prefix| *prefix != self.decoder.prefix());
+        let keys: BTreeSet<_> =
+            prefixes.map(|it| [it, SYSTEM_NAMESPACE].concat().into_bytes()).collect();
+        let (is_empty, keys) = (keys.is_empty(), KeyFilter::Keys(keys));
+        let mut found = Keyspace::keys_only(keys.clone());
+        if !is_empty {
+            ignore_early_stop(self.source.for_each(&keys, &mut |record, kv| {
+                found.add(record, kv);
+                Ok(())
+            }))?;
         }
-        let targets = self.targets(source)?;
-        let recent = until.min(self.point.time().0).saturating_sub(RECENT_MS);
-        let recent = self.history.revision_before(Moment(since.map_or(recent, |at| at - SWEEP_MS)));
-        let older = (since.is_none() && recent > Revision::default()).then(Revision::default);
+        let with_slash = |key: Box<[u8]>| key[..=key.len() - SYSTEM_NAMESPACE.len()].to_vec();
+        Ok(KeyFilter::Prefixes(found.finish().into_keys().map(with_slash).collect()))
+    }
+
+    /// Finds the bursts that have deletions which the options select.
+    pub(super) fn select(&mut self, period: Period) -> Result<Incident, Failure> {
+        let targets = self.targets()?;
+        let is_named = !targets.is_empty() && targets.iter().all(|target| target.name.is_some());
+        let recent = period.until.min(self.point.time().0).saturating_sub(RECENT_MS);
+        let recent = period.since.map_or(recent, |since| since.saturating_sub(REACH_MS));
+        let recent = self.history.revision_before(Moment(recent));
+        let older =
+            (period.since.is_none() && recent > Revision::default()).then(Revision::default);
         for from in [recent].into_iter().chain(older) {
-            self.read_deletions(from)?;
-            let selection = self.choose(&targets, since, until)?;
-            if !selection.deletions.is_empty() {
-                return Ok(selection);
+            let mut all = self.read_deletions(from)?;
+            let others = self.other_clusters(&all)?;
+            let matches = |deletion: &Deletion| self.matches(&targets, deletion);
+            let is_asked_for = |it: &Deletion| self.options.prefix.is_some() && matches(it);
+            all.retain(|it| it.name.is_some() || !others.matches(&it.key) || is_asked_for(it));
+            // A type that the user names is meant, even if its deletions are routine.
+            for deletion in all.iter_mut().filter(|it| !targets.is_empty() && matches(it)) {
+                deletion.is_routine = false;
+            }
+            let incident = Incident::find(&all, matches, period, is_named);
+            if !incident.selected.is_empty() {
+                if is_named {
+                    ensure_each_found_once(&targets, &incident.selected)?;
+                }
+                self.deletions = all;
+                return Ok(incident);
             }
         }
         let mut message = format!(
@@ -149,12 +169,12 @@ impl<'a> Search<'a> {
     }
 
     /// The resources and names in the arguments.
-    fn targets(&self, source: &BrowseSource) -> Result<Vec<Target>, Failure> {
+    fn targets(&self) -> Result<Vec<Target>, Failure> {
         if self.options.what.is_empty() {
             return Ok(Vec::new());
         }
         let resolve =
-            |names: Vec<_>| objects::resolve_targets_in_history(&names, source, self.decoder);
+            |names: Vec<_>| objects::resolve_targets_in_history(&names, self.source, self.decoder);
         let targets = objects::parse_resource_args(&self.options.what).map(resolve).transpose()?;
         targets.flatten().ok_or_else(|| {
             Failure::new(Code::NotFound, "the arguments do not match any Kubernetes resource type")
@@ -177,96 +197,65 @@ impl<'a> Search<'a> {
         is_in_namespace && (targets.is_empty() || targets.iter().any(|target| target.matches(name)))
     }
 
-    /// Chooses all matching deletions since a time. Without a time, it chooses the latest deletion of
-    /// each named object, or else the latest burst.
-    fn choose(
-        &self,
-        targets: &[Target],
-        since: Option<i64>,
-        until: i64,
-    ) -> Result<Selection, Failure> {
-        let all = self.deletions.borrow();
-        let period = since.unwrap_or(i64::MIN)..=until;
-        let matching: Vec<_> = all.iter().filter(|it| self.matches(targets, it)).collect();
-        let mut matching: Vec<_> =
-            deletions_during(&matching, &period).into_iter().cloned().collect();
-        // A type that the user names is meant, even if its deletions are routine.
-        matching.iter_mut().for_each(|deletion| deletion.is_routine &= targets.is_empty());
-        let bursts = find_bursts(&matching);
-        let is_named = !targets.is_empty() && targets.iter().all(|target| target.name.is_some());
-        let chosen = if since.is_some() || is_named { 0 } else { bursts.len().saturating_sub(1) };
-        let is_near = |deletion: &&Deletion| {
-            let near = |burst: &DeletionBurst<'_>| {
-                (burst.first.at - MARGIN_MS..=burst.last_at + MARGIN_MS).contains(&deletion.at)
-            };
-            deletion.is_routine && bursts[chosen..].iter().any(near)
-        };
-        let in_bursts = bursts[chosen..].iter().flat_map(|burst| burst.deletions.iter().copied());
-        let mut deletions: Vec<_> =
-            in_bursts.chain(matching.iter().filter(is_near)).cloned().collect();
-        // Only the latest deletion of each key is undone.
-        deletions.sort_by_key(|deletion| std::cmp::Reverse(deletion.revision));
-        let mut seen = HashSet::new();
-        deletions.retain(|deletion| seen.insert(deletion.key.clone()));
-        if is_named && !deletions.is_empty() {
-            ensure_each_found_once(targets, &deletions)?;
-        }
-        let revisions: BTreeSet<_> = deletions.iter().map(|deletion| deletion.revision).collect();
-        let list = |burst: &DeletionBurst<'_>| ListedBurst {
-            first: Moment(burst.first.at),
-            last: Moment(burst.last_at),
-            description: burst.describe()
-                + if burst.first.is_undated { " (at unknown times before this one)" } else { "" },
-            is_selected: burst.deletions.iter().any(|it| revisions.contains(&it.revision)),
-        };
-        let shown = bursts.len().saturating_sub(BURSTS_SHOWN_MAX).min(chosen);
-        Ok(Selection { bursts: bursts[shown..].iter().map(list).collect(), deletions })
-    }
-
     /// Reads the versions from before the deletions, also of the keys that were deleted with them.
-    pub(super) fn read_deleted(&self, selected: &[Deletion]) -> Result<Found, Failure> {
-        let first = selected.iter().map(|deletion| deletion.revision).min().unwrap_or_default();
-        let mut versions = self.read_versions(selected, first)?;
+    pub(super) fn read_deleted(self, incident: Incident) -> Result<Found, Failure> {
+        let whole: Vec<_> = incident.selected.iter().chain(&incident.others).collect();
+        let first = whole.iter().map(|deletion| deletion.revision).min().unwrap_or_default();
+        let mut versions = self.read_versions(&whole, first)?;
         // An object may have been terminating since before the period that was searched.
-        for deletion in selected {
-            if !versions.has_version_before(deletion) {
-                let found = self.point.archive.versions(&self.history.timelines, &deletion.key)?;
-                for (record, _) in &found.found {
-                    versions.add(record.key, &KeyValue::parse(&record.value).unwrap_or_default());
-                }
-            }
+        let unknown = whole.iter().filter(|deletion| !versions.has_version_before(deletion));
+        let unknown: HashSet<&[u8]> = unknown.map(|deletion| &*deletion.key).collect();
+        if !unknown.is_empty() {
+            self.point.archive.scan_versions(
+                &self.history.timelines,
+                Revision::default(),
+                |key| unknown.contains(key),
+                |record, kv, _| versions.add(record, kv),
+            )?;
         }
-        let start = selected.iter().map(|deletion| versions.start_of(deletion)).min();
+        let start = whole.iter().map(|deletion| versions.start_of(deletion)).min();
         if let Some(start) = start.filter(|start| *start < first) {
-            versions = self.read_versions(selected, start)?;
-        }
-        let unknown =
-            selected.iter().filter(|it| !it.is_routine && !versions.has_version_before(it));
-        if let count @ 1.. = unknown.count() {
-            self.context.warn(format!(
-                "the archive has no version from before the deletion for {count} of the keys"
-            ));
+            versions = self.read_versions(&whole, start)?;
         }
         let is_container_key =
             |key: &[u8]| self.decoder.key(key).as_ref().is_some_and(is_container);
         let containers = versions.newest(is_container_key).collect();
-        Ok(Found { keys: versions.deleted_with(selected), containers })
+        let keys = versions.deleted_with(&incident.selected);
+        let mut known: HashSet<_> = keys.iter().map(|key| key.state.key.clone()).collect();
+        let is_new = |deletion: &&Deletion| !known.contains(&deletion.key);
+        let mut rest = Vec::new();
+        if incident.others.iter().any(|deletion| is_new(&deletion)) {
+            rest = versions.deleted_with(whole.iter().copied());
+            rest.retain(|key| known.insert(key.state.key.clone()));
+        }
+        let is_lost = |it: &&Deletion| !it.is_routine && !known.contains(&it.key);
+        let without_version = whole.into_iter().filter(is_lost).cloned().collect();
+        let history = self.history;
+        Ok(Found {
+            incident,
+            keys,
+            rest,
+            without_version,
+            containers,
+            history,
+            is_under_way: false,
+        })
     }
 
     /// Reads the state just before `floor`, and the later versions, of every key that may belong to
-    /// the selected deletions.
+    /// the deletions of an incident.
     fn read_versions(
         &self,
-        selected: &[Deletion],
+        whole: &[&Deletion],
         floor: Revision,
     ) -> Result<VersionLog<'a>, Failure> {
-        let all = self.deletions.borrow();
-        let last = selected.iter().map(|deletion| deletion.at).max().unwrap_or_default();
-        let cascade = all.iter().filter(|it| it.revision >= floor && it.at <= last + CASCADE_MS);
-        let cascade = cascade.filter(|deletion| deletion.name.is_some());
-        let keys: HashSet<&[u8]> = cascade.chain(selected).map(|deletion| &*deletion.key).collect();
+        let last = whole.iter().map(|deletion| deletion.at).max().unwrap_or_default();
+        let cascade = self.deletions.iter().filter(|deletion| deletion.name.is_some());
+        let cascade = cascade.filter(|it| it.revision >= floor && it.at <= last + REACH_MS);
+        let keys: HashSet<&[u8]> =
+            cascade.chain(whole.iter().copied()).map(|it| &*it.key).collect();
         let containers: BTreeSet<&ObjectKey> =
-            selected.iter().flat_map(|it| &it.name).filter(|name| is_container(name)).collect();
+            whole.iter().flat_map(|it| &it.name).filter(|name| is_container(name)).collect();
         let is_wanted = |key: &[u8]| {
             keys.contains(key)
                 || self.decoder.key(key).is_some_and(|name| {

@@ -19,5 +19,6 @@ mod put_back;
 mod restarts;
 mod rollback;
 mod undo;
+mod undo_incident;
 mod users;
 mod workload;

@@ -1,0 +1,267 @@
+//! Tests that `rekindle undo` and `put-back --until` count against a whole incident. The objects are
+//! written to a real etcd as an API server stores them.
+
+use crate::capture::harness::{Capturing, Place, put};
+use crate::harness::{DEADLINE, Logged, done, endpoints, exits, failed, rekindle};
+use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::{Version, poll_again};
+use serde_json::{Value, json};
+use std::time::Instant;
+
+struct Scene {
+    _capture: Capturing,
+    cluster: Cluster,
+    place: Place,
+    prefix: &'static str,
+}
+
+impl Scene {
+    fn new(prefix: &'static str) -> Self {
+        let (cluster, place) = (Cluster::start(Version::V3_6, Members(1)), Place::new());
+        for name in ["kube-system", "shop"] {
+            let key = format!("{prefix}/namespaces/{name}");
+            put(&cluster, &key, &object("Namespace", &key, name, &json!({})));
+        }
+        let mut capture = place.capture(&cluster, "host", &[]);
+        capture.wait_for("saved base backup");
+        Self { _capture: capture, cluster, place, prefix }
+    }
+
+    fn key(&self, path: &str) -> String {
+        if path.starts_with('/') { path.to_owned() } else { format!("{}/{path}", self.prefix) }
+    }
+
+    fn put(&self, path: &str, kind: &str, uid: &str, more: &Value) {
+        put(&self.cluster, &self.key(path), &object(kind, path, uid, more));
+    }
+
+    fn delete(&self, paths: &[&str]) {
+        paths.iter().for_each(|path| _ = self.cluster.etcdctl(["del", &self.key(path)]));
+    }
+
+    fn get(&self, path: &str) -> String {
+        self.cluster
+            .etcdctl(["get", "--prefix", &self.key(path), "--print-value-only"])
+            .trim()
+            .to_owned()
+    }
+
+    fn undo(&self, more: &[&str]) -> Vec<String> {
+        let (archive, endpoints) = (self.place.archive(), endpoints(&self.cluster));
+        let words = ["undo", archive.to_str().unwrap(), "--endpoints", &endpoints];
+        words.iter().chain(more).map(ToString::to_string).collect()
+    }
+
+    /// Deletes a ConfigMap and one that it owns.
+    fn delete_chain(&self) {
+        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": "1"});
+        self.put("configmaps/shop/owner", "ConfigMap", "1", &json!({}));
+        self.put(
+            "configmaps/shop/owned",
+            "ConfigMap",
+            "2",
+            &json!({"metadata": {"ownerReferences": [owner]}}),
+        );
+        self.delete(&["configmaps/shop/owner", "configmaps/shop/owned"]);
+    }
+}
+
+fn object(kind: &str, path: &str, uid: &str, more: &Value) -> String {
+    let mut object = more.clone();
+    (object["apiVersion"], object["kind"]) = ("v1".into(), kind.into());
+    object["metadata"]["uid"] = uid.into();
+    object["metadata"]["name"] = path.rsplit('/').next().into();
+    object.to_string()
+}
+
+#[test]
+fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
+    let (scene, none) = (Scene::new("/kubernetes.io"), json!({}));
+    let release =
+        |status: &str| json!({"metadata": {"labels": {"owner": "helm", "status": status}}});
+    let objects = [
+        ("secrets/shop/sh.helm.release.v1.web.v1", "Secret", release("deployed")),
+        ("/openshift.io/routes/shop/web", "Route", none.clone()),
+        ("clusterroles/operator", "ClusterRole", none.clone()),
+        ("volumeattachments/csi-1", "VolumeAttachment", json!({"status": {"attached": true}})),
+        ("/tenant/configmaps/shop/foreign", "ConfigMap", none.clone()),
+        ("configmaps/shop/a", "ConfigMap", none.clone()),
+        ("secrets/shop/password", "Secret", none.clone()),
+        (
+            "persistentvolumeclaims/shop/data",
+            "PersistentVolumeClaim",
+            json!({"spec": {"volumeName": "old"}}),
+        ),
+    ];
+    scene.put("/tenant/namespaces/kube-system", "Namespace", "tenant", &none);
+    objects.iter().for_each(|(path, kind, more)| scene.put(path, kind, path, more));
+    scene.put(objects[0].0, "Secret", objects[0].0, &release("uninstalling"));
+    scene.delete(&objects.each_ref().map(|(path, ..)| *path));
+    objects[5..].iter().for_each(|(path, kind, _)| scene.put(path, kind, "new", &none));
+
+    let plan: Value =
+        serde_json::from_str(&done(scene.undo(&["-n=shop", "--dry-run", "-w=json"]))).unwrap();
+    let counts = ["total", "returning", "leftToControllers", "notRestored", "outsideSelection"];
+    assert_eq!(
+        counts.map(|name| plan["incident"][name].as_i64().unwrap()),
+        [7, 2, 1, 3, 1],
+        "{plan:#}"
+    );
+    assert_eq!(plan["planned"], 2);
+    assert!(done(scene.undo(&["route/web", "-n=shop", "--dry-run"])).contains("create  1 routes"));
+
+    let result = done(scene.undo(&["-n=shop", "--yes"]));
+    let lines: Vec<_> = result.lines().collect();
+    assert!(
+        lines[0].contains("NOT back")
+            && lines[1].contains("volume old")
+            && lines[2].contains("password"),
+        "{result}"
+    );
+    assert!(
+        result.contains("Restored 2 of 7 objects") && result.contains("1 clusterroles"),
+        "{result}"
+    );
+    assert!(
+        scene.get(objects[0].0).contains("deployed") && scene.get(objects[1].0).contains("Route")
+    );
+    assert_eq!(scene.get("clusterroles/"), "");
+
+    let rest = lines.last().unwrap().split_whitespace().skip(1);
+    assert!(done(rest.chain(["--yes"])).contains("Restored 1 of 7 objects"));
+    assert_ne!(scene.get("clusterroles/"), "");
+    assert_eq!(scene.get("volumeattachments/") + &scene.get("/tenant/configmaps/"), "");
+}
+
+#[test]
+fn only_what_is_still_there_counts_as_restored() {
+    let scene = Scene::new("/registry");
+    let paths = ["configmaps/shop/stays", "jobs/shop/goes", "configmaps/shop/edited"];
+    scene.put(paths[0], "ConfigMap", "1", &json!({}));
+    scene.put(paths[1], "Job", "2", &json!({}));
+    // The UID of an encrypted object is unknown.
+    let encrypted = |path: &str, text: &str| {
+        put(&scene.cluster, &scene.key(path), &format!("k8s:enc:aescbc:v1:k:{text}"))
+    };
+    encrypted(paths[2], "one");
+    encrypted("configmaps/shop/other", "one");
+    scene.put("configmaps/shop/plain", "ConfigMap", "3", &json!({}));
+    scene.delete(&paths);
+    let undo = scene.undo(&["-n=shop", "--yes", "--skip-gc-reset"]);
+    let printed = std::thread::scope(|threads| {
+        let running = threads.spawn(|| exits(1, undo));
+        let deadline = Instant::now() + DEADLINE;
+        while paths.iter().any(|path| scene.get(path).is_empty()) {
+            assert!(poll_again(deadline));
+        }
+        scene.delete(&paths[1..2]);
+        encrypted(paths[2], "two");
+        running.join().unwrap()
+    });
+    assert!(printed.stdout.contains("Restored 2 of 3 objects"), "{}", printed.all());
+    assert!(
+        printed
+            .stderr
+            .contains("deleted again after they were restored: jobs.batch/goes -n shop\n")
+    );
+}
+
+/// `cargo xtask undo chains` tests this with a real garbage collector.
+#[test]
+fn owners_are_written_after_the_collector_has_deleted_the_lease() {
+    let scene = Scene::new("/registry");
+    scene.delete_chain();
+    let (leases, deadline) = ("leases/kube-system/rekindle-", Instant::now() + DEADLINE);
+    let start = || {
+        let mut undo = Logged::start(rekindle(scene.undo(&["-n=shop", "--yes"])));
+        undo.wait_for("first make the garbage collector forget");
+        while scene.get(leases).is_empty() {
+            assert!(poll_again(deadline));
+        }
+        undo
+    };
+    start().end("-INT", 130);
+    assert_eq!(scene.get(leases), "");
+
+    let mut undo = start();
+    let stored = scene.cluster.etcdctl_json(["get", "--prefix", &scene.key(leases)]);
+    assert!(stored["kvs"][0]["lease"].is_number(), "the Lease must expire after a crash");
+    let lease: Value = serde_json::from_str(&scene.get(leases)).unwrap();
+    assert!(lease["metadata"]["ownerReferences"].as_array().unwrap().len() > 500);
+    assert_eq!(scene.get("configmaps/"), "");
+    scene.cluster.etcdctl(["del", "--prefix", &scene.key(leases)]);
+    undo.wait_for("whether Kubernetes keeps the objects");
+    assert_eq!(scene.get("configmaps/").lines().count(), 2);
+}
+
+#[test]
+fn no_plain_lease_is_written_among_encrypted_ones() {
+    let scene = Scene::new("/registry");
+    put(&scene.cluster, &scene.key("leases/kube-system/leader"), "k8s:enc:aescbc:v1:k:x");
+    scene.delete_chain();
+    let mut undo = rekindle(scene.undo(&["-n=shop", "--yes"]));
+    undo.env("KUBECONFIG", scene.place.path().join("missing"));
+    let refusal = failed(4, undo);
+    assert!(
+        refusal.contains("restart the controller manager") && refusal.contains("--skip-gc-reset"),
+        "{refusal}"
+    );
+    assert_eq!(
+        (scene.get("leases/").lines().count(), scene.get("configmaps/")),
+        (1, String::new())
+    );
+    assert!(done(scene.undo(&["-n=shop", "--yes", "--skip-gc-reset"])).contains("Restored 2 of 2"));
+}
+
+#[test]
+fn keys_are_not_written_into_another_cluster() {
+    let (place, clusters) =
+        (Place::new(), [(); 2].map(|()| Cluster::start(Version::V3_5, Members(1))));
+    let mut capture = place.capture(&clusters[0], "host", &[]);
+    capture.wait_for("saved base backup");
+    for cluster in &clusters {
+        put(cluster, "/app/kept", "1");
+        put(cluster, "/app/gone", "1");
+        cluster.etcdctl(["del", "/app/gone"]);
+    }
+    place.wait_until_it_has(4);
+    let undo = |cluster| {
+        ["undo", &place.at("latest"), "--prefix=/app/", "--yes", "--endpoints", &endpoints(cluster)]
+            .map(str::to_owned)
+    };
+    assert!(failed(4, undo(&clusters[1])).contains("its cluster ID is"));
+    done(undo(&clusters[0]));
+}
+
+#[test]
+fn a_raw_revert_keeps_the_keys_that_changed_again() {
+    let scene = Scene::new("/registry");
+    let set = |names: &[&str], value: &str| {
+        names.iter().map(|name| put(&scene.cluster, &format!("/app/{name}"), value)).last().unwrap()
+    };
+    let before = set(&["bad", "deleted", "later", "twice"], "good");
+    scene.delete(&["/app/deleted"]);
+    scene.place.wait_until_it_has(set(&["bad", "created", "twice"], "bad"));
+    let until = format!("--until={:.3}", jiff::Timestamp::now());
+    scene.place.wait_until_it_has(put(&scene.cluster, "mark", "1"));
+    set(&["later", "twice"], "kept");
+    let (point, endpoints) = (scene.place.at(before), endpoints(&scene.cluster));
+    let put_back = |more: &[&str]| {
+        let words = [
+            "put-back",
+            &point,
+            "--as=raw",
+            "--prefix",
+            "/app/",
+            "--yes",
+            "--endpoints",
+            &endpoints,
+        ];
+        rekindle(words.iter().chain(more))
+    };
+    failed(2, put_back(&[&format!("--until={}", before - 1)]));
+    failed(2, put_back(&[&until, "--manager=kubectl"]));
+    let printed = exits(0, put_back(&[&until])).stderr;
+    assert!(printed.contains("not fully reverted") && printed.contains("/app/twice"), "{printed}");
+    assert_eq!(Vec::from_iter(scene.get("/app/").lines()), ["good", "bad", "good", "kept", "kept"]);
+}
