@@ -134,7 +134,8 @@ alerts! {
         "The cluster was restored or replaced, so a new timeline started. Fires for one day.";
     MassDeletion: Event, [Warning], "Many objects were deleted",
         "At least 25 Kubernetes objects were deleted within a minute. Events, pods and other \
-         objects that come and go in normal operation do not count. Fires for one hour.";
+         objects that come and go in normal operation do not count. Each further burst of that \
+         size notifies again. Fires for one hour.";
     JobFailed: FailedJob, [Critical, Warning], "Job failed",
         "Critical: a job was refused, so a retry will not help. Warning: a scheduled run of a job \
          failed three times. Resolves when the job succeeds on any agent that shares it.";
@@ -266,6 +267,14 @@ impl Alarm {
     #[must_use]
     pub fn key(&self) -> AlertKey {
         (self.name.clone(), self.cluster.clone(), self.subject.clone())
+    }
+
+    /// Whether people must be told of this alert, although they know its `earlier` state.
+    #[must_use]
+    pub fn is_news_after(&self, earlier: &Self) -> bool {
+        // Each burst of deletions has its own `undo` command.
+        let is_new_burst = self.name == AlertName::MassDeletion && self.since != earlier.since;
+        self.severity != earlier.severity || is_new_burst
     }
 }
 

@@ -416,9 +416,10 @@ impl Supervisor {
         let found: BTreeMap<_, _> =
             found.iter().map(|alarm| (alarm.key(), alarm.clone())).collect();
         for (key, alarm) in &found {
-            let before = self.firing.get(key).map(|before| before.severity.name());
-            let severity = alarm.severity.name();
-            if before != Some(severity) {
+            let before = self.firing.get(key);
+            if before.is_none_or(|before| alarm.is_news_after(before)) {
+                let severity = alarm.severity.name();
+                let before = before.map(|it| it.severity.name()).filter(|it| *it != severity);
                 let Alarm { name, subject, summary, remedy, .. } = alarm;
                 let subject =
                     if subject.is_empty() { String::new() } else { format!(" {subject}") };

@@ -83,7 +83,7 @@ impl Tracker {
         let mut due = Vec::new();
         for &alarm in found.values() {
             let known = self.firing.get(&policy.id(alarm));
-            if known.is_none_or(|(last, sent)| last.severity != alarm.severity || is_due(*sent)) {
+            if known.is_none_or(|(last, sent)| alarm.is_news_after(last) || is_due(*sent)) {
                 due.push(notification(alarm, false));
             }
         }

@@ -158,6 +158,19 @@ fn a_mass_deletion_alert_leads_to_undo() {
     }
     assert!(done(&undo).contains("create  30 configmaps"));
     done(["get", &format!("{}@early", place.path("archive")), "/registry/configmaps/shop/m0"]);
+
+    // A second burst notifies too. It continues after the alert, whose command must cover all of it.
+    let key = |number: usize| format!("/registry/configmaps/shop/second-{number:02}");
+    (0..40).for_each(|number| _ = cluster.etcdctl(["put", &key(number), map]));
+    agent.listen_for(Duration::from_secs(11));
+    (0..30).for_each(|number| _ = cluster.etcdctl(["del", &key(number)]));
+    let alert = agent.wait_for("MassDeletion");
+    for number in 30..40 {
+        agent.listen_for(Duration::from_millis(400));
+        cluster.etcdctl(["del", &key(number)]);
+    }
+    let result = done(alert.split('`').nth(1).unwrap().split(' ').skip(1).chain(["--yes"]));
+    assert!(result.contains("Restored 40 of 40 objects"), "{result}");
 }
 
 #[test]
