@@ -148,7 +148,7 @@ mod tests {
         let both = "/registry/deployments/shop/ /registry/services/specs/shop/";
         check(&["deploy", "svc"], Some("shop"), both, &[web, service]);
         check(&["no/one"], Some("shop"), &format!("= {node}"), &[node]);
-        check(&[], Some("shop"), "/registry/", &[web, service, widget]);
-        check(&[], None, "/registry/", &[web, bank, service, node, widget]);
+        check(&[], Some("shop"), "/registry/ /openshift.io/", &[web, service, widget]);
+        check(&[], None, "/registry/ /openshift.io/", &[web, bank, service, node, widget]);
     }
 }

@@ -39,6 +39,8 @@ pub struct Context {
     evidence: Arc<[MemberEvidence]>,
     /// The warnings so far, inside [`Context::collect_warnings`].
     warnings: Option<Arc<Mutex<Vec<String>>>>,
+    /// The messages that were logged, if each is logged only once.
+    logged: Option<Arc<Mutex<BTreeSet<String>>>>,
 }
 
 /// The flags with which the user reached the cluster, the storage and the keys.
@@ -100,6 +102,7 @@ impl Context {
             sources: Arc::default(),
             evidence: Arc::default(),
             warnings: None,
+            logged: None,
         }
     }
 
@@ -256,16 +259,35 @@ impl Context {
 
     /// See [`Ui::info`].
     pub fn info(&self, line: impl Display) {
-        self.ui.info(&line.to_string());
+        let line = line.to_string();
+        if self.is_new(&line) {
+            self.ui.info(&line);
+        }
     }
 
     /// See [`Ui::warn`].
     pub fn warn(&self, line: impl Display) {
         let line = line.to_string();
+        if !self.is_new(&line) {
+            return;
+        }
         self.ui.warn(&line);
         if let Some(warnings) = &self.warnings {
             warnings.lock().unwrap_or_else(PoisonError::into_inner).push(line);
         }
+    }
+
+    /// A context that logs each message only once, for work that opens a backup several times.
+    #[must_use]
+    pub fn without_repeats(&self) -> Self {
+        Self { logged: Some(Arc::default()), ..self.clone() }
+    }
+
+    fn is_new(&self, line: &str) -> bool {
+        let add = |logged: &Arc<Mutex<BTreeSet<String>>>| {
+            logged.lock().unwrap_or_else(PoisonError::into_inner).insert(line.to_owned())
+        };
+        self.logged.as_ref().is_none_or(add)
     }
 
     /// Runs `work`, and also returns the warnings that it logged.

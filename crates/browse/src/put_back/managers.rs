@@ -125,13 +125,17 @@ impl<'a> FieldOwners<'a> {
         self.exact.iter().map(|(entry, _)| *entry).chain(enclosing.copied())
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.all().next().is_none()
+    }
+
     pub(super) fn contains(&self, manager: &str) -> bool {
         self.all().any(|entry| name_of(entry) == manager)
     }
 
     /// Whether only Kubernetes manages the field.
     pub(super) fn are_kubernetes(&self) -> bool {
-        self.all().next().is_some() && self.all().all(is_kubernetes)
+        !self.is_empty() && self.all().all(is_kubernetes)
     }
 }
 

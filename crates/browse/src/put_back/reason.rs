@@ -24,6 +24,8 @@ pub enum SkipReason {
     Deleted,
     /// The object was changed again or deleted after the period that is reverted.
     ChangedLater,
+    /// The object is Helm's record of a release, which only Helm can change consistently.
+    HelmRelease,
 }
 
 /// Returns the reason to skip `object`, or `None` if it should be restored.

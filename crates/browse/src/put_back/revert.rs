@@ -28,11 +28,13 @@ pub(super) struct Reverted {
 }
 
 impl Revert {
-    /// Whether the change from `before` to `after` has any field to revert.
+    /// Whether the change from `before` to `after` has a field to revert. `None` if it has only
+    /// fields whose manager is unknown.
     #[must_use]
-    pub fn concerns(&self, before: &Object, after: &Object) -> bool {
+    pub fn concerns(&self, before: &Object, after: &Object) -> Option<bool> {
         let Reverted { object, conflicts } = self.apply(before, after, after);
-        !conflicts.is_empty() || object != client_fields(after)
+        let has_field = object != client_fields(after);
+        (has_field || conflicts.is_empty()).then_some(has_field)
     }
 
     /// Reverts the change from `before` to `after` in `live`.
@@ -105,10 +107,10 @@ impl Merge<'_> {
         let Some(manager) = self.manager else {
             return Some(!if after.is_some() { later } else { earlier }.are_kubernetes());
         };
-        if after.is_some() {
+        if after.is_some() && !later.is_empty() {
             return Some(later.contains(manager));
         }
-        // Kubernetes does not record who has removed a field.
+        // Kubernetes records no manager for a removal, a scale to zero, or data that came from `stringData`.
         let (has_written, had_it) = (self.writers.contains(manager), earlier.contains(manager));
         let have_others_written = self.writers.iter().any(|writer| *writer != manager);
         match (has_written, have_others_written) {
@@ -286,5 +288,8 @@ mod tests {
         let alone = object(&json!({"a": 2, "b": 1, "c": 1}), &managers[..1]);
         assert_eq!(revert(Some("script"), &alone), (before.value["spec"].clone(), String::new()));
         assert_eq!(revert(Some("other"), &alone), (alone.value["spec"].clone(), String::new()));
+        let unowned = object(&json!({"a": 1, "b": 0, "c": 1, "gone": 1}), &managers[..1]);
+        assert_eq!(revert(Some("script"), &unowned), (before.value["spec"].clone(), String::new()));
+        assert_eq!(revert(Some("script"), &object(&unowned.value["spec"], &[])).1, "spec.b");
     }
 }

@@ -83,7 +83,11 @@ impl ClusterState {
         for state in states {
             keys.insert(state.key.to_vec());
             let containers = state.name.iter().flat_map(containers_of);
-            keys.extend(containers.filter_map(|name| self.etcd_key(&name)));
+            keys.extend(
+                containers
+                    .chain(state.first_helm_revision())
+                    .filter_map(|name| self.etcd_key(&name)),
+            );
             let owners = state.facts.iter().flat_map(|facts| &facts.owners);
             keys.extend(owners.filter_map(|owner| self.owner_key(owner, state)));
         }

@@ -113,6 +113,12 @@ impl KeyState {
         self.facts.as_ref().map_or(&[], |facts| &facts.allocations)
     }
 
+    /// For a revision of a Helm release, the name of its first revision.
+    pub(super) fn first_helm_revision(&self) -> Option<ObjectKey> {
+        let own = self.name.as_ref().filter(|_| Decoder::is_helm_release(&self.key))?;
+        Some(ObjectKey { name: format!("{}.v1", own.name.rsplit_once(".v")?.0), ..own.clone() })
+    }
+
     /// The start of the key that all objects of the resource share.
     pub(super) fn resource_prefix(&self) -> Option<&[u8]> {
         let ObjectKey { namespace, name, .. } = self.name.as_ref()?;
@@ -165,6 +171,8 @@ pub struct ObjectFacts {
     pub uid: Option<String>,
     /// The API version in which the object is stored.
     pub api_version: String,
+    /// The creation time in RFC 3339, which sorts as text.
+    pub(super) created: Option<String>,
     /// The object's owner references.
     pub owners: Vec<Owner>,
     allocations: Vec<String>,
@@ -216,6 +224,7 @@ impl ObjectFacts {
         Self {
             uid: object.uid().map(str::to_owned),
             api_version: object.api_version.clone(),
+            created: text("/metadata/creationTimestamp"),
             owners,
             allocations: allocations(name, object),
             defines: Resource::of_definition(object),

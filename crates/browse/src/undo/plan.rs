@@ -130,6 +130,7 @@ impl Planner<'_, '_> {
             return UndoAction::Skip(if is_pod { UndoSkip::Pod } else { UndoSkip::Controller });
         }
         let write = match self.cluster.get(&state.key) {
+            None if self.is_reinstalled(state) => return UndoAction::Skip(UndoSkip::NameReused),
             None => UndoAction::Create,
             Some(live)
                 if !is_same_object(state, live) && !self.cluster.restored.contains(&state.key) =>
@@ -145,6 +146,21 @@ impl Planner<'_, '_> {
             Some(_) => return UndoAction::Unchanged,
         };
         self.obstacle(deleted).map_or(write, UndoAction::Skip)
+    }
+
+    /// Whether `state` is a revision of a Helm release that was installed again. Helm would take it for a
+    /// later revision of the new release.
+    fn is_reinstalled(&self, state: &KeyState) -> bool {
+        let Some(first) = state.first_helm_revision() else { return false };
+        let live = self.cluster.etcd_key(&first).and_then(|key| self.cluster.get(&key));
+        let Some(live) = live.filter(|it| !self.cluster.restored.contains(&it.key)) else {
+            return false;
+        };
+        let created = |state: &KeyState| state.facts.as_ref()?.created.clone();
+        match self.planned.get(&Link::Name(first)) {
+            Some((deleted, _)) => !is_same_object(deleted, live),
+            None => created(live).zip(created(state)).is_some_and(|(first, own)| first > own),
+        }
     }
 
     fn obstacle(&self, DeletedKey { state, began, .. }: &DeletedKey) -> Option<UndoSkip> {

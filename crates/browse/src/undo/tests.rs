@@ -298,6 +298,17 @@ fn a_helm_release_returns_as_deployed() {
 }
 
 #[test]
+fn a_reinstalled_helm_release_gets_no_old_revisions() {
+    let (mut log, path) =
+        (shop(), |number: u8| format!("secrets/shop/sh.helm.release.v1.web.v{number}"));
+    (1..=2).for_each(|number| log.put(&path(number), release("superseded")));
+    log.mark("namespaces/shop");
+    (1..=2).for_each(|number| log.delete(&path(number)));
+    log.put(&path(1), object("Secret", "new"));
+    assert!(log.plan("namespaces/shop", true).concat().contains("web.v2 Skip(NameReused)"));
+}
+
+#[test]
 fn a_kms_key_that_no_object_uses_is_retired() {
     let value = |id: &str| [b"k8s:enc:kms:v2:vault:\n\x04data\x12\x01", id.as_bytes()].concat();
     let mut log = shop();
@@ -348,12 +359,10 @@ fn the_api_service_of_a_crd_is_left_to_the_api_server() {
     let mut service = object("APIService", "s");
     service["metadata"]["labels"] = json!({"kube-aggregator.kubernetes.io/automanaged": "true"});
     service["spec"] = json!({"group": "a.example"});
-    for (path, value) in
-        [(path, definition), ("apiregistration.k8s.io/apiservices/v1.a.example", service)]
-    {
-        log.put(path, value);
-        log.delete(path);
-    }
+    log.put(path, definition);
+    log.put("apiregistration.k8s.io/apiservices/v1.a.example", service);
+    log.delete(path);
+    log.delete("apiregistration.k8s.io/apiservices/v1.a.example");
     assert_eq!(log.plan(path, false), ["as.a.example Create", "v1.a.example Skip(Controller)"]);
 }
 

@@ -82,7 +82,9 @@ impl InheritedFlags for AccessFlags {
         let names = names.join(" ");
         let connects = has_group::<ConnectOptions>(target)
             && (!Row::of(&names).has(Trait::ConnectsOnlyToLiveSource)
-                || words.iter().any(|word| word == LIVE_SOURCE));
+                || words.iter().any(|word| word == LIVE_SOURCE))
+            // The other methods of `put-back` use the Kubernetes API, and reject these flags.
+            && (names != "put-back" || words.iter().any(|word| word == "raw" || word == "--as=raw"));
         let present: Vec<_> = words.iter().filter_map(|word| find_flag(target, word)).collect();
         let excludes = |one: &Arg, other: &Arg| target.get_arg_conflicts_with(one).contains(&other);
         let is_inherited = |word: &&Argument| {

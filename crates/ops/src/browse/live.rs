@@ -73,11 +73,14 @@ impl LiveCluster {
         Ok(result.succeeded.then_some(result.header.revision))
     }
 
-    /// The cluster's ID, from a read of `key`.
-    pub(crate) fn cluster_id(&self, key: &[u8]) -> Result<ClusterId, Failure> {
-        let range = Range::new(Keys::prefix(key.to_vec())).limit(1);
+    /// The cluster's ID and current revision. It needs only the permission to read `prefix`.
+    pub(crate) fn position(&self, prefix: &[u8]) -> Result<(ClusterId, Revision), Failure> {
+        let range = Range::new(Keys::prefix(prefix.to_vec())).limit(1);
         let page = self.calls.wait(async { self.client.range(range).await.map_err(explain) })?;
-        Ok(ClusterId(page.header.cluster_id))
+        Ok((
+            ClusterId(page.header.cluster_id),
+            Revision::new(page.header.revision).unwrap_or_default(),
+        ))
     }
 
     /// Whether the cluster's counters prove that it was restored from a backup.

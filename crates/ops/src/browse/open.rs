@@ -15,9 +15,13 @@ use rekindle_browse::KeyFilter;
 use rekindle_etcd::{Error, KeyValue, RecordKey, RecordsError, Revision, read_record};
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
+use std::time::Duration;
 
 /// Source name for the running cluster that the connection flags select.
 pub const LIVE_SOURCE: &str = "live";
+
+/// Time to wait for continuous backup to upload the newest changes: three default flush intervals.
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Callback for each record. It can stop the iteration by returning an error.
 pub type RecordVisitor<'a> = dyn FnMut(RecordKey, &KeyValue<'_>) -> Result<(), Halt> + 'a;

@@ -53,7 +53,7 @@ pub struct PutBackOptions {
     #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
     pub way: PutBackMethod,
     /// Revert only what changed between the restore point and this time, such as 5m. A field or key
-    /// returns only if it has not changed again. Without a selection, all objects are examined.
+    /// returns only if it has not changed again. With --as api, the default selection is all objects.
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
     /// With --until, revert only the fields that this field manager set, such as kubectl-patch.

@@ -2,14 +2,14 @@
 
 use super::{BackupObjects, PutBackOptions, read_objects};
 use crate::browse::halt::ignore_early_stop;
-use crate::browse::open::BrowseSource;
+use crate::browse::open::{BrowseSource, FLUSH_TIMEOUT};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::source::ArchivePoint;
 use crate::source::point::{absolute_point, parse_selector};
 
 use crate::time::{format_time, now};
-use crate::undo::FLUSH_TIMEOUT;
+
 use rekindle_archive::points::Position;
 use rekindle_browse::{
     KeyFilter, Keyspace, RestoreScope, Revert, Selection, SkipReason, field_managers, printable,
@@ -30,6 +30,7 @@ pub(super) fn open_end(
     start: &BrowseSource,
 ) -> Result<Option<BrowseSource>, Failure> {
     let Some(until) = &options.until else { return Ok(None) };
+    let context = &context.without_repeats();
     let point = start.archived().ok_or_else(|| {
         Failure::usage("--until requires an archive, because it reads two restore points")
             .remedy("give ARCHIVE@POINT with a point before the change, or remove --until")
@@ -41,12 +42,16 @@ pub(super) fn open_end(
     let until = absolute_point(until, &jiff::Zoned::now())?;
     let selector = parse_selector(&until, now()).ok();
     if let Some(Position::Time(time)) = selector.as_ref().map(|it| it.at) {
+        if time > now() {
+            return Err(Failure::usage(format!("--until is in the future: {}", format_time(time)))
+                .remedy("use `--until latest` for everything up to the archive's end"));
+        }
         // Continuous backup may not have uploaded the last changes yet.
         while let Some(newest) =
             open(&cluster.to_string())?.archived().filter(|it| it.time() < time)
         {
-            let age = Duration::from_millis(now().0.saturating_sub(time.0).max(0).unsigned_abs());
-            if age >= FLUSH_TIMEOUT || time > now() {
+            let age = Duration::from_millis(now().0.abs_diff(time.0));
+            if age >= FLUSH_TIMEOUT {
                 context.warn(format!(
                     "the archive's last change is from {}. Later ones are not reverted",
                     format_time(newest.time())
@@ -106,7 +111,7 @@ impl BackupObjects {
         let keys = KeyFilter::Keys(keys.map(|key| key.to_vec()).collect());
         let mut after = read_objects(context, end, selection, &keys)?;
         let mut revert = Revert { changed: BTreeMap::new(), manager: options.manager.clone() };
-        let mut other_managers = BTreeSet::new();
+        let (mut managers, mut has_manager) = (BTreeSet::new(), false);
         for (key, before) in read_objects(context, start, selection, &keys)? {
             let after = after.remove(&key).filter(|object| !object.is_terminating());
             let versions = || [Some(&before), after.as_ref()].into_iter().flatten();
@@ -116,12 +121,13 @@ impl BackupObjects {
             let is_readable = |it: &Object| it.is_whole && it.api_version == before.api_version;
             let reasons: Option<Vec<_>> =
                 versions().map(|it| skip_reason(it, self.scope)).collect();
+            let concerns = after.as_ref().map(|after| revert.concerns(&before, after));
+            managers.extend(after.iter().flat_map(|after| field_managers(after, "")));
+            has_manager |= concerns == Some(Some(true));
             let reason = match &after {
                 _ if !versions().all(is_readable) => Some(SkipReason::Unreadable),
-                Some(after) if !revert.concerns(&before, after) => {
-                    other_managers.extend(field_managers(after, ""));
-                    continue;
-                }
+                Some(_) if concerns == Some(Some(false)) => continue,
+                Some(_) if before.helm_status().is_some() => Some(SkipReason::HelmRelease),
                 None if revert.manager.is_some() && reasons.is_none() => Some(SkipReason::Deleted),
                 _ => reasons.and_then(|reasons| reasons.first().copied()),
             };
@@ -136,11 +142,19 @@ impl BackupObjects {
             selection.matches_labels(Some(it)) && skip_reason(it, self.scope).is_none()
         });
         self.left_out.extend(after.into_keys().map(|key| (key, SkipReason::Created)));
-        if self.objects.is_empty() && (self.left_out.is_empty() || revert.manager.is_some()) {
-            return Err(nothing_changed(
-                revert.manager.as_deref(),
-                &Vec::from_iter(other_managers),
-            ));
+        if let Some(manager) =
+            revert.manager.as_ref().filter(|_| !has_manager && !managers.is_empty())
+        {
+            let message = format!(
+                "no change in this period is known to be from the field manager {manager:?}"
+            );
+            let managers = printable(Vec::from_iter(managers).join(", ").as_bytes());
+            return Err(Failure::new(Code::NotFound, message).remedy(format!(
+                "use a manager of the changed objects ({managers}), or remove --manager"
+            )));
+        }
+        if self.objects.is_empty() && self.left_out.is_empty() {
+            return Err(nothing_changed());
         }
         // The scope has been applied to both versions of each object.
         (self.revert, self.scope) = (Some(revert), RestoreScope::All);
@@ -148,17 +162,7 @@ impl BackupObjects {
     }
 }
 
-pub(super) fn nothing_changed(manager: Option<&str>, others: &[String]) -> Failure {
-    let message = "no selected object or key was changed in this period";
-    let remedy = "check the selection, the restore point and --until";
-    match manager {
-        Some(manager) if !others.is_empty() => {
-            Failure::new(Code::NotFound, format!("{message} by the field manager {manager:?}"))
-                .remedy(format!(
-                    "use one of the managers of the changed objects: {}",
-                    printable(others.join(", ").as_bytes())
-                ))
-        }
-        _ => Failure::new(Code::NotFound, message).remedy(remedy),
-    }
+pub(super) fn nothing_changed() -> Failure {
+    Failure::new(Code::NotFound, "no selected object or key was changed in this period")
+        .remedy("check the selection, the restore point and --until")
 }

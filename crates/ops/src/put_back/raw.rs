@@ -65,7 +65,7 @@ pub(super) fn run(
         }
         backup.retain(|key, entry| value_of(&changed, key) != entry.value.as_deref());
         if backup.is_empty() && left.is_empty() {
-            return Err(period::nothing_changed(None, &[]));
+            return Err(period::nothing_changed());
         }
         after = Some(changed);
     }

@@ -80,6 +80,7 @@ fn reason_id(reason: SkipReason) -> &'static str {
         SkipReason::WasTerminating => "wasTerminating",
         SkipReason::IsTerminating => "isTerminating",
         SkipReason::Unreadable => "unreadable",
+        SkipReason::HelmRelease => "helmRelease",
         SkipReason::Created => "created",
         SkipReason::Deleted => "deleted",
         SkipReason::ChangedLater => "changedLater",

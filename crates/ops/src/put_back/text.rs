@@ -55,7 +55,7 @@ pub(super) fn plan_text(
     }
     text += &skipped_text(&skipped);
     if !conflict_lines.is_empty() {
-        text += "  conflicts: these fields stay, because they were changed again, or were removed by an unknown manager:\n";
+        text += "  conflicts: these fields stay, because they were changed again, or their manager is unknown:\n";
         text += &conflict_lines;
     }
     if todo == 0 {
@@ -92,6 +92,7 @@ fn describe_reason(reason: SkipReason) -> &'static str {
             "these objects are being deleted now; run the command again afterwards"
         }
         SkipReason::Unreadable => "these objects cannot be fully decoded",
+        SkipReason::HelmRelease => "Helm changed these releases; revert that with `helm rollback`",
         SkipReason::Created => "these were created in the period, and put-back deletes nothing",
         SkipReason::Deleted => {
             "a deletion has no field manager; restore these with `rekindle undo`"

@@ -55,7 +55,7 @@ impl Collector<'_> {
         }
         let message = format!("the garbage collector did not react within {} s", TIMEOUT.as_secs());
         if renewal()? != renewed_at {
-            return Err(refusal(&message));
+            return Err(refusal(&message, ""));
         }
         self.context.warn(format!(
             "{message}, and no controller manager renews its lease. If one is running, it may delete \
@@ -97,10 +97,9 @@ impl Collector<'_> {
             self.create_through_api(&key, &object).map_err(|failure| match failure.code {
                 Code::Interrupted => failure,
                 _ => refusal(&format!(
-                    "Leases are encrypted at rest, so only the Kubernetes API (KUBECONFIG) can reach \
-                     the garbage collector: {}",
+                    "Leases are encrypted at rest, so only the Kubernetes API can reach the garbage collector: {}",
                     failure.message
-                )),
+                ), "set KUBECONFIG to an administrator's kubeconfig of this cluster. Otherwise, "),
             })?;
             let Some(created) = self.get(&key)? else { return Ok(key) };
             (value, revision) = (created.value().to_vec(), created.entry.mod_revision);
@@ -135,12 +134,11 @@ impl Collector<'_> {
     }
 }
 
-fn refusal(why: &str) -> Failure {
+fn refusal(why: &str, first_choice: &str) -> Failure {
     Failure::refused(format!("{why}. The collector could delete the restored objects again"))
-        .remedy(
-            "restart the controller manager (kube-controller-manager) on every control-plane node, which \
-             also clears the collector's cache. Then run the command again with --skip-gc-reset",
-        )
+        .remedy(format!(
+            "{first_choice}restart the controller manager (kube-controller-manager) on every control-plane node, which \
+             also clears the collector's cache. Then run the command again with --skip-gc-reset"))
         .or_again_with(["--skip-gc-reset"], "undo the deletion after a restart of the controller manager")
 }
 

@@ -5,7 +5,7 @@ use super::{UndoOptions, archive_point};
 use crate::browse::halt::{Halt, ignore_early_stop};
 use crate::browse::live::LiveCluster;
 use crate::browse::open::BrowseSource;
-use crate::browse::render::key_bytes;
+
 use crate::error::Failure;
 use crate::put_back::write::read_states;
 use rekindle_browse::undo::KeyState;
@@ -25,20 +25,26 @@ pub(super) fn ensure_same_cluster(
     let (live, decoder) = cluster;
     let key = [decoder.prefix(), SYSTEM_NAMESPACE].concat().into_bytes();
     let uid = |state: &KeyState| state.facts.as_ref()?.uid.clone();
-    let difference = match found.containers.iter().find(|it| *it.key == *key).and_then(uid) {
-        // The UID of `kube-system` identifies a Kubernetes cluster, also after a restore.
-        Some(archived) => {
-            let mut current = None;
-            read_states(cluster, &KeyFilter::single(&key), |state| {
-                current = uid(&state);
-                Ok(())
-            })?;
-            (current != Some(archived)).then(|| {
-                "the Kubernetes cluster of this archive: the namespace kube-system is missing or \
-                 has another UID"
-                    .to_owned()
-            })
+    let (mut archived, mut current) =
+        (found.containers.iter().find(|it| *it.key == *key).and_then(uid), None);
+    if archived.is_some() {
+        let read = read_states(cluster, &KeyFilter::single(&key), |state| {
+            current = uid(&state);
+            Ok(())
+        });
+        match read {
+            // The etcd user may have rights only on that prefix.
+            Err(_) if options.prefix.is_some() => archived = None,
+            read => read?,
         }
+    }
+    // The UID of `kube-system` identifies a Kubernetes cluster, also after a restore.
+    let difference = match archived {
+        Some(_) => (current != archived).then(|| {
+            "the Kubernetes cluster of this archive: the namespace kube-system is missing or has \
+             another UID"
+                .to_owned()
+        }),
         None => compare_keys(options, source, cluster)?,
     };
     let Some(difference) = difference else { return Ok(()) };
@@ -56,7 +62,7 @@ fn compare_keys(
     cluster: (&LiveCluster, &Decoder),
 ) -> Result<Option<String>, Failure> {
     let (live, point) = (cluster.0, archive_point(source)?);
-    let prefix = options.prefix.as_ref().map_or(&[][..], |prefix| key_bytes(prefix));
+    let prefix = options.key_prefix();
     let (mut current, mut count) = (BTreeMap::<_, Entry>::new(), 0);
     read_states(cluster, &KeyFilter::prefix(prefix), |state| {
         if state.entry.mod_revision <= point.revision().get() {
@@ -72,15 +78,17 @@ fn compare_keys(
         Ok(())
     }))?;
     let archived = archived.finish();
-    let differs = |(key, entry): (&Box<[u8]>, &Entry)| match archived.get(key) {
+    let differs = |key: &[u8], entry: &Entry| match archived.get(key) {
         Some(stored) => (stored.mod_revision, &stored.value) != (entry.mod_revision, &entry.value),
         None => point.base.erased == 0,
     };
-    let (own, other) = (live.cluster_id(prefix)?, point.entry.header.facts.cluster);
+    let ((own, revision), other) = (live.position(prefix)?, point.entry.header.facts.cluster);
     Ok(if own != other && !live.was_restored() {
         Some(format!("the cluster of this archive: its cluster ID is {own}, not {other}"))
-    } else if live.revision() < point.revision() || current.iter().any(differs) {
-        Some("the history in this archive: its keys or its revision contradict that".to_owned())
+    } else if revision < point.revision() || current.iter().any(|(key, entry)| differs(key, entry))
+    {
+        Some("this history of the archive, because its keys or its revision contradict that. After a restore, \
+              wait for continuous backup, or give the restored point as ARCHIVE@POINT".to_owned())
     } else {
         None
     })

@@ -9,7 +9,8 @@ mod text;
 
 use crate::browse::live::LiveCluster;
 use crate::browse::objects::KubernetesOptions;
-use crate::browse::open::{BrowseOptions, BrowseSource};
+use crate::browse::open::{BrowseOptions, BrowseSource, FLUSH_TIMEOUT};
+use crate::browse::render::key_bytes;
 use crate::browse::suggest::SourceCommands;
 use crate::context::Context;
 use crate::error::Failure;
@@ -28,8 +29,6 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Time to wait for continuous backup to upload the newest changes: three default flush intervals.
-pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for which `--whole-burst` waits until a burst ends.
 const BURST_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,6 +98,10 @@ impl UndoOptions {
         !self.what.is_empty() || self.namespace.is_some() || self.prefix.is_some()
     }
 
+    fn key_prefix(&self) -> &[u8] {
+        self.prefix.as_ref().map_or(&[], |prefix| key_bytes(prefix))
+    }
+
     /// Whether the source names a restore point, after which nothing is read.
     fn has_fixed_end(&self) -> bool {
         self.source.to_string_lossy().contains('@') && !self.source.exists()
@@ -160,21 +163,25 @@ fn open_current(
     archive_point(&source)?;
     let live = LiveCluster::connect(context, &options.access.connect)?;
 
+    // A user with rights on some keys cannot ask for the revision directly.
+    let revision = match live.revision() {
+        revision if revision.get() > 0 => revision,
+        _ => live.position(options.key_prefix())?.1,
+    };
     let (calls, deadline) = (context.calls()?, Instant::now() + FLUSH_TIMEOUT);
 
     let has_period = |point: &ArchivePoint| !options.whole_burst && until <= point.time().0;
     loop {
         let point = archive_point(&source)?;
-        if options.has_fixed_end() || has_period(point) || point.revision() >= live.revision() {
+        if options.has_fixed_end() || has_period(point) || point.revision() >= revision {
             return Ok((source, live));
         }
         if Instant::now() >= deadline {
             let message = format!(
-                "the archive ends at revision {} ({}), but the cluster is at revision {}. Later \
+                "the archive ends at revision {} ({}), but the cluster is at revision {revision}. Later \
                  deletions are unknown",
                 point.revision(),
-                format_time(point.time()),
-                live.revision()
+                format_time(point.time())
             );
             if options.yes && !options.dry_run && (options.until.is_none() || options.whole_burst) {
                 return Err(Failure::refused(message).remedy(
@@ -217,7 +224,7 @@ fn find(
 /// Finds the selected deletions, prints the plan, and undoes them after confirmation.
 pub fn run(context: &Context, options: &UndoOptions) -> Result<(), Failure> {
     options.check()?;
-    let (found, live, decoder) = find(context, options)?;
+    let (found, live, decoder) = find(&context.without_repeats(), options)?;
     let present = Decoder::new(decoder.prefix()).with_keys(options.kubernetes.present_keys()?);
     let undo = Undo { context, options, live: &live, decoder: &decoder, present, found: &found };
     let steps = undo.plan()?;

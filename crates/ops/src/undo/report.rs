@@ -294,7 +294,7 @@ impl<'a> Report<'a> {
                 Code::Failed,
                 "the deletions have not ended, so later ones were not undone",
             )
-            .remedy("stop what deletes the objects, and run the command again"));
+            .remedy("if those belong to this incident, stop what deletes the objects, and run the command again"));
         }
         Ok(())
     }

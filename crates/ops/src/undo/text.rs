@@ -7,6 +7,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_browse::printable;
 use rekindle_browse::undo::{BurstRole, UndoAction, UndoNote, UndoSkip, is_container};
 use rekindle_etcd::Revision;
+use rekindle_k8s::Decoder;
 use rekindle_os::command::ShellCommand;
 use std::collections::BTreeMap;
 
@@ -104,8 +105,13 @@ impl Report<'_> {
             .options
             .with_decoding(self.context, ShellCommand::rekindle("put-back").location(point));
         let name = state.name.as_ref()?;
-        // A claim cannot change its volume, and a namespace has no contents of its own.
-        if state.facts.is_none() || state.is_resource(CLAIMS) || is_container(name) {
+        // A claim cannot change its volume, a namespace has no contents of its own, and Helm keeps
+        // its own history.
+        if state.facts.is_none()
+            || state.is_resource(CLAIMS)
+            || is_container(name)
+            || Decoder::is_helm_release(&state.key)
+        {
             return None;
         }
         let group = name.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();

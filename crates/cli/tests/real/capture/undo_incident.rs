@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::time::Instant;
 
 struct Scene {
-    _capture: Capturing,
+    capture: Capturing,
     cluster: Cluster,
     place: Place,
     prefix: &'static str,
@@ -24,7 +24,7 @@ impl Scene {
         }
         let mut capture = place.capture(&cluster, "host", &[]);
         capture.wait_for("saved base backup");
-        Self { _capture: capture, cluster, place, prefix }
+        Self { capture, cluster, place, prefix }
     }
 
     fn key(&self, path: &str) -> String {
@@ -126,6 +126,9 @@ fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
         scene.get(objects[0].0).contains("deployed") && scene.get(objects[1].0).contains("Route")
     );
     assert_eq!(scene.get("clusterroles/"), "");
+
+    let put_back = lines.iter().find(|line| line.contains("rekindle put-back")).unwrap();
+    done(put_back.split_whitespace().skip(1).chain(["--as=manifest"]));
 
     let rest = lines.last().unwrap().split_whitespace().skip(1);
     assert!(done(rest.chain(["--yes"])).contains("Restored 1 of 7 objects"));
@@ -234,10 +237,35 @@ fn keys_are_not_written_into_another_cluster() {
 }
 
 #[test]
+fn a_user_with_rights_on_one_prefix_undoes_its_latest_deletion() {
+    let scene = Scene::new("/registry");
+    let setup = [
+        "user add root:pw",
+        "user grant-role root root",
+        "role add app",
+        "role grant-permission app --prefix readwrite /app/",
+        "user add app:pw",
+        "user grant-role app app",
+        "put /app/1 x",
+        "put /other x",
+        "del /other",
+        "del /app/1",
+    ];
+    setup.iter().for_each(|line| _ = scene.cluster.etcdctl(line.split(' ')));
+    scene.place.wait_until_it_has(put(&scene.cluster, "mark", "1"));
+    scene.cluster.etcdctl(["auth", "enable"]);
+    let undo = scene.undo(&["--prefix=/app/", "--user=app:pw", "--yes"]);
+    assert!(done(&undo).contains("Restored 1 of 2 keys"));
+    drop(scene.capture);
+    scene.cluster.etcdctl(["--user=root:pw", "del", "/app/1"]);
+    assert!(failed(4, undo).contains("Later deletions are unknown"));
+}
+
+#[test]
 fn a_raw_revert_keeps_the_keys_that_changed_again() {
     let scene = Scene::new("/registry");
     let set = |names: &[&str], value: &str| {
-        names.iter().map(|name| put(&scene.cluster, &format!("/app/{name}"), value)).last().unwrap()
+        names.iter().map(|name| put(&scene.cluster, &format!("/app/{name}"), value)).max().unwrap()
     };
     let before = set(&["bad", "deleted", "later", "twice"], "good");
     scene.delete(&["/app/deleted"]);
