@@ -1648,8 +1648,8 @@ spec:
         properties:
           spec:
             description: |-
-              Specification of a restore. Only `confirm`, `allowLiveCluster`, `allowPreStopHook` and
-              `ownerPaused` can be changed.
+              Specification of a restore. Only `confirm`, `allowLiveCluster`, `allowPreStopHook`,
+              `ownerPaused` and `resetRootPassword` can be changed.
             properties:
               allowLiveCluster:
                 default: false
@@ -1932,6 +1932,11 @@ spec:
                 - message: set exactly one of at, time and revision
                   rule: '(has(self.at) ? 1 : 0) + (has(self.time) ? 1 : 0) + (has(self.revision)
                     ? 1 : 0) == 1'
+              resetRootPassword:
+                description: |-
+                  If true, the user `root` gets the password with which the restore logs in, instead of the
+                  one in the backup. Use it if the chart has generated a new password. No other user changes.
+                type: boolean
               source:
                 description: The backups to restore from.
                 properties:
@@ -2006,7 +2011,8 @@ spec:
             type: object
             x-kubernetes-validations:
             - message: 'the spec is immutable, except for confirm, allowLiveCluster,
-                allowPreStopHook and ownerPaused: create a new EtcdRestore'
+                allowPreStopHook, ownerPaused and resetRootPassword: create a new
+                EtcdRestore'
               rule: 'self.statefulSet == oldSelf.statefulSet && self.source == oldSelf.source
                 && self.startTimeoutSeconds == oldSelf.startTimeoutSeconds && (has(self.point)
                 ? has(oldSelf.point) && self.point == oldSelf.point : !has(oldSelf.point))
@@ -2035,8 +2041,9 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: The condition `Progressing`. Its reason says what the
-                  restore is waiting for.
+                description: |-
+                  The reason of the condition `Progressing` says what the restore is waiting for. In the phase
+                  `Done`, `PodsReady` says whether all pods were ready when the restore finished.
                 items:
                   description: One aspect of the configuration's current state.
                   properties:
@@ -2273,6 +2280,10 @@ spec:
                       - pod
                       type: object
                     type: array
+                  resetsRootPassword:
+                    description: True if the user `root` will get the present password
+                      instead of the one in the backup.
+                    type: boolean
                   revision:
                     description: Revision of the backup.
                     format: int64

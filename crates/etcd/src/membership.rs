@@ -178,6 +178,24 @@ impl InitialCluster {
         let id = ClusterId::of_members(members.iter().map(|member| member.id));
         Ok(Cluster { id, token: token.to_owned(), members })
     }
+
+    /// Like [`Self::with_token`], but the member IDs come from `member_token` if there is one.
+    ///
+    /// An etcd without data exits if a peer already lists the ID that its own token gives it
+    /// (`cluster_util.go`, isMemberBootstrapped). Members with those IDs keep that protection. The
+    /// cluster ID still depends on `token`, and etcd rejects peers with another one.
+    pub fn with_tokens(
+        &self,
+        token: &str,
+        member_token: Option<&str>,
+    ) -> Result<Cluster, ClusterFault> {
+        let own = self.with_token(token)?;
+        let Some(member_token) = member_token else { return Ok(own) };
+        let members = self.with_token(member_token)?.members;
+        // Hosts that disagree about the member IDs must not get the same cluster ID.
+        let id = ClusterId::of_members(own.members.iter().chain(&members).map(|member| member.id));
+        Ok(Cluster { id, members, ..own })
+    }
 }
 
 impl fmt::Display for InitialCluster {
@@ -196,7 +214,7 @@ impl fmt::Display for InitialCluster {
 pub struct Cluster {
     /// The cluster ID.
     pub id: ClusterId,
-    /// The cluster token from which the IDs were computed.
+    /// The token from which the cluster ID was computed.
     pub token: String,
     /// The members, sorted by ID. Never empty.
     pub members: Vec<Member>,

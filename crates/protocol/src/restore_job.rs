@@ -25,7 +25,7 @@ pub const SNAPSHOT_FIELD: &str = "spec.source.snapshot:";
 #[serde(rename_all = "camelCase")]
 pub struct Request {
     /// Identifies the restore: letters, digits and `-`. It names the fences and the old data
-    /// directories, and is the token of the new cluster.
+    /// directories, and determines the ID of the new cluster.
     pub id: String,
     /// The task.
     pub task: Task,
@@ -41,6 +41,12 @@ pub struct Request {
     pub created_s: Option<i64>,
     /// All members of the restored cluster.
     pub members: Vec<Member>,
+    /// What a member does if it loses its volume.
+    #[serde(default)]
+    pub empty_start: EmptyStart,
+    /// Whether root gets the configuration's password in the restored data.
+    #[serde(default)]
+    pub resets_root_password: bool,
     /// The data directory, at the same path as in etcd's container.
     pub data_dir: String,
     /// The separate WAL directory, if there is one.
@@ -60,6 +66,19 @@ pub struct Request {
     pub bump_revision: Option<u64>,
     /// The result of [`Task::Plan`] that the user confirmed.
     pub backup: Option<Backup>,
+}
+
+/// What etcd does if it starts without data, according to the pod template.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum EmptyStart {
+    /// It computes the member IDs from the restored members' peer URLs and this token.
+    Token(String),
+    /// It only joins an existing cluster, whatever the IDs are.
+    Joins,
+    /// It may found a cluster, with IDs that the template does not show.
+    #[default]
+    Unknown,
 }
 
 /// A member of the restored cluster.

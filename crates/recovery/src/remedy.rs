@@ -34,11 +34,13 @@ pub(crate) mod input {
     pub(crate) const MEMBER_ID: Input = Input::new("MEMBER-ID", "the member's ID, in hexadecimal");
     pub(crate) const MEMBER_URL: Input = Input::new("MEMBER-URL", "the member's client URL");
     pub(crate) const NAME: Input = Input::new("NAME", "the member's name");
+    pub(crate) const NAMESPACE: Input = Input::new("NAMESPACE", "the namespace of etcd's pods");
     pub(crate) const NEW_KEY_FILE: Input =
         Input::new("NEW-KEY-FILE", "the path for the archive's new private key");
     pub(crate) const OTHER_MEMBERS: Input =
         Input::new("NAME=PEER-URL,...", "the name and peer URL of each further member");
     pub(crate) const PEER_URL: Input = Input::new("PEER-URL", "the member's peer URL");
+    pub(crate) const POD: Input = Input::new("POD", "the name of the member's pod");
     pub(crate) const POINT: Input =
         Input::new("POINT", "the restore point: latest, a revision or a time");
     pub(crate) const PUBLIC_KEY: Input =
@@ -151,6 +153,8 @@ actions! {
     EtcdStatus: "show the state of etcd's unit",
     ListContainers: "list the running containers",
     ContainerLog: "show the log of etcd's container",
+    ListPods: "list etcd's pods",
+    PodLog: "show the log of etcd's pod",
     ListMounts: "list the mounted file systems",
     KernelLog: "show the kernel's messages",
     DiskActivity: "show which processes write to the disks",

@@ -3,7 +3,7 @@
 use super::Undecided;
 use super::entries::{Log, UnreadableWal, Wal};
 use super::keyspace::{Keyspace, Record};
-use super::replayer::{Access, Leases, Pairs, ROOT, Replayer, has_root_role};
+use super::replayer::{Access, Leases, Pairs, Replayer};
 use super::request::Request;
 use crate::backend::{Backend, Facts};
 use crate::error::{Error, RecordDamage, RecordFault};
@@ -13,6 +13,7 @@ use crate::restore::RebuildError;
 use crate::revision::Revision;
 use crate::schema;
 use crate::status::read_record;
+use crate::user::{ROOT, has_root_role};
 use rekindle_bolt::{
     BulkWriter, Damage, Finished, Halt, Layout, Pair, Part, ReadAt, Scan, Visit, check,
 };

@@ -9,21 +9,10 @@ use super::transaction::{Conditions, execute};
 use crate::lease::Lease;
 use crate::revision::{RecordKey, Revision};
 use crate::schema::{self, auth, meta};
-use crate::wire::{Field, Fields, Value};
 use std::collections::BTreeMap;
 
 /// etcd refuses to grant a lease with a longer TTL.
 const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
-/// The name of the user and of the role that administer etcd.
-pub(crate) const ROOT: &[u8] = b"root";
-/// The field of `authpb.User` that lists its roles.
-pub(crate) const USER_ROLE: u32 = 3;
-
-/// Whether a value of `authUsers` grants the root role.
-pub(crate) fn has_root_role(user: &[u8]) -> bool {
-    Fields::of(user)
-        .any(|field| field == Ok(Field { number: USER_ROLE, value: Value::Bytes(ROOT) }))
-}
 
 /// What is known about the leases.
 #[derive(Default)]

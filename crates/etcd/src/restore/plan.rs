@@ -139,6 +139,8 @@ pub struct Plan {
     pub downgrade_dropped: Option<String>,
     /// How the leases are treated.
     pub leases: LeaseFate,
+    /// The bcrypt hash that replaces the password of the user `root`, if that user exists.
+    pub root_password_hash: Option<String>,
 }
 
 /// The error for a bump that exceeds the maximum revision.
@@ -171,6 +173,7 @@ pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpToo
         kubernetes_unexpected: request.bump == BumpRequest::IfKubernetes && !source.kubernetes,
         downgrade_dropped: downgrade.map(|downgrade| downgrade.target.clone()),
         leases: request.leases,
+        root_password_hash: None,
     })
 }
 
@@ -187,6 +190,7 @@ impl Plan {
             kubernetes_unexpected: false,
             downgrade_dropped: None,
             leases: LeaseFate::Restore,
+            root_password_hash: None,
         }
     }
 

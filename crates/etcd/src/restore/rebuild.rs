@@ -10,6 +10,7 @@
 //! - `alarm` lacks the alarms that the plan clears.
 //! - `lease` follows the plan. Leases that external records need are added
 //!   ([`Source::leased_from`]).
+//! - With [`Plan::root_password_hash`], `authUsers` has that password, and `auth` the next revision.
 //! - With a revision bump, `key` has one additional empty record, as with etcdutl.
 //!
 //! With [`Source::survivors`], `key` has only those records, and `meta` records the finished compaction.
@@ -24,6 +25,7 @@ use crate::records::{Records, RecordsFault};
 use crate::revision::{RecordKey, Revision};
 use crate::schema;
 use crate::status::read_record;
+use crate::user;
 use rekindle_bolt::{
     BucketWriter, BulkError, BulkWriter, Damage, Db, Finished, Halt, Layout, Pair, Part, ReadAt,
     Visit, check,
@@ -245,6 +247,7 @@ impl Treatment {
                 LeaseFate::Detach => Self::Replace,
             },
             schema::META | schema::CLUSTER | schema::ALARM => Self::Edit,
+            schema::AUTH | schema::AUTH_USERS if plan.root_password_hash.is_some() => Self::Edit,
             schema::MEMBERS | schema::MEMBERS_REMOVED => Self::Replace,
             _ => Self::Copy,
         }
@@ -396,6 +399,7 @@ impl<W: Write> Rebuild<'_, '_, W> {
                 schema::CLUSTER => drop(self.edited.remove(schema::cluster::DOWNGRADE)),
                 schema::ALARM => self.clear_alarms(plan),
                 schema::MEMBERS => self.replace_members(plan),
+                schema::AUTH | schema::AUTH_USERS => self.set_root_password(plan),
                 _ => {}
             }
         }
@@ -474,6 +478,20 @@ impl<W: Write> Rebuild<'_, '_, W> {
         let cleared: HashSet<_> = plan.alarms.iter().filter_map(cleared).collect();
         // Compare parsed alarms, because one alarm has several valid encodings.
         self.edited.retain(|key, _| !Alarm::parse(key).is_ok_and(|alarm| cleared.contains(&alarm)));
+    }
+
+    /// Edits the open bucket as `etcdctl user passwd root` would.
+    fn set_root_password(&mut self, plan: &Plan) {
+        let Some(hash) = &plan.root_password_hash else { return };
+        if self.bucket == schema::AUTH_USERS {
+            if let Some(root) = self.edited.get_mut(user::ROOT) {
+                *root = user::with_password(root, hash.as_bytes());
+            }
+        } else if let Some(value) = self.edited.get_mut(schema::auth::REVISION)
+            && let Ok(revision) = value.as_slice().try_into().map(u64::from_be_bytes)
+        {
+            *value = revision.saturating_add(1).to_be_bytes().to_vec();
+        }
     }
 
     fn replace_members(&mut self, plan: &Plan) {

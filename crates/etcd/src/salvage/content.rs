@@ -3,9 +3,9 @@
 use super::input::SalvageError;
 use crate::backend::Alarm;
 use crate::membership::Member;
-use crate::replay::replayer::USER_ROLE;
 use crate::revision::RecordKey;
 use crate::schema::{self, auth, cluster, meta};
+use crate::user::USER_ROLE;
 use crate::version::Version;
 use crate::wire::{Field, Fields, Value};
 use rekindle_bolt::format::KEY_SIZE_MAX;

@@ -11,8 +11,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Specification of a restore. Only `confirm`, `allowLiveCluster`, `allowPreStopHook` and
-/// `ownerPaused` can be changed.
+/// Specification of a restore. Only `confirm`, `allowLiveCluster`, `allowPreStopHook`,
+/// `ownerPaused` and `resetRootPassword` can be changed.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "rekindle.dev",
@@ -39,7 +39,7 @@ use serde_json::Value;
     && (has(self.overrides) ? has(oldSelf.overrides) && self.overrides == oldSelf.overrides : !has(oldSelf.overrides)) \
     && (has(self.etcd) ? has(oldSelf.etcd) && self.etcd == oldSelf.etcd : !has(oldSelf.etcd)) \
     && (has(self.identitySecretRef) ? has(oldSelf.identitySecretRef) && self.identitySecretRef == oldSelf.identitySecretRef : !has(oldSelf.identitySecretRef))",
-    "the spec is immutable, except for confirm, allowLiveCluster, allowPreStopHook and ownerPaused: create a new EtcdRestore"))]
+    "the spec is immutable, except for confirm, allowLiveCluster, allowPreStopHook, ownerPaused and resetRootPassword: create a new EtcdRestore"))]
 #[x_kube(validation = ("!has(self.point) || !has(self.source.snapshot)",
     "point cannot be used with source.snapshot, because a snapshot holds only one revision"))]
 #[serde(rename_all = "camelCase")]
@@ -73,6 +73,10 @@ pub struct EtcdRestoreSpec {
     /// restore has finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub owner_paused: bool,
+    /// If true, the user `root` gets the password with which the restore logs in, instead of the
+    /// one in the backup. Use it if the chart has generated a new password. No other user changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reset_root_password: bool,
     /// Seconds for which a phase waits for pods and Jobs to stop or start, and for the members to
     /// become healthy. After this timeout, the restore is refused or rolled back.
     #[schemars(range(min = 1, max = 86_400))]
@@ -101,6 +105,7 @@ impl Default for EtcdRestoreSpec {
             allow_live_cluster: false,
             allow_pre_stop_hook: false,
             owner_paused: false,
+            reset_root_password: false,
             start_timeout_seconds: default_start_timeout(),
             confirm: None,
         }
@@ -281,7 +286,8 @@ pub struct RestoreStatus {
     #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Timestamp>,
-    /// The condition `Progressing`. Its reason says what the restore is waiting for.
+    /// The reason of the condition `Progressing` says what the restore is waiting for. In the phase
+    /// `Done`, `PodsReady` says whether all pods were ready when the restore finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
     /// What the restore will do when it is confirmed.
@@ -400,6 +406,9 @@ pub struct RestorePlan {
     /// Separate WAL directory that will be replaced on each member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_dir: Option<String>,
+    /// True if the user `root` will get the present password instead of the one in the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resets_root_password: bool,
     /// What will be lost, and other consequences of the restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

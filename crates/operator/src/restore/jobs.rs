@@ -173,6 +173,8 @@ fn request(context: &JobContext<'_>, order: &JobOrder, source: Option<&Source>) 
         point: source.map(|source| source.point.clone()).unwrap_or_default(),
         created_s: context.restore.creation_timestamp().map(|created| created.0.as_second()),
         members: order.target.members.iter().map(member).collect(),
+        empty_start: order.target.empty_start.clone(),
+        resets_root_password: order.target.resets_root_password,
         data_dir: order.target.data_dir.clone(),
         wal_dir: order.target.wal_dir.clone(),
         // The Job runs as etcd's user whenever that user is known.

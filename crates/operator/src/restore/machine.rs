@@ -12,6 +12,7 @@
 //! - No rollback Job starts while a Job of an earlier phase runs.
 //! - A confirmation starts at most one attempt, and every wait has a deadline.
 
+mod completion;
 mod deadline;
 mod jobs;
 mod planning;
@@ -287,15 +288,7 @@ impl Machine<'_> {
                 let pods = self.observed.pods.iter().filter_map(waiting::obstacle);
                 self.abort(std::iter::once(reason).chain(pods).collect::<Vec<_>>().join("; "));
             }
-            Progress::Succeeded => {
-                let revision = self.status.plan.as_ref().map_or(0, |plan| plan.revision);
-                let (set, old) = (self.set_name(), self.old_data(target));
-                let message = format!(
-                    "Restored {set} from revision {revision}. Each member's old data, if it had \
-                     any, is in {old}. Delete it when it is no longer needed."
-                );
-                self.enter(RestorePhase::Done, message);
-            }
+            Progress::Succeeded => self.finish(target),
         }
     }
 

@@ -12,6 +12,7 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{self as core, ConfigMap, Container, PodSpec};
 use launch::{Launch, Pod, is_unresolved};
 use rekindle_os::url::EtcdUrl;
+use rekindle_protocol::restore_job::EmptyStart;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,10 @@ const MEMBERS_MAX: usize = 15;
 /// etcd's defaults.
 const DEFAULT_NAME: &str = "default";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+const DEFAULT_TOKEN: &str = "etcd-cluster";
 const DEFAULT_CLIENT_PORT: u16 = 2379;
+/// The flags with which etcd finds its members without `--initial-cluster`.
+const DISCOVERY_FLAGS: [&str; 3] = ["discovery", "discovery-srv", "discovery-endpoints"];
 /// The defaults of Bitnami's image.
 const BITNAMI_DATA_DIR: &str = "/bitnami/etcd/data";
 const SET_MEMBERS: &str = "create a new EtcdRestore with the name and peerURLs of each pod's \
@@ -41,6 +45,11 @@ pub struct EnvSources {
 pub struct Target {
     /// One member for each pod, in the order of the ordinals.
     pub members: Vec<TargetMember>,
+    /// What a member does if it loses its volume.
+    #[schemars(skip)]
+    pub empty_start: EmptyStart,
+    /// Whether root gets the present password in the restored data.
+    pub resets_root_password: bool,
     /// The data directory in etcd's container.
     pub data_dir: String,
     /// The WAL directory in etcd's container, if it is not the default.
@@ -138,7 +147,7 @@ pub fn resolve(
         hazards::check_hook(container, &launches)?;
         hazards::check_pods(set, pods, &container.name, sources)?;
     }
-    warnings.extend(hazards::warnings(&first));
+    warnings.extend(hazards::warnings(&first, spec));
 
     let mut members = members(&launches, &overrides.members)?;
     let data_dir = directory(&launches, "dataDir", overrides.data_dir.as_deref(), data_dir_of)?
@@ -164,6 +173,8 @@ pub fn resolve(
     let quota = quota.and_then(|text| text.parse().ok());
     let quota = overrides.quota_bytes.map(i64::unsigned_abs).or(quota);
     Ok(Target {
+        empty_start: empty_start(&launches, &members),
+        resets_root_password: spec.reset_root_password,
         members,
         data_dir,
         wal_dir,
@@ -213,6 +224,29 @@ fn initial_names(launch: &Launch) -> Option<BTreeSet<String>> {
     (!names.is_empty()).then_some(names)
 }
 
+/// What the pods do without data. The token counts only if it gives each pod the ID of its member.
+fn empty_start(launches: &[Launch], members: &[TargetMember]) -> EmptyStart {
+    let token = |(launch, member): (&Launch, &TargetMember)| {
+        let cluster = launch.effective("initial-cluster").ok()??;
+        let entries = cluster.split(',').filter_map(|entry| entry.trim().split_once('='));
+        let urls = entries.filter(|(name, _)| *name == member.name).map(|(_, url)| url);
+        let is_listed =
+            urls.collect::<BTreeSet<_>>() == member.peer_urls.iter().map(String::as_str).collect();
+        let discovers = DISCOVERY_FLAGS.iter().any(|flag| launch.declared(flag) != Ok(None));
+        let token = launch.effective("initial-cluster-token").ok()?;
+        (is_listed && !discovers).then(|| token.unwrap_or_else(|| DEFAULT_TOKEN.to_owned()))
+    };
+    let mut tokens: BTreeSet<_> = launches.iter().zip(members).map(token).collect();
+    let joins = |launch: &Launch| {
+        launch.effective("initial-cluster-state").is_ok_and(|it| it.as_deref() == Some("existing"))
+    };
+    match tokens.pop_first().flatten() {
+        Some(token) if tokens.is_empty() => EmptyStart::Token(token),
+        _ if launches.iter().all(joins) => EmptyStart::Joins,
+        _ => EmptyStart::Unknown,
+    }
+}
+
 /// The number of members. `overridden` is the length of `spec.overrides.members`.
 fn member_count(
     spec: &StatefulSetSpec,
@@ -222,8 +256,9 @@ fn member_count(
 ) -> Result<usize, Refusal> {
     let replicas = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
     let listed = initial_names(launch).map(|names| names.len());
-    let is_standalone = ["initial-cluster", "discovery", "discovery-srv", "discovery-endpoints"]
+    let is_standalone = DISCOVERY_FLAGS
         .iter()
+        .chain(&["initial-cluster"])
         .all(|flag| launch.effective(flag) == Ok(None));
     let count = match (overridden, listed) {
         (0, Some(listed)) if listed < replicas => {

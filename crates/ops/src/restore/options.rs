@@ -69,6 +69,9 @@ pub struct RestoreOptions {
     /// How to restore leases and the keys attached to them.
     #[arg(long, value_name = "MODE", value_parser = lease_fate_parser(), default_value = "restore")]
     pub leases: LeaseFate,
+    /// The bcrypt hash that replaces the password of the user `root`.
+    #[arg(skip)]
+    pub root_password_hash: Option<String>,
     /// Keys for an encrypted source.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
@@ -89,6 +92,10 @@ pub struct TargetOptions {
     /// [default: rekindle-<hash of source, revision and initial cluster>]
     #[arg(long, value_name = "TOKEN")]
     pub initial_cluster_token: Option<String>,
+    /// The token in etcd's own settings. If it is set, the members get the IDs that it gives them,
+    /// and only the cluster ID is new.
+    #[arg(skip)]
+    pub member_token: Option<String>,
     /// Peer URLs of this member [default: those in --initial-cluster, or http://localhost:2380]
     #[arg(long, value_name = "URLS")]
     pub initial_advertise_peer_urls: Option<String>,

@@ -36,7 +36,7 @@ const SPACE_MARGIN: u64 = 16 << 20;
 pub(super) struct PreparedRestore<'a> {
     pub facts: Facts,
     pub plan: Plan,
-    /// The token from which the plan's IDs are derived.
+    /// The token from which the plan's cluster ID is derived.
     pub token: String,
     pub history: CompactedSource<'a>,
     pub quota: Quota,
@@ -291,12 +291,12 @@ fn build_plan(
     });
     let cluster = settings
         .initial_cluster
-        .with_token(&token)
+        .with_tokens(&token, settings.member_token.as_deref())
         .map_err(|fault| Failure::usage(format!("invalid --initial-cluster: {fault}")))?;
     let request = Request { cluster, bump: settings.bump, leases: settings.leases };
     let plan = plan(&source_facts, &request).map_err(|error| Failure::usage(error.to_string()))?;
     highest_revision::ensure_consistent_bump(&plan, highest, settings)?;
-    Ok((plan, token))
+    Ok((Plan { root_password_hash: settings.root_password_hash.clone(), ..plan }, token))
 }
 
 /// An upper bound of the restored database's size in bytes, computed without reading the records.

@@ -10,7 +10,7 @@ use crate::source::SourceKind;
 use rekindle_archive::format::header::Moment;
 use rekindle_bolt::Scan;
 use rekindle_etcd::restore::{Bump, SourceFacts};
-use rekindle_etcd::{Facts, Revision, schema};
+use rekindle_etcd::{Facts, Revision, User, schema};
 
 /// A resolved source, and the decisions that all members must share.
 #[derive(Clone, Debug)]
@@ -31,6 +31,8 @@ pub struct Preview {
     pub has_leases: bool,
     /// Whether the source holds a Kubernetes cluster.
     pub is_kubernetes: bool,
+    /// The users that the restored cluster will have.
+    pub users: Vec<User>,
 }
 
 /// Resolves an archive's restore point or a snapshot, and checks it. The bump exceeds both
@@ -80,5 +82,6 @@ pub fn preview(context: &Context, options: &RestoreOptions) -> Result<Preview, F
         later_changes: later_changes.collect(),
         has_leases,
         is_kubernetes: kubernetes,
+        users: backend.users()?,
     })
 }

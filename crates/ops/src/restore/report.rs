@@ -348,11 +348,12 @@ pub(super) fn format_key_sample(keys: &[Vec<u8>]) -> String {
     shown.collect::<Vec<_>>().join(", ") + &more
 }
 
-/// Whether a new member has the ID of a member in the source, which means that the cluster token
-/// was reused.
+/// Whether a member has the ID of a member in the source, and the cluster ID follows from the member
+/// IDs. The cluster token was then reused.
 pub(crate) fn reuses_ids(facts: &Facts, plan: &Plan) -> bool {
     let old = |id| facts.members.iter().any(|member| member.id == id);
-    plan.cluster.members.iter().any(|member| old(member.id))
+    let mut ids = plan.cluster.members.iter().map(|member| member.id);
+    rekindle_etcd::ClusterId::of_members(ids.clone()) == plan.cluster.id && ids.any(old)
 }
 
 /// Formats the result of a restore and the next steps.

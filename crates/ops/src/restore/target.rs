@@ -27,6 +27,9 @@ pub(crate) struct RestoreSettings {
     /// The `--initial-cluster-token` value. The local etcd's token is never used: it belongs to the
     /// old cluster, and etcd ignores it after the first start.
     pub token: Option<String>,
+    /// The token from which only the member IDs are derived.
+    pub member_token: Option<String>,
+    pub root_password_hash: Option<String>,
     pub directories: TargetDirectories,
     pub bump: BumpRequest,
     /// The highest known revision, if the coordinator of a multi-host restore supplied it.
@@ -169,6 +172,8 @@ impl RestoreSettings {
         Ok(Self {
             initial_cluster,
             token: options.target.initial_cluster_token.clone(),
+            member_token: options.target.member_token.clone(),
+            root_password_hash: options.root_password_hash.clone(),
             directories,
             bump: parse_bump(options.revisions.bump_revision, options.revisions.mark_compacted)?,
             highest_revision: options.revisions.highest_revision.and_then(Revision::new),

@@ -4,6 +4,7 @@ use super::flags::{
     self, absolute, access_flags, at_chosen_point, config_flags, endpoints_flag, flag, host_flags,
     known_or, local_access, path_flag, path_or, value_flag,
 };
+use super::pods::is_in_pod;
 use super::{Advisor, Topic};
 use crate::deployment::named_endpoints;
 use crate::health::ObservedMember;
@@ -137,6 +138,11 @@ impl Advisor<'_> {
             }
             Action::RemoveFile => ShellCommand::new("rm").input(file),
 
+            Action::AgentStatus if is_in_pod() => ShellCommand::new("kubectl")
+                .args(["get", "pods", "--all-namespaces"])
+                .arg("--selector=app.kubernetes.io/name=rekindle-agent"),
+            Action::ListPods => self.kubectl().args(["get", "pods", "--output=wide"]),
+            Action::PodLog => self.kubectl().arg("logs").input(input::POD),
             Action::AgentStatus => ShellCommand::new("systemctl").args(["status", "rekindle"]),
             Action::EtcdStatus => ShellCommand::new("systemctl").args(["status", "etcd"]),
             Action::ListContainers => ShellCommand::new("crictl").arg("ps"),
@@ -174,6 +180,11 @@ impl Advisor<'_> {
             .args(access)
             .args(from_manifest.as_deref().map(|path| path_flag("from-manifest", path)))
             .args(local_etcd.as_ref().map(|which| flag("local-etcd", which)))
+    }
+
+    fn kubectl(&self) -> ShellCommand {
+        let namespace = known_or(self.namespace(), input::NAMESPACE);
+        ShellCommand::new("kubectl").input(value_flag("namespace", namespace))
     }
 
     fn etcdctl(&self) -> ShellCommand {

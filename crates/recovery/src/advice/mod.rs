@@ -2,6 +2,7 @@
 
 mod commands;
 pub(crate) mod flags;
+mod pods;
 #[cfg(test)]
 mod tests;
 
@@ -114,12 +115,17 @@ impl Advisor<'_> {
         Topic { member: finding.member.as_deref(), subject, is_locked }
     }
 
+    /// The remedy of `finding` that suits the way in which etcd is run.
+    pub(crate) fn remedy_for(&self, finding: &Finding, is_owned: bool) -> Remedy {
+        let replacement = distribution_remedy(finding).filter(|_| is_owned);
+        replacement.or_else(|| self.pod_remedy(finding)).unwrap_or_else(|| finding.remedy.clone())
+    }
+
     /// The findings with complete remedies. `is_owned` says whether a distribution owns etcd.
     pub(crate) fn report(&self, findings: &[Finding], is_owned: bool) -> Vec<ReportedFinding> {
         let report = |finding: &Finding| {
             let topic = self.topic(finding, findings);
-            let replacement = distribution_remedy(finding).filter(|_| is_owned);
-            let advice = self.advise(replacement.as_ref().unwrap_or(&finding.remedy), topic);
+            let advice = self.advise(&self.remedy_for(finding, is_owned), topic);
             ReportedFinding {
                 name: finding.kind.clone(),
                 severity: finding.severity,

@@ -1,7 +1,7 @@
 //! Tests of the suggested commands. The cluster is never contacted.
 
 use super::{Advisor, Topic, UnknownIdentity};
-use crate::health::{ObservedCluster, ObservedMember};
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
 use crate::member::MemberOptions;
 use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
@@ -21,6 +21,10 @@ fn member(name: &str, peer_url: &str) -> ObservedMember {
 }
 
 fn advise(members: &[ObservedMember], remedy: impl Into<Remedy>, topic: Topic<'_>) -> Advice {
+    with_advisor(members, |advisor| advisor.advise(&remedy.into(), topic))
+}
+
+fn with_advisor<T>(members: &[ObservedMember], ask: impl FnOnce(&Advisor<'_>) -> T) -> T {
     let (_, context) = RecordingUi::with_context(Answer::No);
     let connect = ConnectOptions {
         endpoints: Some("a:2379".to_owned()),
@@ -40,7 +44,7 @@ fn advise(members: &[ObservedMember], remedy: impl Into<Remedy>, topic: Topic<'_
         snapshot: None,
         moved_manifest: None,
     };
-    advisor.advise(&remedy.into(), topic)
+    ask(&advisor)
 }
 
 #[test]
@@ -98,4 +102,15 @@ fn a_command_for_other_hosts_is_shown_once_and_suggested_for_each() {
     assert_eq!(hosts(&members, Host::Each, None), json!([null, "10.0.0.2"]));
     assert_eq!(hosts(&members, Host::OfMember, None)[0]["input"], "HOST");
     assert_eq!(hosts(&[], Host::Each, None)[0]["input"], "HOST");
+}
+
+#[test]
+fn members_in_pods_are_inspected_with_kubectl() {
+    for url in ["http://kv-0.peers.db.svc:2380", "https://kv-0.peers.db.svc.cluster.local:2380"] {
+        let findings = [Finding::new(FindingKind::Down, "down", Action::EtcdStatus.on(Host::Each))];
+        let reported = with_advisor(&[member("kv-0", url)], |it| it.report(&findings, false));
+        let want =
+            "`kubectl --namespace=db get pods --output=wide` and `kubectl --namespace=db logs POD`";
+        assert!(reported[0].remedy.ends_with(want), "{}", reported[0].remedy);
+    }
 }

@@ -10,7 +10,7 @@ mod second_cluster;
 mod stopped_member;
 
 use crate::advice::{Advisor, Topic, UnknownIdentity};
-use crate::deployment::{distribution_remedy, named_endpoints, owner, related_etcd};
+use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::engine::{RealWorld, with_other_members};
 use crate::etcd_calls::ClusterView;
 use crate::health::{
@@ -394,8 +394,7 @@ impl Examination {
 
     /// The remedy for `cause`, cut after its first command.
     fn next_step(&self, advisor: &Advisor<'_>, cause: &Finding, is_owned: bool) -> Advice {
-        let replacement = distribution_remedy(cause).filter(|_| is_owned);
-        let remedy = replacement.as_ref().unwrap_or(&cause.remedy);
+        let remedy = &advisor.remedy_for(cause, is_owned);
         let topic = advisor.topic(cause, &self.findings);
         match remedy.first_step() {
             Some(first) => {

@@ -255,6 +255,7 @@ impl ToArgs for StepRestore {
             rollback: _,
             resume: _,
             leases: _,
+            root_password_hash: _,
         } = &*self.0;
         let RevisionOptions {
             highest_revision,

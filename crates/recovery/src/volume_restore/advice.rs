@@ -76,7 +76,9 @@ fn describe_choice(candidate: &PointCandidate) -> String {
 
 fn names_command_line(text: &str) -> bool {
     let is_flag = |word: &str| word.trim_start_matches(['`', '(']).starts_with("--");
-    text.contains("`rekindle ") || text.split_whitespace().any(is_flag)
+    text.contains("`rekindle ")
+        || text.contains("`systemctl ")
+        || text.split_whitespace().any(is_flag)
 }
 
 /// Drops the sentences and clauses that name a flag or a command. The first one states the fact,

@@ -5,6 +5,7 @@
 
 mod advice;
 mod history;
+mod login;
 mod member_id;
 mod plan;
 mod verify;
@@ -18,7 +19,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ConnectOptions, SpoolOptions};
 use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions};
-use rekindle_protocol::restore_job::{Outcome, Request, Task};
+use rekindle_protocol::restore_job::{EmptyStart, Outcome, Request, Task};
 use std::path::Path;
 use std::time::Duration;
 use volume::Volume;
@@ -79,6 +80,10 @@ fn restore_options(request: &Request, source: &str, bump: Option<u64>) -> Restor
             name: request.members.first().map(|member| member.name.clone()),
             initial_cluster: Some(peers.collect::<Vec<_>>().join(",")),
             initial_cluster_token: Some(request.id.clone()),
+            member_token: match &request.empty_start {
+                EmptyStart::Token(token) => Some(token.clone()),
+                EmptyStart::Joins | EmptyStart::Unknown => None,
+            },
             ..TargetOptions::default()
         },
         revisions: RevisionOptions {

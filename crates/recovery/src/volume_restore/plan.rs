@@ -1,6 +1,7 @@
 //! Resolves the restore point, and describes what a restore would replace.
 
 use super::advice::without_command_line;
+use super::login::ensure_can_verify;
 use super::{USER_REMEDY, client_at, restore_options};
 use crate::acceptance::is_denied;
 use jiff::Timestamp;
@@ -10,11 +11,11 @@ use rekindle_client::Member;
 use rekindle_etcd::{Boots, Revision, Version};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{Preview, RESTART_ADVICE, preview};
+use rekindle_ops::restore::{Preview, preview};
 use rekindle_ops::snapshots::newest_snapshot;
 use rekindle_ops::source::point::absolute_point;
 use rekindle_ops::text::group_digits;
-use rekindle_protocol::restore_job::{Backup, ClusterState, Outcome, Request};
+use rekindle_protocol::restore_job::{Backup, ClusterState, EmptyStart, Outcome, Request};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -54,7 +55,7 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
         preview(context, &options)
     });
     let found = found?;
-    ensure_can_verify(context, &found)?;
+    ensure_can_verify(context, request, &found)?;
     let time = found.time.and_then(|time| Timestamp::from_millisecond(time.0).ok());
     let resolved = Backup {
         source: found.source.clone(),
@@ -78,6 +79,10 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
     warnings.extend(certificate_warning(found.facts.auth.enabled, has_user));
     warnings.extend(loss_warnings(&found, live_revision));
     warnings.extend(version_warning(request, &found));
+    warnings.extend(empty_start_warning(request));
+    if request.resets_root_password && !found.facts.auth.enabled {
+        warnings.push("authentication is disabled in the backup, and will stay so".to_owned());
+    }
     warnings.extend(source_warnings.iter().map(|warning| without_command_line(warning)));
     warnings.extend(client_warnings(&found, cluster.latest_revision));
     Ok(Outcome::Planned { backup, cluster, warnings })
@@ -160,17 +165,15 @@ fn has_quorum(answers: &[Answer]) -> Option<bool> {
     (is_serving || answers.iter().all(|answer| answer.rejection.is_none())).then_some(is_serving)
 }
 
-/// Refuses a restore that would be rolled back only because its result cannot be checked.
-fn ensure_can_verify(context: &Context, found: &Preview) -> Result<(), Failure> {
-    let can_log_in = context.cluster().is_some_and(|it| it.user.is_some() || it.cert.is_some());
-    if can_log_in || !found.facts.auth.enabled {
-        return Ok(());
-    }
-    Err(Failure::refused(
-        "authentication is enabled in the backup, and there is no user or client certificate with \
-         which to verify the restored members",
-    )
-    .remedy(USER_REMEDY))
+/// Restored members with other IDs than the template's do not stop emptied pods from bootstrapping.
+fn empty_start_warning(request: &Request) -> Option<String> {
+    (request.empty_start == EmptyStart::Unknown && request.members.len() > 1).then(|| {
+        "the members will get new IDs, because the pod template does not show those that etcd \
+         computes. If a majority loses its volumes afterwards, it forms an empty cluster that \
+         accepts writes. Put ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_TOKEN into the template \
+         as plain values first, or set ETCD_INITIAL_CLUSTER_STATE to existing"
+            .to_owned()
+    })
 }
 
 /// Without a user, etcd takes the client certificate's common name for one.
@@ -263,7 +266,12 @@ fn client_warnings(found: &Preview, latest_revision: Option<i64>) -> Vec<String>
         );
     }
     if found.is_kubernetes {
-        warnings.push(format!("after the restore, {RESTART_ADVICE}"));
+        warnings.push(
+            "after the restore, restart the kube-apiserver, kube-controller-manager and \
+             kube-scheduler that use this etcd, then their cluster's kubelets, then its \
+             controllers, so that none keeps cached objects from before the restore"
+                .to_owned(),
+        );
     }
     warnings
 }

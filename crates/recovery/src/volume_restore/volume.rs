@@ -1,6 +1,7 @@
 //! The tasks that change one member's volume.
 
 use super::history::VolumeData;
+use super::login::root_password_hash;
 use super::member_id::MemberIdFile;
 use super::plan::changed_backup_error;
 use super::restore_options;
@@ -43,6 +44,7 @@ impl<'a> Volume<'a> {
         let backup = backup
             .as_ref()
             .ok_or_else(|| Failure::usage("invalid request: it names no backup to restore"))?;
+        let root_password_hash = root_password_hash(context, self.request)?;
         if self.fence()?.state(&RealDisk).map_err(explain)? == Fenced::No {
             // Otherwise a rollback would take the restored data for the original data.
             self.create_missing(&self.place.data_dir)?;
@@ -63,6 +65,7 @@ impl<'a> Volume<'a> {
         options.target.name = Some(self.name.to_owned());
         options.target.data_dir = Some(fence.staged_data_dir());
         options.target.wal_dir = fence.staged_wal_dir();
+        options.root_password_hash = root_password_hash;
         restore(context, &options)?;
         let (restored, member_id) = self.summarize(&fence)?;
         if restored.revision != backup.revision.saturating_add_unsigned(backup.bump_revision) {

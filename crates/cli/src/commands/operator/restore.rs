@@ -74,6 +74,9 @@ pub(crate) struct RestoreArgs {
     /// State that the preStop hook of etcd's container removes no member, as in Milvus's image.
     #[arg(long)]
     pub allow_pre_stop_hook: bool,
+    /// Give root its present password in the restored data, instead of the one in the backup.
+    #[arg(long)]
+    pub reset_root_password: bool,
     /// Print the plan without restoring anything.
     #[arg(long)]
     pub dry_run: bool,
@@ -163,6 +166,7 @@ fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
         allow_live_cluster: args.allow_live_cluster,
         owner_paused: args.owner_paused,
         allow_pre_stop_hook: args.allow_pre_stop_hook,
+        reset_root_password: args.reset_root_password,
         ..EtcdRestoreSpec::default()
     })
 }
@@ -331,6 +335,7 @@ fn refusal(status: &RestoreStatus) -> Failure {
     let message = escape_controls(&status.message)
         .replace("set spec.ownerPaused to true", "pass --owner-paused")
         .replace("set spec.allowPreStopHook to true", "pass --allow-pre-stop-hook")
+        .replace("set spec.resetRootPassword to true", "pass --reset-root-password")
         .replace(CHOICES_INTRO, "run the command again with one of these:")
         .replace(POINT_FIELD, "--point")
         .replace(SNAPSHOT_FIELD, "--snapshot");
@@ -403,6 +408,9 @@ fn render_plan(args: &RestoreArgs, plan: &RestorePlan) -> String {
         ("Data directory", plan.data_dir.clone()),
     ];
     rows.extend(plan.wal_dir.clone().map(|path| ("WAL directory", path)));
+    if plan.resets_root_password {
+        rows.push(("Root password", "will be the present one, not the backup's".to_owned()));
+    }
     rows.extend(plan.members.iter().map(|member| {
         let (urls, claims) = (member.peer_urls.join(","), member.claims.join(", "));
         ("Member", format!("{}={urls} (pod {}, on {claims})", member.name, member.pod))

@@ -1,9 +1,12 @@
 //! Tests the tasks of an EtcdRestore, in the order in which the operator runs them.
 
 use crate::harness::{done, rekindle};
-use rekindle_protocol::restore_job::{Member, Outcome, REQUEST_VARIABLE, Request, Restored, Task};
+use rekindle_protocol::restore_job::{
+    EmptyStart, Member, Outcome, REQUEST_VARIABLE, Request, Restored, Task,
+};
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{self, Cluster, Members};
+use rekindle_testkit::etcd::{self, Cluster, Members, ROOT_PASSWORD};
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
@@ -15,7 +18,10 @@ struct Jobs {
 
 impl Jobs {
     fn new() -> Self {
-        let cluster = Cluster::start(Version::LATEST, Members(3));
+        Self::of(Cluster::start(Version::LATEST, Members(3)))
+    }
+
+    fn of(cluster: Cluster) -> Self {
         let path = |name| cluster.sites().dir().join(name).display().to_string();
         cluster.etcdctl(["put", "key", "restored"]);
         cluster.etcdctl(["put", "key", "old"]);
@@ -42,6 +48,8 @@ impl Jobs {
             point: "2".to_owned(),
             created_s: None,
             members: members.collect(),
+            empty_start: EmptyStart::Token("testkit".to_owned()),
+            resets_root_password: false,
             data_dir: String::new(),
             wal_dir: None,
             owner: None,
@@ -83,6 +91,38 @@ impl Jobs {
 
     fn kill(&self) {
         self.cluster.members().iter().for_each(etcd::Member::kill);
+    }
+
+    /// Runs all tasks of a restore, and leaves the members running.
+    #[track_caller]
+    fn restore(&mut self, id: &str) -> Restored {
+        (self.request.id, self.request.backup) = (id.to_owned(), None);
+        let planned = self.run(Task::Plan, 0);
+        let Outcome::Planned { backup, .. } = planned else { panic!("{planned:?}") };
+        self.request.backup = Some(backup);
+        self.kill();
+        let staged = self.run(Task::Stage(0), 0);
+        let Outcome::Staged(expected) = staged else { panic!("{staged:?}") };
+        (1..3).for_each(|member| assert_eq!(self.run(Task::Stage(member), member), staged));
+        self.on_all(Task::Activate, &Outcome::Done);
+        self.cluster.members().iter().for_each(etcd::Member::start_unready);
+        assert_eq!(self.run(Task::Verify { expected, timeout_s: 120 }, 0), Outcome::Done);
+        expected
+    }
+
+    /// The cluster ID and the member IDs.
+    fn ids(&self) -> (u64, BTreeSet<u64>) {
+        let list = self.cluster.etcdctl_json(["member", "list"]);
+        let members = list["members"].as_array().unwrap().iter();
+        let members = members.map(|member| member["ID"].as_u64().unwrap()).collect();
+        (list["header"]["cluster_id"].as_u64().unwrap(), members)
+    }
+
+    fn log_in_as(&self, user: &str, password: &str) {
+        let Request { config, .. } = &self.request;
+        let text = fs::read_to_string(config).unwrap();
+        let rest = text.split("  user:").next().unwrap();
+        fs::write(config, format!("{rest}  user: {user}\n  password: {password}\n")).unwrap();
     }
 }
 
@@ -192,5 +232,145 @@ fn the_old_cluster_is_the_latest_after_a_rollback() {
     for point in ["latest".to_owned(), rekindle_ops::time::format_time(rekindle_ops::time::now())] {
         jobs.request.point = point;
         assert_eq!(plan(&jobs).revision, 4);
+    }
+}
+
+fn a_restored_cluster_is_as_safe_as_before(version: Version) {
+    let mut jobs = Jobs::of(Cluster::start(version, Members(3)));
+    let (original, members) = jobs.ids();
+    let mut clusters = BTreeSet::from([original]);
+    // Both restores reach revision 3 again, with the same member IDs and other data.
+    for id in ["first", "second"] {
+        let restored = jobs.restore(id);
+        assert_eq!(jobs.ids(), (restored.cluster_id, members.clone()));
+        assert!(clusters.insert(restored.cluster_id));
+        jobs.cluster.etcdctl(["put", "key", id]);
+        jobs.cluster.etcdctl_for(jobs.cluster.member(0)).args(["get", "key"]).output().unwrap();
+        done(rekindle(["save", &jobs.request.location, "--config", &jobs.request.config]));
+        let point = format!("{original:x}:3");
+        for (point, value) in [(&*point, "old"), ("latest", id)] {
+            let source = format!("{}@{point}", jobs.request.location);
+            assert_eq!(done(rekindle(["get", &source, "key"])).lines().last(), Some(value));
+        }
+        jobs.request.point = format!("{original:x}:2");
+    }
+    done(rekindle(["archive", "verify", &jobs.request.location]));
+
+    // The old data has the same member ID, and a higher term.
+    let [first, second, third] = jobs.cluster.members() else { panic!("three members") };
+    jobs.cluster.take_down(2, etcd::Member::kill);
+    fs::remove_dir_all(third.data_dir()).unwrap();
+    fs::rename(third.data_dir().with_added_extension("fenced-first"), third.data_dir()).unwrap();
+    third.start_unready();
+    third.wait_for_log("cluster ID mismatch");
+    let read = |member, args: &[&str]| {
+        let output = jobs.cluster.etcdctl_for(member).args(["get", "key"]).args(args).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    assert_eq!(read(first, &[]), "key\nsecond\n");
+    assert_eq!(read(third, &["--command-timeout=1s"]), "");
+
+    for emptied in [second, third] {
+        emptied.kill();
+        fs::remove_dir_all(emptied.data_dir()).unwrap();
+    }
+    for emptied in [second, third] {
+        emptied.start_unready();
+        emptied.wait_for_log("has already been bootstrapped");
+    }
+}
+
+#[test]
+fn emptied_and_old_members_stay_out_on_etcd_3_4() {
+    a_restored_cluster_is_as_safe_as_before(Version::V3_4);
+}
+
+#[test]
+fn emptied_and_old_members_stay_out_on_etcd_3_5() {
+    a_restored_cluster_is_as_safe_as_before(Version::V3_5);
+}
+
+#[test]
+fn emptied_and_old_members_stay_out_on_etcd_3_6() {
+    a_restored_cluster_is_as_safe_as_before(Version::V3_6);
+}
+
+#[test]
+fn emptied_and_old_members_stay_out_on_the_latest_etcd() {
+    a_restored_cluster_is_as_safe_as_before(Version::LATEST);
+}
+
+#[test]
+fn the_plan_warns_if_the_member_ids_are_unknown() {
+    let mut jobs = Jobs::new();
+    for empty_start in [jobs.request.empty_start.clone(), EmptyStart::Joins, EmptyStart::Unknown] {
+        jobs.request.empty_start = empty_start;
+        let planned = jobs.run(Task::Plan, 0);
+        let Outcome::Planned { warnings, .. } = planned else { panic!("{planned:?}") };
+        let warns = warnings.concat().contains("ETCD_INITIAL_CLUSTER_STATE");
+        assert_eq!(warns, jobs.request.empty_start == EmptyStart::Unknown, "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_new_root_password_is_refused_unless_the_restore_sets_it() {
+    for version in Version::OLDEST_AND_LATEST {
+        let cluster = Cluster::with(version).members(Members(3)).flag("--bcrypt-cost=4").start();
+        let mut jobs = Jobs::of(cluster);
+        jobs.cluster.etcdctl(["user", "add", "app:its-own"]);
+        jobs.cluster.enable_auth();
+        let snapshot = jobs.cluster.sites().dir().join("backup.db").display().to_string();
+        jobs.log_in_as("root", ROOT_PASSWORD);
+        done(rekindle(["save", &snapshot, "--config", &jobs.request.config]));
+        (jobs.request.location, jobs.request.point) = (snapshot, "latest".to_owned());
+        assert!(matches!(jobs.run(Task::Plan, 0), Outcome::Planned { .. }));
+        jobs.kill();
+        for (user, password, resets, refusal) in [
+            ("nobody", "any", false, "the backup has no user nobody"),
+            ("app", "its-own", false, "lacks the root role"),
+            ("app", "its-own", true, "does not log in as root"),
+            ("root", "generated", false, "set spec.resetRootPassword to true"),
+        ] {
+            jobs.log_in_as(user, password);
+            jobs.request.resets_root_password = resets;
+            jobs.fails(Task::Plan, refusal);
+        }
+
+        jobs.request.resets_root_password = true;
+        jobs.restore("reset");
+        let databases = jobs.cluster.members().iter().map(|member| {
+            let file = fs::read(member.data_dir().join("member/snap/db")).unwrap();
+            rekindle_etcd::Backend::open(&file).unwrap().users().unwrap()
+        });
+        let mut users: Vec<_> = databases.collect();
+        users.dedup();
+        assert_eq!(users.len(), 1);
+        let logs_in = |user: &str| {
+            let mut command =
+                std::process::Command::new(jobs.cluster.etcdctl_command().get_program());
+            command.args(["--endpoints", jobs.cluster.member(1).client_url(), "--user", user]);
+            let name = user.split(':').next().unwrap();
+            command
+                .args(["--dial-timeout=30s", "user", "get", name])
+                .output()
+                .unwrap()
+                .status
+                .success()
+        };
+        assert!(logs_in("root:generated") && logs_in("app:its-own"));
+        assert!(!logs_in(&format!("root:{ROOT_PASSWORD}")));
+    }
+}
+
+#[test]
+fn advice_for_pods_has_no_systemctl() {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    let url = cluster.member(0).client_url();
+    cluster.member(0).kill();
+    for (subcommand, advice) in [("check", "etcd's state and its log"), ("doctor", "Unreached")] {
+        let mut command = rekindle([subcommand, "--endpoints", url]);
+        let output = command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1").output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains(advice) && !text.contains("systemctl"), "{text}");
     }
 }

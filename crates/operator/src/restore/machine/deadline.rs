@@ -1,7 +1,7 @@
 //! Limits how long a phase waits, and reports what it is waiting for.
 
 use super::Machine;
-use crate::resources::{Condition, RestorePhase};
+use crate::resources::{Condition, RestorePhase, RestoreTask};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 /// Minimum time for a Job to start, in seconds.
@@ -68,6 +68,8 @@ impl Machine<'_> {
     pub(super) fn report_progress(&mut self) {
         let phase = self.status.phase;
         let has_pods = !self.observed.pods.is_empty();
+        let verification = self.record(RestoreTask::Verify, None);
+        let is_verified = verification.is_some_and(|job| job.succeeded == Some(true));
         let (status, reason) = match phase {
             _ if phase.is_final() || phase == RestorePhase::Refused => {
                 ("False", format!("{phase:?}"))
@@ -75,20 +77,23 @@ impl Machine<'_> {
             RestorePhase::AwaitingConfirmation => ("False", "WaitingForConfirmation".to_owned()),
             _ if self.observed.forbidden.is_some() => ("False", "WaitingForRights".to_owned()),
             RestorePhase::Starting => ("True", "WaitingForPodsToStart".to_owned()),
+            RestorePhase::Verifying if is_verified => ("True", "WaitingForReadyPods".to_owned()),
             _ if phase == RestorePhase::Stopping || (self.status.stopped && has_pods) => {
                 ("True", "WaitingForPodsToStop".to_owned())
             }
             _ => ("True", "WaitingForJobs".to_owned()),
         };
         let before = self.status.conditions.first().filter(|before| before.status == status);
-        self.status.conditions = vec![Condition {
+        let progressing = Condition {
             type_: "Progressing".to_owned(),
             status: status.to_owned(),
             reason,
             message: self.status.message.clone(),
             last_transition_time: before.map_or(self.observed.now, |it| it.last_transition_time),
             observed_generation: self.status.observed_generation,
-        }];
+        };
+        self.status.conditions.retain(|other| other.type_ != progressing.type_);
+        self.status.conditions.insert(0, progressing);
         self.status.deadline = self.deadline();
     }
 }

@@ -173,6 +173,7 @@ impl<'a> Machine<'a> {
             members: members.collect(),
             data_dir: target.data_dir.clone(),
             wal_dir: target.wal_dir.clone(),
+            resets_root_password: target.resets_root_password,
             warnings: warnings.iter().chain(&target.warnings).cloned().collect(),
         };
         self.status.plan = Some(plan.clone());
@@ -252,14 +253,16 @@ impl<'a> Machine<'a> {
         other.map(ResourceExt::name_any)
     }
 
-    /// Hashes what the user confirms: this resource, the backup, the members, their directories and
-    /// the StatefulSet.
+    /// Hashes what the user confirms: this resource, the backup, the members, their directories,
+    /// the StatefulSet, and a new password for root.
     fn plan_hash(&self, backup: &Backup, Inputs { set, target, .. }: &Inputs) -> String {
         let members = target.members.iter();
         let members: Vec<_> =
             members.map(|it| (&it.pod, &it.name, &it.peer_urls, &it.volumes)).collect();
         let uids = [&self.restore.metadata.uid, &set.metadata.uid];
-        short_hash(&json!([backup, members, target.data_dir, target.wal_dir, uids]).to_string())
+        let plan = json!([backup, members, target.data_dir, target.wal_dir, uids]);
+        let password = if target.resets_root_password { "resetRootPassword" } else { "" };
+        short_hash(&format!("{plan}{password}"))
     }
 }
 

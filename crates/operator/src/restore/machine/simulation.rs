@@ -62,8 +62,8 @@ struct World {
     rejected: Vec<&'static str>,
     /// Whether the controller leaves the pods alone, as it does while an ordered pod is not ready.
     is_controller_blocked: bool,
-    /// Whether the kubelet reports the pods as ready.
-    is_ready: bool,
+    /// The data with which the kubelet reports a pod as ready.
+    ready_with: Option<Disk>,
     /// The time at which the operator started.
     started: i64,
 }
@@ -98,7 +98,7 @@ impl World {
             pods_break_jobs: false,
             rejected: Vec::new(),
             is_controller_blocked: false,
-            is_ready: false,
+            ready_with: Some(Disk::New),
             started: 0,
         }
     }
@@ -137,8 +137,8 @@ impl World {
         let pods = self.pods.iter().enumerate().filter_map(|(index, pod)| {
             let mut metadata = named(&format!("etcd-{index}"));
             metadata.deletion_timestamp = pod.as_ref()?.grace.map(|_| Time(self.now()));
-            let ready =
-                json!({"type": "Ready", "status": if self.is_ready { "True" } else { "False" }});
+            let is_ready = self.ready_with.is_some() && pod.as_ref()?.runs == self.ready_with;
+            let ready = json!({"type": "Ready", "status": if is_ready { "True" } else { "False" }});
             let status = parse(json!({"phase": "Running", "podIP": "pod", "conditions": [ready]}));
             Some(Pod { metadata, status, spec: None })
         });
@@ -179,7 +179,12 @@ impl World {
                 spec,
                 status: None,
             }),
-            target: Ok(Target { members: members.collect(), data_dir, ..Default::default() }),
+            target: Ok(Target {
+                members: members.collect(),
+                data_dir,
+                resets_root_password: self.restore.spec.reset_root_password,
+                ..Default::default()
+            }),
             source: Ok(String::new()),
             pods: pods.collect(),
             claims: claims.collect(),
@@ -606,7 +611,7 @@ fn a_confirmation_is_valid_once_and_for_one_resource() {
 
 #[test]
 fn ready_pods_that_do_not_respond_may_have_quorum() {
-    let mut world = World { is_ready: true, ..World::new() };
+    let mut world = World { ready_with: Some(Disk::Old), ..World::new() };
     assert!(world.reach(Refused).contains("cannot reach ready pods (etcd-0, etcd-1, etcd-2)"));
     assert_eq!(world.status().plan.unwrap().has_quorum, None);
 }
@@ -640,4 +645,32 @@ fn jobs_that_never_start_end_at_a_deadline_with_etcd_running() {
     let status = world.status();
     assert!(status.deadline.is_some() && status.conditions[0].reason == "WaitingForJobs");
     assert!(world.reach(Refused).contains("made no progress"));
+}
+
+#[test]
+fn done_waits_for_ready_pods_and_reports_those_that_are_not() {
+    for (timeout, ready_with, expected) in
+        [(600, Some(Disk::New), "True"), (600, None, "False"), (1, None, "False")]
+    {
+        let mut world = World { ready_with: None, ..World::new() };
+        world.reach(RestorePhase::Verifying);
+        world.restore.spec.start_timeout_seconds = timeout;
+        world.run_until(|world| world.status().conditions[0].reason == "WaitingForReadyPods");
+        world.ready_with = ready_with;
+        assert_eq!(world.finish(), Done);
+        let RestoreStatus { message, conditions, .. } = world.status();
+        assert_eq!((&*conditions[1].type_, &*conditions[1].status), ("PodsReady", expected));
+        assert_eq!(message.contains("but 0 of 3 pods are ready"), expected == "False", "{message}");
+    }
+}
+
+#[test]
+fn a_confirmation_does_not_cover_a_later_reset_of_the_password() {
+    let mut world = World { confirms: false, ..World::new() };
+    world.reach(AwaitingConfirmation);
+    let first = world.status().plan.unwrap();
+    world.edit(|spec| (spec.confirm, spec.reset_root_password) = (Some(first.id.clone()), true));
+    (0..20).for_each(|_| world.step());
+    assert_eq!(world.status().phase, AwaitingConfirmation);
+    assert!(world.status().plan.unwrap().resets_root_password && !first.resets_root_password);
 }

@@ -2,6 +2,7 @@
 
 use super::EnvSources;
 use super::launch::{self, Launch, variable_name};
+use crate::resources::EtcdRestoreSpec;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{Container, Pod, PodTemplateSpec};
 use kube::ResourceExt;
@@ -126,7 +127,7 @@ fn pre_stop_command(container: &Container) -> Option<String> {
 }
 
 /// Returns sentences about settings that may disturb the restore.
-pub(super) fn warnings(launch: &Launch) -> Vec<String> {
+pub(super) fn warnings(launch: &Launch, spec: &EtcdRestoreSpec) -> Vec<String> {
     let mut warnings = Vec::new();
     let secret = launch.secret.as_ref().map(|name| format!("Secret {name} may set variables"));
     if let Some(reason) = launch.opaque.clone().or(secret) {
@@ -137,10 +138,11 @@ pub(super) fn warnings(launch: &Launch) -> Vec<String> {
         ));
     }
     let is_set = |flag: &&str| launch.text(flag) != Ok(None);
-    if launch.is_bitnami && ["root-password", "root-password-file"].iter().any(is_set) {
+    let has_password = ["root-password", "root-password-file"].iter().any(is_set);
+    if launch.is_bitnami && has_password && !spec.reset_root_password {
         warnings.push(
-            "The users and passwords will be those of the backup. The chart's root password must be \
-             the backup's."
+            "The users and passwords will be those of the backup. The pods become ready only if the \
+             chart's root password is the backup's."
                 .to_owned(),
         );
     }

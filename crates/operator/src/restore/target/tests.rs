@@ -366,6 +366,8 @@ fn resolves_the_default_rendering_of_each_chart() {
         assert_eq!((&*target.data_dir, target.user, target.quota_bytes), (data_dir, user, quota));
         assert!(target.members.iter().all(|member| member.client_url.is_some()), "{chart}");
         assert!(!target.warnings.concat().contains("Not all settings"), "{chart}");
+        let token = if chart == "kamaji" { "kamaji" } else { "etcd-cluster-k8s" };
+        assert_eq!(target.empty_start, EmptyStart::Token(token.to_owned()), "{chart}");
     }
 }
 
@@ -394,5 +396,25 @@ fn forces_no_user_that_the_platform_chooses() {
     for case in [adapted, Case::new(KAMAJI).pod("kv-0", &admitted)] {
         let target = case.resolve().unwrap();
         assert_eq!((target.user, target.is_user_assigned), (None, true));
+    }
+}
+
+#[test]
+fn the_token_counts_only_if_it_gives_the_restored_members_their_ids() {
+    let secret = json!({"secretKeyRef": {"name": "private", "key": "token"}});
+    let hidden = || {
+        Case::new(BITNAMI).env(json!({"name": "ETCD_INITIAL_CLUSTER_TOKEN", "valueFrom": secret}))
+    };
+    let with = |name, value| Case::new(BITNAMI).var(name, value);
+    for (case, expected) in [
+        (Case::new(BITNAMI), EmptyStart::Token("etcd-cluster".to_owned())),
+        (hidden(), EmptyStart::Unknown),
+        (hidden().var("ETCD_INITIAL_CLUSTER_STATE", "existing"), EmptyStart::Joins),
+        (with("ETCD_INITIAL_CLUSTER_TOKEN", "$(MY_POD_NAME)"), EmptyStart::Unknown),
+        (with("ETCD_INITIAL_CLUSTER", ""), EmptyStart::Unknown),
+        (with("ETCD_DISCOVERY_SRV", "peers"), EmptyStart::Unknown),
+        (Case::new(BITNAMI).members(&["kv-0", "kv-1", "kv-2"]), EmptyStart::Unknown),
+    ] {
+        assert_eq!(case.resolve().unwrap().empty_start, expected);
     }
 }
