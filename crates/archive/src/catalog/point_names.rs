@@ -35,11 +35,19 @@ pub struct NamedPoint {
 }
 
 impl NamedPoint {
-    /// The time at which a name that is given at `now` expires.
+    /// The time at which a name that is given at `now` expires. A time after the year 9999 cannot be
+    /// stored, so such a name never expires.
     #[must_use]
     pub fn expiry(now: Moment, keep_for: Option<std::time::Duration>) -> Option<Moment> {
         let millis = keep_for?.as_millis().try_into().unwrap_or(i64::MAX);
-        Some(Moment(now.0.saturating_add(millis)))
+        let expires = now.0.saturating_add(millis);
+        (expires <= jiff::Timestamp::MAX.as_millisecond()).then_some(Moment(expires))
+    }
+
+    /// Whether `request` may use this name: the name has expired, or the same request created it.
+    #[must_use]
+    pub fn is_available_to(&self, request: Option<&str>, now: Moment) -> bool {
+        self.has_expired(now) || (request.is_some() && self.request.as_deref() == request)
     }
 
     /// Whether the name no longer keeps its backup.
@@ -113,6 +121,8 @@ impl Archive {
     pub(crate) fn parse_named_point(&self, name: &str, bytes: &[u8]) -> Result<NamedPoint, Error> {
         let object = self.store().full_name(&names::point_name(name));
         let NameFile { base, expires, request, .. } = from_json(&object, bytes)?;
+        // Earlier releases stored a time after the year 9999 as an empty string.
+        let expires = expires.filter(|text| !text.is_empty());
         let expires = expires.map(|text| text.parse::<jiff::Timestamp>()).transpose();
         let expires = expires.map_err(|error| Error::Json { object, fault: error.to_string() })?;
         let expires = expires.map(|at| Moment(at.as_millisecond()));
@@ -136,7 +146,7 @@ impl Archive {
         }
         match self.named_point(&name)? {
             Some(other) if !other.has_expired(now) => {
-                Ok(other == *point || (other.request.is_some() && other.request == point.request))
+                Ok(other == *point || other.is_available_to(point.request.as_deref(), now))
             }
             _ => {
                 self.remove_name(&name)?;
