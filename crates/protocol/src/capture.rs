@@ -28,6 +28,9 @@ pub enum CaptureLine {
     Base {
         /// The archive's path or URL.
         archive: String,
+        /// Name of the base backup's object. Absent if the backup failed, and in older versions.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        object: Option<String>,
         /// Revision of the base backup, or `None` if it failed.
         revision: Option<i64>,
         /// The time at which the cluster was at that revision.

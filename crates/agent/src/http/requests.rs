@@ -34,6 +34,7 @@ pub(super) fn poll(server: &Server, req: &ApiRequest) -> Result<Reply, Reply> {
         let remedy = format!("set id to at most {ID_LENGTH_MAX} letters, digits and hyphens");
         return Err(Reply::error(400, "invalid request ID", &remedy));
     }
+    let has_archives = cluster.as_ref().is_some_and(|cluster| !cluster.archives.is_empty());
     let jobs = cluster.and_then(|cluster| jobs_of(&cluster).ok()).unwrap_or_default();
     let mut lanes: BTreeMap<Lane, Vec<String>> = BTreeMap::new();
     for wanted in req.field("jobs").unwrap_or_default().split(',') {
@@ -50,6 +51,10 @@ pub(super) fn poll(server: &Server, req: &ApiRequest) -> Result<Reply, Reply> {
     }
     let point_name =
         point_name(req, id).map_err(|why| Reply::error(400, why, "correct name or keepFor"))?;
+    if point_name.is_some() && has_archives && !lanes.contains_key(&Lane::Base) {
+        let remedy = "add a base backup job to jobs, or omit name";
+        return Err(Reply::error(400, "only a base backup can have a name", remedy));
+    }
     let state = server.settings.state.join("clusters").join(name);
     let mut view = RequestView::default();
     for (lane, jobs) in lanes {

@@ -251,6 +251,7 @@ fn successful_base_clears_base_problems() {
     let mut state = state_with_capture();
     let base = |revision, contradicts| CaptureLine::Base {
         archive: "/a".to_owned(),
+        object: None,
         revision,
         time: None,
         new_bytes: 0,

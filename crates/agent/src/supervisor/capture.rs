@@ -74,7 +74,8 @@ pub(super) fn save_unrequested_bases(context: &ClusterContext) {
 /// The job run for a line that reports a base backup. Of consecutive failures, only the first has
 /// one.
 fn base_run(context: &ClusterContext, line: &CaptureLine) -> Option<Record> {
-    let CaptureLine::Base { archive, revision, time, new_bytes, text, .. } = line.clone() else {
+    let CaptureLine::Base { archive, object, revision, time, new_bytes, text, .. } = line.clone()
+    else {
         return None;
     };
     let failing = context.with_state(|state| state.archives.get(&archive)?.base_failure.clone());
@@ -90,7 +91,7 @@ fn base_run(context: &ClusterContext, line: &CaptureLine) -> Option<Record> {
     let Some(revision) = revision else {
         return Some(Record { reason: Some(text), ..record(Outcome::Failed) });
     };
-    let bases = vec![CapturedBase { archive, revision, new_bytes }];
+    let bases = vec![CapturedBase { archive, object, revision, new_bytes }];
     let output = CapturedBasesOutput { revision: Some(revision), new_bytes, bases };
     Some(Record { output: serde_json::to_value(output).ok(), ..record(Outcome::Done) })
 }
@@ -140,6 +141,7 @@ impl SupervisedProcess for CaptureProcess<'_> {
             capture.starts += u64::from(is_running);
             if let Some(failure) = failure {
                 capture.failure = Some((now, failure.reason()));
+                capture.exit_kind = failure.kind;
             }
         });
     }

@@ -1,6 +1,7 @@
 //! Runs the jobs of one lane of a cluster, one at a time.
 
 use super::context::ClusterContext;
+use super::naming;
 use super::record_sync::{self, RecordSync};
 use super::requests::{JobRequest, RequestQueue};
 use super::shared_snapshot::SharedSnapshot;
@@ -14,7 +15,7 @@ use rekindle_os::child::OnFreeze;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::priority::lower_priority;
 use rekindle_protocol::capture::CaptureLine;
-use rekindle_protocol::jobs::{CapturedBase, CapturedBasesOutput, append_output};
+use rekindle_protocol::jobs::{CapturedBase, CapturedBasesOutput, JobOutput, append_output};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,6 +46,43 @@ struct JobProgress {
     last_slot: Timestamp,
     /// The job is not considered again before this time.
     not_before: Timestamp,
+}
+
+/// The results of one base backup job in the cluster's archives.
+#[derive(Default)]
+struct BaseResults {
+    /// The base backups that were written.
+    written: Vec<CapturedBase>,
+    /// The failed attempts, by the archive's URL.
+    failed: BTreeMap<String, Record>,
+}
+
+impl BaseResults {
+    fn covers(&self, place: &str) -> bool {
+        self.failed.contains_key(place) || self.written.iter().any(|base| base.archive == place)
+    }
+
+    /// Combines the results into one job run. Returns `None` if there is no result.
+    fn into_record(
+        self,
+        run: &JobRun,
+        context: &ClusterContext,
+        started_at: Timestamp,
+    ) -> Option<Record> {
+        let Self { written: bases, failed } = self;
+        if bases.is_empty() && failed.is_empty() {
+            return None;
+        }
+        let revision = bases.iter().map(|base| base.revision).max();
+        let new_bytes = bases.iter().map(|base| base.new_bytes).sum();
+        let output = serde_json::to_value(CapturedBasesOutput { revision, new_bytes, bases }).ok();
+        let reasons: Vec<_> = failed.values().filter_map(|it| it.reason.as_deref()).collect();
+        let reason = (!reasons.is_empty()).then(|| reasons.join("; "));
+        let ended = now();
+        let success = || Record::new(run, &context.agent, started_at, ended, Outcome::Done);
+        let record = failed.into_values().next().unwrap_or_else(success);
+        Some(Record { ended, reason, output, ..record })
+    }
 }
 
 /// Runs the jobs of one queue (lane) until the agent stops.
@@ -239,7 +277,7 @@ impl<'a> JobWorker<'a> {
             Some(why) => Some(self.withdraw_claim(run, why)),
             None => {
                 self.postponed.remove(&*job.name);
-                self.run_job(job, run)
+                self.run_job(job, run, None)
             }
         };
         // The next check of the job decides whether to retry.
@@ -354,8 +392,9 @@ impl<'a> JobWorker<'a> {
         }
     }
 
-    /// Runs a job, and stores its result on this host and in the archives.
-    fn run_job(&self, job: &Job, run: &JobRun) -> Option<Record> {
+    /// Runs a job, and stores its result on this host and in the archives. Returns `None` for a
+    /// scheduled base backup that is left to the host that writes to the archives.
+    fn run_job(&self, job: &Job, run: &JobRun, request: Option<&JobRequest>) -> Option<Record> {
         if job.lane == Lane::Snapshot {
             self.wait_for_new_name(job);
         }
@@ -368,7 +407,10 @@ impl<'a> JobWorker<'a> {
         }
         let record = match &job.work {
             JobWork::Commands(commands) => Some(self.run_commands(job, run, commands, started_at)),
-            JobWork::Base => self.run_base(run, started_at),
+            JobWork::Base if request.is_some() => self.run_requested_base(job, run, started_at),
+            JobWork::Base => {
+                self.capture_bases(run, started_at, None).into_record(run, self.context, started_at)
+            }
         };
         let Some(mut record) = record else {
             self.context.with_state(|state| {
@@ -376,6 +418,9 @@ impl<'a> JobWorker<'a> {
             });
             return None;
         };
+        if let Some(name) = request.and_then(|request| request.name.as_ref()) {
+            record = naming::name_backups(self.context, job, name, record);
+        }
         let certificates = record.take_certificates();
         record_sync::save_record(self.context, &record);
         self.log_record(&record);
@@ -472,7 +517,9 @@ impl<'a> JobWorker<'a> {
             self.context.with_state(|state| state.prune_blocker(job, &config_args, now()))
         {
             let command = commands.first().map(|words| typed(words)).unwrap_or_default();
-            return Record { command, reason: Some(why), ..new(Outcome::Refused) };
+            let kind = rekindle_protocol::failure_kind::FailureKind::CorruptArchive;
+            let failure = Some(records::JobFailure { kind, subject: job.location.clone() });
+            return Record { command, reason: Some(why), failure, ..new(Outcome::Refused) };
         }
         for words in commands {
             ran = typed(words);
@@ -504,9 +551,18 @@ impl<'a> JobWorker<'a> {
                     Some(code) => format!("the job's command exited with code {code}"),
                     None => "the job's command was killed by a signal".to_owned(),
                 };
-                let reason = ended.failure.filter(|_| !ended.timed_out).map(|it| it.reason());
+                let reported = ended.failure.filter(|_| !ended.timed_out);
+                let failure =
+                    reported.as_ref().map(|it| records::JobFailure::new(it, &job.location));
+                let reason = reported.map(|it| it.reason());
                 let reason = reason.or_else(|| ended.timed_out.then(too_long)).unwrap_or_else(code);
-                return Record { command: ran, reason: Some(reason), output, ..new(outcome) };
+                return Record {
+                    command: ran,
+                    reason: Some(reason),
+                    failure,
+                    output,
+                    ..new(outcome)
+                };
             }
         }
         Record { command: ran, output, ..new(Outcome::Done) }
@@ -536,28 +592,76 @@ impl<'a> JobWorker<'a> {
         !self.written_archives().is_empty()
     }
 
-    /// Takes a base backup in each archive that this host writes to. Returns `None` if there is no
-    /// such archive.
-    fn run_base(&self, run: &JobRun, started_at: Timestamp) -> Option<Record> {
+    /// Whether other hosts are known to write to all archives.
+    fn stands_by_for_all(&self) -> bool {
+        self.context.with_state(|state| state.archives.values().all(|it| it.status.stands_by))
+    }
+
+    /// Takes a base backup in every archive: with `capture` if this host writes to the archive, and
+    /// otherwise with `save`, which needs nothing from the host that does.
+    fn run_requested_base(&self, job: &Job, run: &JobRun, started_at: Timestamp) -> Option<Record> {
+        let mut results = self.capture_bases(run, started_at, Some(started_at));
+        for place in self.context.cluster.archives.iter().map(|archive| &archive.place) {
+            if results.covers(place) {
+                continue;
+            }
+            let save = vec!["save".to_owned(), place.clone()];
+            let saved = self.run_commands(job, run, &[save], started_at);
+            if let Some(JobOutput::Base(base)) = saved.decoded_output() {
+                results.written.push(CapturedBase {
+                    archive: place.clone(),
+                    object: Some(base.object),
+                    revision: base.revision,
+                    new_bytes: base.new_bytes,
+                });
+            }
+            if saved.outcome != Outcome::Done {
+                results.failed.insert(place.clone(), saved);
+            }
+        }
+        results.into_record(run, self.context, started_at)
+    }
+
+    /// Makes `capture` take a base backup in each archive that this host writes to. The other
+    /// archives have no result. A backup of a time before `not_before` does not count.
+    fn capture_bases(
+        &self,
+        run: &JobRun,
+        started_at: Timestamp,
+        not_before: Option<Timestamp>,
+    ) -> BaseResults {
+        let mut results = BaseResults::default();
+        // A standby that is signalled expects a base backup from the writer, and takes over without.
+        if self.stands_by_for_all() {
+            return results;
+        }
         let told = self.context.capture.request_base();
         let patience = Instant::now() + RECONNECT_TIMEOUT;
         let mut missing = self.written_archives();
-        while missing.is_empty() && Instant::now() < patience && !self.context.stop.is_set() {
-            self.context.stop.wait(POLL_INTERVAL);
+        while missing.is_empty()
+            && !self.stands_by_for_all()
+            && Instant::now() < patience
+            && !self.context.stop.wait(POLL_INTERVAL)
+        {
             missing = self.written_archives();
         }
-        if missing.is_empty() {
-            return None;
-        }
+        let failure = |outcome, why| {
+            let record = Record::new(run, &self.context.agent, started_at, now(), outcome);
+            Record { reason: Some(why), ..record }
+        };
         let until = Instant::now() + BASE_TIMEOUT;
-        let (mut made, mut faults) = (Vec::new(), Vec::new());
         while !missing.is_empty() && Instant::now() < until && !self.context.stop.is_set() {
             match told.recv_timeout(POLL_INTERVAL) {
-                Ok(CaptureLine::Base { archive, revision, new_bytes, text, .. }) => {
+                // This backup was in progress already, so `capture` takes another one.
+                Ok(CaptureLine::Base { time: Some(time), .. }) if Some(time) < not_before => {}
+                Ok(CaptureLine::Base { archive, object, revision, new_bytes, text, .. })
+                    if !results.covers(&archive) =>
+                {
                     missing.retain(|place| *place != archive);
-                    match revision {
-                        Some(revision) => made.push(CapturedBase { archive, revision, new_bytes }),
-                        None => faults.push(text),
+                    if let Some(revision) = revision {
+                        results.written.push(CapturedBase { archive, object, revision, new_bytes });
+                    } else {
+                        results.failed.insert(archive, failure(Outcome::Away, text));
                     }
                 }
                 Ok(_) | Err(RecvTimeoutError::Timeout) => {
@@ -567,39 +671,22 @@ impl<'a> JobWorker<'a> {
                         continue;
                     }
                     // `capture` takes the base backup by itself once the archive is writable again.
-                    missing.retain(|place| match away.get(place) {
-                        Some(why) => {
-                            faults.push(why.clone());
-                            false
+                    for (place, why) in away {
+                        if missing.contains(&place) {
+                            missing.retain(|other| *other != place);
+                            results.failed.insert(place, failure(Outcome::Away, why));
                         }
-                        None => true,
-                    });
+                    }
                 }
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        faults.extend(
-            missing.iter().map(|place| format!("timed out waiting for a base backup in {place}")),
-        );
-        if made.is_empty() && faults.is_empty() {
-            faults.push(
-                "another host has taken over writing to the archives; request the backup on that \
-                 host"
-                    .to_owned(),
-            );
+        let outcome = if self.context.stop.is_set() { Outcome::Interrupted } else { Outcome::Away };
+        for place in missing {
+            let why = format!("timed out waiting for a base backup in {place}");
+            results.failed.insert(place, failure(outcome, why));
         }
-        let outcome = match (self.context.stop.is_set() && !missing.is_empty(), faults.is_empty()) {
-            (true, _) => Outcome::Interrupted,
-            (false, true) => Outcome::Done,
-            (false, false) => Outcome::Away,
-        };
-        let revision = made.iter().map(|it| it.revision).max();
-        let new_bytes = made.iter().map(|it| it.new_bytes).sum();
-        let output =
-            serde_json::to_value(CapturedBasesOutput { revision, new_bytes, bases: made }).ok();
-        let record = Record::new(run, &self.context.agent, started_at, now(), outcome);
-        let reason = (!faults.is_empty()).then(|| faults.join("; "));
-        Some(Record { reason, output, ..record })
+        results
     }
 
     /// Saves the host's files at once if Kubernetes' at-rest keys have changed since the last attempt.
@@ -620,6 +707,7 @@ impl<'a> JobWorker<'a> {
                 self.run_job(
                     job,
                     &JobRun { cluster, job: job.name.clone(), slot: now(), attempt: 1 },
+                    None,
                 );
             }
         }
@@ -655,28 +743,16 @@ impl<'a> JobWorker<'a> {
             // The job history may have a repeated request, or another one with the same time.
             let earlier = self.attempts(&run, None).pop_last();
             run.attempt = earlier.map_or(1, |(number, _)| number.saturating_add(1));
-            let made = self.run_job(job, &run).map(|record| match &request.name {
-                Some(name) => super::naming::name_backups(context, job, name, record),
-                None => record,
-            });
-            done.push(made.unwrap_or_else(|| {
-                // The same request can succeed on the host that writes to the archives.
-                let why = self.context.with_state(|state| {
-                    let words: Vec<_> =
-                        state.archives.values().map(|it| it.last_message.clone()).collect();
-                    words.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")
-                });
-                let record = Record::new(&run, &self.context.agent, now(), now(), Outcome::Away);
-                let why = if why.is_empty() {
-                    "no archive has been reachable so far".to_owned()
-                } else {
-                    why
-                };
-                Record {
-                    reason: Some(format!("this host is not writing to any archive: {why}")),
-                    ..record
-                }
-            }));
+            // A mistake in the request is not a failure of the job, so it is only replied to.
+            if let Some(why) =
+                request.name.as_ref().and_then(|it| naming::refusal(context, job, it))
+            {
+                context.log(Level::Warning, Some(&job.name), format!("request refused: {why}"));
+                let record = Record::new(&run, &context.agent, now(), now(), Outcome::Refused);
+                done.push(Record { reason: Some(why), ..record });
+                continue;
+            }
+            done.extend(self.run_job(job, &run, Some(&request)));
         }
         self.shared.end();
         // A named request stays queued when the agent stops, and is repeated when it starts again.

@@ -95,7 +95,7 @@ pub struct BaseOutput {
     pub etcd_version: String,
 }
 
-/// Output of a job whose base backups were taken by the `capture` process.
+/// Output of the base backup job of a cluster with continuous backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CapturedBasesOutput {
@@ -107,12 +107,15 @@ pub struct CapturedBasesOutput {
     pub bases: Vec<CapturedBase>,
 }
 
-/// A base backup that the `capture` process wrote to one archive.
+/// A base backup that a job wrote to one archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CapturedBase {
     /// Path or URL of the archive.
     pub archive: String,
+    /// Name of the base backup's object. Older versions do not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
     /// Revision of the base backup.
     pub revision: i64,
     /// Bytes added to the archive.

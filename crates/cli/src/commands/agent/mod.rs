@@ -87,6 +87,9 @@ pub(crate) enum AgentCommand {
 }
 
 /// Pause scheduled jobs; running jobs finish and continuous backup continues
+///
+/// The pause applies to the agent on this host. Agents on other hosts still run the jobs that they
+/// share with it, so run the command on each host to pause the whole cluster.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PauseArgs {
     /// Duration of the pause, such as 2h [default: until rekindle agent resume]
@@ -103,8 +106,8 @@ pub(crate) struct ResumeArgs {}
 
 /// Request an immediate backup from the agent on this host
 ///
-/// The agent takes a base backup in each archive. If the cluster has no archive, the agent runs the
-/// snapshot jobs.
+/// The agent takes a base backup in each archive, also if it is a standby. If the cluster has no
+/// archive, the agent runs the snapshot jobs.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct BackupNowArgs {
     /// Wait for the backup to finish, and report its result in the exit code; implied by --name
@@ -229,6 +232,7 @@ fn pause(
             config.state.display()
         ));
     }
+    context.info("The pause applies to this host. If other hosts run an agent, pause them too.");
     Ok(())
 }
 

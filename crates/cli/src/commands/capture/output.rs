@@ -183,6 +183,7 @@ impl CaptureReporter {
         let (revision, time, new_bytes, contradicts) = (None, None, 0, false);
         CaptureLine::Base {
             archive,
+            object: None,
             revision,
             time,
             new_bytes,
@@ -439,6 +440,7 @@ impl CaptureReporter {
         );
         CaptureLine::Base {
             archive,
+            object: Some(written.name.clone()),
             revision: Some(facts.last.get()),
             time: Timestamp::from_millisecond(facts.state_at.0).ok(),
             new_bytes: facts.new_bytes,

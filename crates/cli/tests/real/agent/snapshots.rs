@@ -94,7 +94,7 @@ fn check_warns_about_plain_remote_snapshots_and_a_dropped_log_window() {
 }
 
 /// Repeats the named request `id` until it has finished, and returns its job runs.
-fn run_request(address: &str, id: &str, jobs: &str) -> Vec<Value> {
+pub(super) fn run_request(address: &str, id: &str, jobs: &str) -> Vec<Value> {
     let deadline = Instant::now() + DEADLINE;
     loop {
         let mut stream = TcpStream::connect(address).unwrap();
@@ -117,7 +117,7 @@ fn run_request(address: &str, id: &str, jobs: &str) -> Vec<Value> {
     }
 }
 
-const TOKEN: &str = "operator-0123456789abcdef";
+pub(super) const TOKEN: &str = "operator-0123456789abcdef";
 
 #[test]
 fn all_destinations_get_one_snapshot_and_each_request_its_own() {
