@@ -1,7 +1,9 @@
 //! The parts of the agents' API responses that the operator reports.
 
 use k8s_openapi::jiff::Timestamp;
+use rekindle_agent::jobs::records::JobFailure;
 use rekindle_agent::monitor::overview::ClusterView;
+use rekindle_agent::state::cause::Cause;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -44,11 +46,19 @@ pub struct JobRecord {
     pub outcome: String,
     /// Error message, if the run did not succeed.
     pub reason: Option<String>,
+    /// The kind and the subject of the failure, if the agent knows them.
+    pub failure: Option<JobFailure>,
     /// JSON output of the job's command.
     pub output: Option<Value>,
 }
 
 impl JobRecord {
+    /// The cause that the kind of the run's failure proves.
+    #[must_use]
+    pub fn cause(&self) -> Option<Cause> {
+        self.failure.as_ref().and_then(|failure| Cause::of_kind(failure.kind, &failure.subject))
+    }
+
     /// Whether the run succeeded.
     #[must_use]
     pub fn is_done(&self) -> bool {

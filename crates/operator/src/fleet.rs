@@ -133,7 +133,8 @@ fn raise_alert(
     let remedy =
         format!("run `kubectl describe ebc {}` in the operator's namespace for details", view.name);
     let (cluster, subject, muted) = (view.name.clone(), String::new(), false);
-    let alert = Alarm { name, severity, cluster, subject, summary, remedy, since, muted };
+    let alert =
+        Alarm { name, severity, cluster, subject, summary, remedy, since, muted, cause: None };
     view.alarms.insert(0, alert.clone());
     let worst = if view.newest.is_some() { Standing::Urgent } else { Standing::Lost };
     view.standing = view.standing.min(worst);

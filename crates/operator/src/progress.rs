@@ -7,6 +7,8 @@ use crate::agent_status::JobRecord;
 use crate::report::{to_run, truncate_message};
 use crate::resources::{Phase, RunStatus};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use rekindle_agent::state::cause::{Cause, Component};
+use rekindle_protocol::failure_kind::FailureKind;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -72,6 +74,16 @@ impl RequestState {
         let ended = last_end.filter(|_| !is_overdue).unwrap_or(now);
         let completion_time = phase.is_final().then_some(ended);
         RunStatus { phase, message: truncate_message(&message), completion_time, records }
+    }
+
+    /// The causes of the failed runs.
+    pub fn causes(&self) -> Vec<Cause> {
+        let runs = self.replies.values().flatten().flat_map(|reply| &reply.records);
+        let cause = |run: &JobRecord| {
+            run.cause()
+                .unwrap_or_else(|| Cause::new(Component::Job, &run.job, FailureKind::Unknown))
+        };
+        runs.filter(|run| !run.is_done()).map(cause).collect()
     }
 
     /// Returns why the request cannot make progress on every agent.

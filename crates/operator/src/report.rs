@@ -13,6 +13,8 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use rekindle_agent::monitor::overview::{How, Standing};
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
+use rekindle_agent::state::cause::{Cause, Component};
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::jobs::JobOutput;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,9 +27,6 @@ const STATUS_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(120);
 /// Alerts that mean that continuous backup is not reaching an archive.
 const CAPTURE_ALERTS: [AlertName; 3] =
     [AlertName::NotFollowed, AlertName::ArchiveBehind, AlertName::NotGuarded];
-/// Warnings that a wrong Secret can cause.
-const FAILURE_ALERTS: [AlertName; 3] =
-    [AlertName::JobFailed, AlertName::BaseFailed, AlertName::NotChecked];
 
 /// Computes the status of a configuration. `before` is its previous status.
 #[must_use]
@@ -271,9 +270,7 @@ impl ConditionEvaluator<'_> {
             cluster.view.alarms.iter().find(urgent).map(|alarm| (node, alarm))
         });
         match critical {
-            Some((node, alarm)) => {
-                self.failure("Alarm", &format!("{node}: {}. {}", alarm.summary, alarm.remedy))
-            }
+            Some((node, alarm)) => self.alert_failure("Alarm", node, alarm),
             None => self.backup_summary(),
         }
     }
@@ -287,7 +284,12 @@ impl ConditionEvaluator<'_> {
             destinations.find_map(|it| Some((node, &it.place, it.failure.as_ref()?)))
         });
         if let Some((node, place, why)) = failures.next() {
-            return self.failure("NoBackup", &format!("{node} has no backup in {place}: {why}"));
+            return self.destination_failure(
+                "NoBackup",
+                &format!("{node} has no backup in {place}: {why}"),
+                place,
+                None,
+            );
         }
         let restorable = views().map(|(_, view)| view).filter(|view| view.newest.is_some());
         let mut message = match restorable.min_by_key(|view| view.standing) {
@@ -299,17 +301,38 @@ impl ConditionEvaluator<'_> {
         if !names.is_empty() {
             message = format!("{message} Warnings: {}.", Vec::from_iter(names).join(", "));
         }
-        let causes: Vec<_> = alarms()
-            .filter(|alarm| FAILURE_ALERTS.contains(&alarm.name))
-            .map(|alarm| alarm.summary.as_str())
-            .collect();
+        let causes: Vec<_> = alarms().filter_map(|alarm| alarm.cause.clone()).collect();
         let spec = &self.configuration.spec;
-        state("True", "Guarded", with_secret_hint(spec, &message, &causes.join(" ")))
+        state("True", "Guarded", with_secret_hint(spec, &message, &causes))
     }
 
-    /// A False condition for an agent's error, with the Secrets that may have caused it.
-    fn failure(&self, reason: &'static str, error: &str) -> ConditionState {
-        state("False", reason, with_secret_hint(&self.configuration.spec, error, error))
+    /// A False condition for an alert, with the Secrets that may have caused it.
+    fn alert_failure(&self, reason: &'static str, about: &str, alarm: &Alarm) -> ConditionState {
+        let message = format!("{about}: {}. {}", alarm.summary, alarm.remedy);
+        let same = |cause: &Cause| alarm.cause_label() == Some(cause.to_string());
+        let causes: Vec<_> = self.causes().filter(same).collect();
+        state("False", reason, with_secret_hint(&self.configuration.spec, &message, &causes))
+    }
+
+    /// A False condition for a destination that fails, with the Secrets that may have caused that.
+    fn destination_failure(
+        &self,
+        reason: &'static str,
+        message: &str,
+        place: &str,
+        known: Option<Cause>,
+    ) -> ConditionState {
+        let of_etcd = self.causes().filter(|it| it.component == Component::Etcd);
+        let mut causes: Vec<_> = known.map_or_else(|| of_etcd.collect(), |cause| vec![cause]);
+        causes.extend(causes.is_empty().then(|| Cause::storage(place, FailureKind::Unknown)));
+        state("False", reason, with_secret_hint(&self.configuration.spec, message, &causes))
+    }
+
+    fn causes(&self) -> impl Iterator<Item = Cause> {
+        self.clusters
+            .values()
+            .flat_map(|it| &it.view.alarms)
+            .filter_map(|alarm| alarm.cause.clone())
     }
 
     /// A False condition if Secrets are missing: those of the remote storage, or all others.
@@ -354,18 +377,18 @@ impl ConditionEvaluator<'_> {
         if let Some((node, destination, why)) = failed {
             let verb = if destination.is_archive { "reach" } else { "write to" };
             let message = format!("{node} cannot {verb} {}: {why}", destination.place);
-            return self.failure("Away", &message);
+            return self.destination_failure("Away", &message, &destination.place, None);
         }
         // An agent retries a failed job before it raises an alert. Report the first failure here,
         // so that a wrong Secret is visible immediately.
         let last = remotes().find_map(|(node, it)| {
             let (_, cluster) = self.clusters.iter().find(|(name, _)| *name == node)?;
             let last = cluster.records.iter().find(|record| record.job == it.name)?;
-            Some((node, it, last.reason.as_ref().filter(|_| !last.is_done())?))
+            Some((node, it, last, last.reason.as_ref().filter(|_| !last.is_done())?))
         });
-        if let Some((node, destination, why)) = last {
+        if let Some((node, destination, run, why)) = last {
             let message = format!("{node} cannot write to {}: {why}", destination.place);
-            return self.failure("Away", &message);
+            return self.destination_failure("Away", &message, &destination.place, run.cause());
         }
         match remotes().any(|(_, it)| it.newest.is_some()) {
             true => state(
@@ -390,7 +413,7 @@ impl ConditionEvaluator<'_> {
             cluster.view.alarms.iter().find(behind).map(|alarm| (node, alarm))
         });
         if let Some((node, alarm)) = behind {
-            return self.failure("Behind", &format!("{node}: {}. {}", alarm.summary, alarm.remedy));
+            return self.alert_failure("Behind", node, alarm);
         }
         let archives = self.clusters.values().flat_map(|it| &it.view.destinations);
         let has = archives.filter(|it| it.is_archive).any(|it| it.newest.is_some());
@@ -412,8 +435,8 @@ impl ConditionEvaluator<'_> {
             matches!(alarm.name, AlertName::JobFailed | AlertName::JobOverdue)
                 && alarm.subject.starts_with(job)
         };
-        if let Some(Alarm { subject, summary, remedy, .. }) = alarms.find(fails) {
-            return self.failure("Failed", &format!("{subject}: {summary}. {remedy}"));
+        if let Some(alarm) = alarms.find(fails) {
+            return self.alert_failure("Failed", &alarm.subject, alarm);
         }
         // A verification also yields a proof, but only a drill measures the restore time.
         let views = self.clusters.values().map(|it| &it.view);
@@ -475,6 +498,7 @@ mod tests {
                 is_archive: false,
                 newest: None,
                 stands_by: false,
+                is_outdated: false,
                 failure: Some(why.to_owned()),
                 stored_bytes: None,
             });

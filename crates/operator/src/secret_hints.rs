@@ -3,19 +3,21 @@
 use crate::agent_config::{Remote, bucket_url, remotes};
 use crate::report::{truncate_message, truncate_to};
 use crate::resources::{ConfigurationSpec, NamedSecret};
+use rekindle_agent::state::cause::{Cause, Component, storage_of};
+use rekindle_protocol::failure_kind::FailureKind;
 
-/// Parts of an error, in lower case, that point to each kind of Secret.
-const TLS_WORDS: &[&str] = &["certificate", "tls", ".etcd.ca.crt"];
-const USER_WORDS: &[&str] = &["authenticat", "password", "permission denied", "user name"];
-const IDENTITY_WORDS: &[&str] = &["identity", "private key", "decrypt"];
 /// Maximum length of the message before a hint, in characters.
 const MESSAGE_CHARS_MAX: usize = 700;
 
-/// Returns `message`, followed by the Secrets that the failure described by `error` involves.
-pub(crate) fn with_secret_hint(spec: &ConfigurationSpec, message: &str, error: &str) -> String {
+/// Returns `message`, followed by the Secrets that its `causes` involve.
+pub(crate) fn with_secret_hint(
+    spec: &ConfigurationSpec,
+    message: &str,
+    causes: &[Cause],
+) -> String {
     let describe =
         |(field, secret): (String, &NamedSecret)| format!("Secret {} (spec.{field})", secret.id());
-    let secrets: Vec<_> = involved_secrets(spec, error).into_iter().map(describe).collect();
+    let secrets: Vec<_> = involved_secrets(spec, causes).into_iter().map(describe).collect();
     if secrets.is_empty() {
         return truncate_message(message);
     }
@@ -25,11 +27,10 @@ pub(crate) fn with_secret_hint(spec: &ConfigurationSpec, message: &str, error: &
 
 fn involved_secrets<'a>(
     spec: &'a ConfigurationSpec,
-    error: &str,
+    causes: &[Cause],
 ) -> Vec<(String, &'a NamedSecret)> {
     let mut found = Vec::new();
-    let words =
-        || error.split([' ', '`', '\'', '"']).map(|it| it.trim_end_matches([':', ',', '.']));
+
     for (field, name, remote) in remotes(spec) {
         let (url, secret, ca) = match remote {
             Remote::S3(it) => (
@@ -44,22 +45,30 @@ fn involved_secrets<'a>(
                 (bucket_url("az", &it.container, it.dir.as_deref()), &it.secret_ref, None)
             }
         };
-        let (folder, job) = (format!("{url}/"), format!("snapshot-{name}"));
-        if words().any(|word| word == url || word.starts_with(&folder) || word == job) {
+        let is_its_fault = |cause: &Cause| match cause.component {
+            Component::Storage => cause.subject == storage_of(&url),
+            Component::Job => cause.subject == format!("snapshot-{name}"),
+            _ => false,
+        };
+        if causes.iter().any(is_its_fault) {
             found.extend(secret.as_ref().map(|secret| (format!("{field}.secretRef"), secret)));
             found.extend(ca.map(|ca| (format!("{field}.caSecretRef"), ca)));
         }
     }
     let (etcd, encryption) = (spec.etcd.as_ref(), spec.encryption.as_ref());
     let identity = encryption.and_then(|it| it.identity_secret_ref.as_ref());
-    let error = error.to_lowercase();
-    for (field, secret, words) in [
-        ("etcd.tlsSecretRef", etcd.and_then(|it| it.tls_secret_ref.as_ref()), TLS_WORDS),
-        ("etcd.caSecretRef", etcd.and_then(|it| it.ca_secret_ref.as_ref()), TLS_WORDS),
-        ("etcd.userSecretRef", etcd.and_then(|it| it.user_secret_ref.as_ref()), USER_WORDS),
-        ("encryption.identitySecretRef", identity, IDENTITY_WORDS),
+
+    for (field, secret, kind) in [
+        ("etcd.tlsSecretRef", etcd.and_then(|it| it.tls_secret_ref.as_ref()), FailureKind::EtcdTls),
+        ("etcd.caSecretRef", etcd.and_then(|it| it.ca_secret_ref.as_ref()), FailureKind::EtcdTls),
+        (
+            "etcd.userSecretRef",
+            etcd.and_then(|it| it.user_secret_ref.as_ref()),
+            FailureKind::EtcdDenied,
+        ),
+        ("encryption.identitySecretRef", identity, FailureKind::WrongKey),
     ] {
-        let is_involved = words.iter().any(|word| error.contains(word));
+        let is_involved = causes.iter().any(|cause| cause.kind == kind);
         found.extend(secret.filter(|_| is_involved).map(|secret| (field.to_owned(), secret)));
     }
     found
@@ -84,18 +93,19 @@ mod tests {
             "encryption": {"recipients": ["age1"], "identitySecretRef": {"name": "age"}},
         }))
         .unwrap();
-        for (error, want) in [
-            ("cannot write to s3://b/x.db: SignatureDoesNotMatch", &["keys", "ca"][..]),
-            ("1 of 2 jobs failed: snapshot-gcs: denied", &["google"]),
-            ("TLS handshake with etcd:2379 failed", &["tls"]),
-            ("authentication failed, invalid user ID or password", &["user"]),
-            ("no private key matches the archive", &["age"]),
-            ("cannot write to s3://b2/x.db: no space left", &[]),
+        for (kind, place, want) in [
+            (FailureKind::StorageDenied, "s3://b/x.db", &["keys", "ca"][..]),
+            (FailureKind::StorageDenied, "gs://b/archive", &["google"]),
+            (FailureKind::EtcdTls, "s3://b/x.db", &["tls"]),
+            (FailureKind::EtcdDenied, "", &["user"]),
+            (FailureKind::WrongKey, "s3://b/archive", &["age"]),
+            (FailureKind::StorageDenied, "s3://b2/x.db", &[]),
         ] {
-            let found = involved_secrets(&spec, error);
-            assert_eq!(found.iter().map(|it| &*it.1.name).collect::<Vec<_>>(), want, "{error}");
+            let found = involved_secrets(&spec, Cause::of_kind(kind, place).as_slice());
+            assert_eq!(found.iter().map(|it| &*it.1.name).collect::<Vec<_>>(), want, "{kind:?}");
         }
-        let message = with_secret_hint(&spec, &"x".repeat(5000), "bad password");
+        let denied = Cause::of_kind(FailureKind::EtcdDenied, "");
+        let message = with_secret_hint(&spec, &"x".repeat(5000), denied.as_slice());
         assert!(
             truncate_message(&message).ends_with("Check Secret user (spec.etcd.userSecretRef).")
         );

@@ -130,6 +130,7 @@ pub(super) fn lose_quorum(name: &str, state: &mut ClusterState) -> Vec<Alarm> {
         remedy: "start the members that are down".to_owned(),
         since: ago(OUTAGE_AGE),
         muted: false,
+        cause: None,
     };
     alerts.map(alert).into()
 }

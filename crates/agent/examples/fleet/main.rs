@@ -181,6 +181,7 @@ fn wrong(agent_state: &mut AgentState, name: &str, kind: usize) {
         remedy: (*remedy).to_owned(),
         since: ago(42),
         muted: false,
+        cause: None,
     });
 }
 

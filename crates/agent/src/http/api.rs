@@ -8,6 +8,7 @@ use super::restore_commands::{ClusterCommands, Command};
 use crate::jobs::records::{self, Outcome, Record};
 use crate::monitor::overview::{self, ClusterView, Standing};
 use crate::state::alert::Alarm;
+use crate::state::gaps::GapReason;
 use crate::state::restore_points::{ArchivePoints, Restorable, Span, Stored};
 use crate::state::usage::DailyUsage;
 use crate::state::{ClusterState, JobState};
@@ -79,6 +80,8 @@ pub(super) struct Gap {
     pub from: Timestamp,
     /// First restorable time after the gap.
     pub to: Timestamp,
+    /// Why the change log is missing.
+    pub reason: GapReason,
 }
 
 /// A base backup.
@@ -351,7 +354,10 @@ pub(super) fn points(server: &Server, req: &ApiRequest) -> ApiResult {
     Ok(Reply::json(&PointsView {
         newest: points.newest(),
         spans: points.spans.iter().filter(is_within).copied().collect(),
-        gaps: points.gaps().map(|(from, to)| Gap { from, to }).collect(),
+        gaps: points
+            .gaps()
+            .map(|(from, to)| Gap { from, to, reason: GapReason::of(&archive, to, req.now) })
+            .collect(),
         bases: shown.iter().map(base).collect(),
         more: shown.len() < within.len(),
         archive: archive.name,

@@ -466,6 +466,7 @@ fn live_updates_send_only_changed_parts() {
         remedy: "resume".to_owned(),
         since: now(),
         muted: false,
+        cause: None,
     }];
     drop(agent_state);
     let changed =

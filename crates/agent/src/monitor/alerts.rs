@@ -3,6 +3,7 @@
 use super::summary::{one_line, sanitize};
 use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
+use crate::state::cause::{Cause, Component};
 use crate::state::gaps::GAP_ALERT_DURATION;
 use crate::state::health::Health;
 use crate::state::mass_deletion::{MassDeletion, undo_between};
@@ -12,14 +13,12 @@ use rekindle_config::Config;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::auto_recovery::{Phase, Standing};
 use rekindle_protocol::diagnostics::split_remedy;
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::health::{Finding, FindingKind, Severity as FindingSeverity};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// Time without a response from the cluster after which `NotFollowed` fires. Allows for restarts of
-/// the capture process.
-const CAPTURE_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum time that the agent must have known a job before the job counts as overdue, however
 /// short its interval.
 const OVERDUE_MIN: Duration = Duration::from_secs(60);
@@ -98,12 +97,15 @@ pub(crate) fn firing_alerts(
         let remedy = format!(
             "free space on the disk (`{space}` shows its use), or repair the disk or its permissions"
         );
-        judge.raise(AlertName::StateDiskFailing, "", &summary, &remedy, since);
+        judge.raise(AlertName::StateDiskFailing, "", &summary, &remedy, since).cause =
+            Some(Cause::new(Component::StateDirectory, "", FailureKind::Unknown));
     }
     for (name, state) in &agent_state.clusters {
         name.clone_into(&mut judge.cluster);
         judge.check_cluster(state, agent_state.started_at);
     }
+    let outages = judge.alerts.iter_mut().filter_map(|alert| alert.cause.as_mut()?.outage.as_mut());
+    outages.for_each(|outage| outage.error = sanitize(&outage.error));
     judge.alerts
 }
 
@@ -136,6 +138,7 @@ impl AlertEvaluator<'_> {
             summary: sanitize(summary),
             remedy: one_line(remedy),
             since,
+            cause: None,
             muted: self.is_muted,
         });
         &mut self.alerts[index]
@@ -247,7 +250,7 @@ impl AlertEvaluator<'_> {
         self.check_snapshot_timelines(state);
         self.is_muted = state.paused.is_some();
         for (name, job) in &state.jobs {
-            self.check_job(name, job, state.resumed_at);
+            self.check_job(name, job, state);
         }
         self.is_muted = false;
     }
@@ -277,10 +280,8 @@ impl AlertEvaluator<'_> {
     }
 
     fn check_capture(&mut self, capture: &CaptureState, state: &ClusterState) {
-        // A capture process that keeps restarting gets no response either, so count from its first
-        // start.
-        let last_contact = capture.last_contact.unwrap_or(capture.first_started_at);
-        if self.elapsed_since(last_contact) >= CAPTURE_GRACE_PERIOD {
+        let silence = state.silence_cause(self.now);
+        if silence.is_some() {
             let why = capture
                 .failure
                 .as_ref()
@@ -288,7 +289,9 @@ impl AlertEvaluator<'_> {
             let summary = format!("continuous backup has stopped: {why}");
             let check = self.agent_command("agent --check");
             let remedy = &format!("run `{check}` to test the connections to etcd and the storage");
-            self.raise(AlertName::NotFollowed, "", &summary, remedy, last_contact);
+            self.raise(AlertName::NotFollowed, "", &summary, remedy, capture.silent_since())
+                .cause
+                .clone_from(&silence);
         }
         if let Some((since, text)) = &capture.hash_mismatch {
             self.raise(AlertName::MembersDiffer, "", text, &self.divergence_remedy(), *since);
@@ -301,6 +304,7 @@ impl AlertEvaluator<'_> {
             self.raise(AlertName::AnotherHistory, "", text, remedy, *since);
         }
         for (place, archive) in &state.archives {
+            let storage = || state.with_outage(Cause::storage(place, FailureKind::Unknown));
             let since = archive.complete_at.unwrap_or(capture.first_started_at);
             if archive.lag(capture.first_started_at, self.now) >= self.config.alarms.behind.0 {
                 let why = capture.failure.as_ref().filter(|(at, _)| *at >= since);
@@ -317,7 +321,10 @@ impl AlertEvaluator<'_> {
                 let check = self.agent_command("agent --check");
                 let remedy =
                     &format!("run `{check}` to test the connections to etcd and the storage");
-                self.raise(AlertName::ArchiveBehind, place, &summary, remedy, since);
+                let cause =
+                    silence.clone().filter(|_| archive.failure.is_none()).unwrap_or_else(storage);
+                self.raise(AlertName::ArchiveBehind, place, &summary, remedy, since).cause =
+                    Some(cause);
             }
             if let Some((since, text)) = &archive.base_conflict {
                 let remedy = &format!(
@@ -335,7 +342,8 @@ impl AlertEvaluator<'_> {
             if let Some((since, text)) = &archive.base_failure {
                 let remedy =
                     "fix the reported error; the agent retries the base backup automatically";
-                self.raise(AlertName::BaseFailed, place, text, remedy, *since);
+                self.raise(AlertName::BaseFailed, place, text, remedy, *since).cause =
+                    Some(storage());
             }
         }
     }
@@ -366,11 +374,22 @@ impl AlertEvaluator<'_> {
     /// Raises the alerts of the health check. `RecoveryWanted` is suppressed if automatic recovery
     /// is handling the cluster, because the `BroughtBack` alert reports that.
     fn check_health(&mut self, health: &Health, is_auto_recovering: bool) {
+        let outage = health
+            .has_lost_quorum()
+            .then(|| Cause::new(Component::Etcd, "", FailureKind::NoQuorum));
         for (key, problem) in health.problems.iter().filter(|(_, problem)| problem.is_confirmed) {
             let (name, subject) = key.alert();
             let finding = &problem.finding;
             let summary = with_member_error(finding, health);
             let alert = self.raise(name, &subject, &summary, &finding.remedy, problem.since);
+            let is_effect = matches!(
+                finding.name,
+                FindingKind::NoQuorum
+                    | FindingKind::Down
+                    | FindingKind::NotServing
+                    | FindingKind::NoLeader
+            );
+            alert.cause = outage.clone().filter(|_| is_effect);
             alert.severity = match finding.severity {
                 FindingSeverity::Urgent => Severity::Critical,
                 FindingSeverity::Warning => Severity::Warning,
@@ -390,14 +409,15 @@ impl AlertEvaluator<'_> {
                 let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                 let remedy = next.command.as_deref().unwrap_or_default();
                 let summary = format!("manual action is required ({step}{whose}){why}");
-                self.raise(AlertName::RecoveryWanted, "", &summary, remedy, *since);
+                self.raise(AlertName::RecoveryWanted, "", &summary, remedy, *since).cause = outage;
             }
         }
         if let Some((since, why)) = &health.failure {
             let summary =
                 format!("cannot check the health of the members: {}", split_remedy(why).0);
             let remedy = &format!("run `{}` for details", self.command("check"));
-            self.raise(AlertName::NotChecked, "", &summary, remedy, *since);
+            self.raise(AlertName::NotChecked, "", &summary, remedy, *since).cause =
+                Cause::of_kind(health.failure_kind, "");
         }
     }
 
@@ -438,9 +458,9 @@ impl AlertEvaluator<'_> {
         }
     }
 
-    /// Raises `JobFailed` and `JobOverdue`. Runs scheduled before `resumed`, the end of the last
+    /// Raises `JobFailed` and `JobOverdue`. Runs scheduled before the end of the last
     /// pause, do not count as missed.
-    fn check_job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
+    fn check_job(&mut self, name: &str, job: &JobState, state: &ClusterState) {
         // Another agent may have succeeded since a failure from before this agent's start.
         let is_current = |last: &Record| !job.awaits_shared_runs || Some(last.ended) >= job.since;
         if let Some((since, last)) = job.failing.as_ref().filter(|(_, last)| is_current(last)) {
@@ -472,10 +492,11 @@ impl AlertEvaluator<'_> {
                 ),
                 [] => format!("{own}read the agent log on host {}", last.host),
             };
-            self.raise(AlertName::JobFailed, name, &summary, &remedy, *since).severity = severity;
+            let alert = self.raise(AlertName::JobFailed, name, &summary, &remedy, *since);
+            (alert.severity, alert.cause) = (severity, Some(state.cause_of_run(job, last)));
         }
         let Some(since) = job.last_success.or(job.since) else { return };
-        let begun = resumed.map_or(since, |resumed| since.max(resumed));
+        let begun = state.resumed_at.map_or(since, |resumed| since.max(resumed));
         let delay = if job.is_shared { SHARED_RUN_DELAY } else { Duration::ZERO };
         let late = job.deadline(begun, self.config.alarms.missed_runs, delay);
         // Job runs of other agents take some time to become known after startup.
@@ -493,7 +514,8 @@ impl AlertEvaluator<'_> {
                 "check the job history with `{}`, and check that an agent with this job is running",
                 self.command("records").flag("--job", name)
             );
-            self.raise(AlertName::JobOverdue, name, &summary, remedy, since);
+            self.raise(AlertName::JobOverdue, name, &summary, remedy, since).cause =
+                Some(state.cause_of_delay(name, job, since));
         }
     }
 }

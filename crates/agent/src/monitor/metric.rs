@@ -38,7 +38,7 @@ metrics! {
     ConfigGood: gauge "rekindle_config_good",
         "1 if the configuration file is valid, 0 if the agent rejected a changed configuration.";
     Alarm: gauge "rekindle_alarm",
-        "1 for each agent alert that is firing.";
+        "1 for each agent alert that is firing. Alerts with one cause have the same label cause.";
     NotificationFailuresTotal: counter "rekindle_notification_failures_total",
         "Number of failed attempts to deliver an alert or a heartbeat, by receiver.";
     ClusterPaused: gauge "rekindle_cluster_paused",

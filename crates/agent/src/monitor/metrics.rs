@@ -23,12 +23,14 @@ pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> Str
         samples.add(Metric::NotificationFailuresTotal, &labels, *count as f64);
     }
     for alarm in alarms {
-        let labels = [
+        let cause = alarm.cause_label();
+        let mut labels = vec![
             ("name", alarm.name.as_str()),
             ("severity", alarm.severity.name()),
             ("cluster", &*alarm.cluster),
             ("subject", &*alarm.subject),
         ];
+        labels.extend(cause.as_deref().map(|cause| ("cause", cause)));
         samples.add(Metric::Alarm, &labels, 1.0);
     }
     for (name, state) in &agent_state.clusters {
@@ -323,6 +325,7 @@ mod tests {
             remedy: String::new(),
             since: at(5),
             muted: false,
+            cause: None,
         };
         let page = render(&agent_state, &[alarm], at(10));
         for metric in Metric::ALL {

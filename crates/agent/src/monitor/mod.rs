@@ -1,6 +1,7 @@
 //! Alerts, metrics and the overview, derived from the agent's state.
 
 pub mod alerts;
+pub mod causes;
 mod metric;
 pub mod metrics;
 pub mod notify;

@@ -12,9 +12,13 @@ use rekindle_protocol::jobs::JobOutput;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use std::time::Duration;
 
 /// Time after startup during which a cluster without a known backup is shown as Unknown.
 const STARTUP_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
+
+/// Time that a backup may take to finish, and to become known to another host.
+const OTHER_HOST_DELAY: Duration = Duration::from_mins(15);
 
 /// Backup status of a cluster, ordered from most to least severe.
 #[derive(
@@ -136,6 +140,9 @@ pub struct Destination {
     pub newest: Option<Newest>,
     /// Whether this agent is on standby because another host writes to the archive.
     pub stands_by: bool,
+    /// Whether the newest restore point is older than continuous backup or the schedule allows.
+    #[serde(default)]
+    pub is_outdated: bool,
     /// Error message, if the destination cannot be read or written.
     pub failure: Option<String>,
     /// Size of the archive or of the last snapshot, in bytes.
@@ -206,7 +213,11 @@ pub fn view(
     let mut alarms: Vec<_> =
         agent_state.alerts.iter().filter(|alarm| alarm.cluster == name).cloned().collect();
     alarms.sort_by_key(|alarm| (alarm.severity, alarm.since));
-    let destinations = destinations(state);
+    let mut destinations = destinations(state);
+    for destination in &mut destinations {
+        destination.is_outdated =
+            destination.is_older_than_expected(state, agent_state.max_lag, now);
+    }
     let newest = destinations.iter().filter_map(|it| it.newest.clone()).max_by_key(|it| it.at);
     let health = &state.health;
     let members = health.checked_at.map(|_| Voters {
@@ -258,8 +269,10 @@ fn verdict(standing: Standing, alarms: &[Alarm], has_failed: bool) -> String {
             "Restorable, but the latest changes are not backed up."
         }
         Standing::Urgent => "Restorable, but a critical alert is firing.",
-        Standing::Warned if alarms.len() == 1 => "Restorable, with 1 warning.",
-        Standing::Warned => return format!("Restorable, with {} warnings.", alarms.len()),
+        Standing::Warned => match super::causes::group_by_cause(alarms).len() {
+            1 => "Restorable, with 1 warning.",
+            count => return format!("Restorable, with {count} warnings."),
+        },
         Standing::Well => "Restorable, with no alerts.",
     };
     text.to_owned()
@@ -284,6 +297,7 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
             is_archive: true,
             newest: newest_of(place, listed.max(written)),
             stands_by: followed.is_some_and(|it| it.status.stands_by),
+            is_outdated: false,
             failure: failure.map(|(_, why)| why.clone()),
             stored_bytes: points.map(|points| points.stored.total()),
         }
@@ -307,6 +321,7 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
                 is_archive: false,
                 newest: newest_of(file, at.map(|at| (at, revision))),
                 stands_by: false,
+                is_outdated: false,
                 failure: failing.and_then(|(_, record)| record.reason.clone()),
                 stored_bytes: last.and_then(Record::bytes),
             }
@@ -320,6 +335,35 @@ fn newest_of(place: &str, point: Option<(Timestamp, Option<i64>)>) -> Option<New
 }
 
 impl Destination {
+    fn is_older_than_expected(
+        &self,
+        state: &ClusterState,
+        max_lag: Duration,
+        now: Timestamp,
+    ) -> bool {
+        let Some(newest) = &self.newest else { return false };
+        if let Some(capture) = state.capture.as_ref().filter(|_| self.is_archive) {
+            let allowed = max_lag.saturating_add(if self.stands_by {
+                OTHER_HOST_DELAY
+            } else {
+                Duration::ZERO
+            });
+            let limit = now.checked_sub(allowed).unwrap_or(Timestamp::MIN);
+            return newest.at < limit
+                && !newest.revision.is_some_and(|it| capture.was_at(it, limit));
+        }
+        let name = if self.is_archive { format!("base-{}", self.name) } else { self.name.clone() };
+        let job = state.jobs.get(&name);
+        let deadline = job.and_then(|job| {
+            job.deadline(
+                job.last_success.map_or(newest.at, |at| at.max(newest.at)),
+                1,
+                OTHER_HOST_DELAY,
+            )
+        });
+        deadline.is_some_and(|deadline| now > deadline)
+    }
+
     /// The path or URL that a suggested restore or drill names, if the destination has a backup.
     pub(crate) fn restore_source<'a>(&'a self, state: &'a ClusterState) -> Option<&'a str> {
         let job = state.jobs.get(&self.name).filter(|_| !self.is_archive);
@@ -456,6 +500,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn an_old_restore_point_is_outdated_unless_the_cluster_is_idle() {
+        let mut state = written();
+        let is_outdated = |state: &ClusterState| {
+            view("a", state, &AgentState::new(at(0)), at(40 * 3600)).destinations[0].is_outdated
+        };
+        assert!(is_outdated(&state));
+        state.capture.as_mut().unwrap().revision_samples.push_back((at(40 * 3600), 1));
+        assert!(!is_outdated(&state));
+    }
+
     fn written() -> ClusterState {
         let mut state = state();
         let mut archive = ArchiveState { complete_at: Some(at(90)), ..ArchiveState::default() };
@@ -474,6 +529,7 @@ mod tests {
             remedy: "do".to_owned(),
             since: at(1),
             muted: false,
+            cause: None,
         }
     }
 

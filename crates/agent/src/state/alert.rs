@@ -1,5 +1,6 @@
 //! The catalogue of alerts, and the representation of a firing alert.
 
+use super::cause::Cause;
 use jiff::Timestamp;
 use rekindle_config::risks::RiskKind;
 use schemars::JsonSchema;
@@ -230,6 +231,9 @@ pub struct Alarm {
     pub remedy: String,
     /// Time when the problem started.
     pub since: Timestamp,
+    /// What the alert follows from, if other alerts can have the same cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
     /// Set for job alerts while the cluster is paused. A muted alert neither fires nor resolves.
     #[serde(skip)]
     pub muted: bool,
@@ -267,6 +271,12 @@ impl Alarm {
     #[must_use]
     pub fn key(&self) -> AlertKey {
         (self.name.clone(), self.cluster.clone(), self.subject.clone())
+    }
+
+    /// The value of the label `cause`.
+    #[must_use]
+    pub fn cause_label(&self) -> Option<String> {
+        self.cause.as_ref().map(ToString::to_string)
     }
 
     /// Whether people must be told of this alert, although they know its `earlier` state.

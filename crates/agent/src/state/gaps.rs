@@ -5,7 +5,10 @@
 //! Missing revisions are therefore a gap only if they precede a new, recent base backup.
 
 use jiff::{SignedDuration, Timestamp};
+use rekindle_config::Archive;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Time for which a gap is reported after it was found.
 pub(crate) const GAP_ALERT_DURATION: SignedDuration = SignedDuration::from_hours(24);
@@ -22,6 +25,36 @@ pub struct Gap {
     pub last: i64,
     /// Time when the agent found the gap.
     pub found_at: Timestamp,
+}
+
+/// Why an archive has no change log for a period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum GapReason {
+    /// The period is older than the retention rules keep the change log.
+    Pruned,
+    /// The changes never reached the archive.
+    NotCaptured,
+    /// The archive has no scheduled prune, so it may have been pruned by hand.
+    Unknown,
+}
+
+impl GapReason {
+    /// The reason for a gap that ends at `end`. Pruning keeps the change log from the last base backup
+    /// before its window, so a pruned period ends before that window.
+    pub(crate) fn of(archive: &Archive, end: Timestamp, now: Timestamp) -> Self {
+        let age = Duration::try_from(now.duration_since(end)).unwrap_or_default();
+        let Some(keep) = archive.prune.as_ref().map(|prune| &prune.keep) else {
+            return Self::Unknown;
+        };
+        let max_age = keep.max_age_seconds().map_or(Duration::MAX, Duration::from_secs);
+        match keep.log.map_or(Duration::ZERO, |window| window.0).min(max_age) {
+            window if age >= window => Self::Pruned,
+            // This limit takes precedence over the window.
+            _ if keep.max_backups.is_some() => Self::Unknown,
+            _ => Self::NotCaptured,
+        }
+    }
 }
 
 /// The revisions that a base backup or a range of the change log contains.

@@ -3,6 +3,7 @@
 use super::alert::AlertName;
 use super::known_members::{self, KnownMember};
 use jiff::Timestamp;
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::health::{Finding, FindingKind, HealthReport, Next};
 use std::collections::BTreeMap;
 
@@ -61,6 +62,8 @@ pub struct Health {
     pub checked_at: Option<Timestamp>,
     /// Start time and latest error message, while the check itself cannot run.
     pub failure: Option<(Timestamp, String)>,
+    /// The kind of that failure.
+    pub failure_kind: FailureKind,
     /// Tracked problems, by kind and member.
     pub problems: BTreeMap<ProblemKey, TrackedProblem>,
     /// Time since which an action has been needed, and the currently recommended action.
@@ -140,6 +143,11 @@ impl Health {
             matches!(finding.name, FindingKind::NoQuorum | FindingKind::Unreached)
         };
         self.report.findings.iter().find(is_cause)
+    }
+
+    /// Whether the loss of the quorum is confirmed.
+    pub(crate) fn has_lost_quorum(&self) -> bool {
+        self.problems.iter().any(|(key, it)| it.is_confirmed && key.kind == FindingKind::NoQuorum)
     }
 
     /// Records that the health check could not run.

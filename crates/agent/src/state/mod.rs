@@ -3,6 +3,7 @@
 
 pub mod activity;
 pub mod alert;
+pub mod cause;
 pub mod disk;
 pub mod gaps;
 pub mod health;
@@ -28,6 +29,7 @@ use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::auto_recovery::Standing;
 use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
 use rekindle_protocol::diagnostics::REMEDY_PREFIX;
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::host_files::Certificate;
 use restore_points::ArchivePoints;
 use std::collections::{BTreeMap, VecDeque};
@@ -51,6 +53,8 @@ pub struct AgentState {
     pub delivery_failures: BTreeMap<String, u64>,
     /// HTTP settings in effect, including access control.
     pub http: Arc<Http>,
+    /// The setting `alerts.maxLag`.
+    pub max_lag: Duration,
 }
 
 /// Current state of one cluster.
@@ -92,6 +96,8 @@ pub struct ClusterState {
     pub auto_recovery: Option<Standing>,
     /// Time series for the dashboard's charts.
     pub trends: Arc<trends::Trends>,
+    /// The latest outages of the storage and the cluster.
+    pub outages: cause::Outages,
 }
 
 /// What an archive records about itself, apart from its restore points.
@@ -103,6 +109,8 @@ pub struct ArchiveChecks {
     pub point_passed: BTreeMap<ArchiveCheck, Timestamp>,
     /// Number of recipients whose private keys are not on this host, if known.
     pub other_recipients: Option<usize>,
+    /// Error message, while these cannot be read.
+    pub failure: Option<String>,
 }
 
 /// Cached listing of an archive's restore points and storage usage.
@@ -164,6 +172,8 @@ pub struct CaptureState {
     pub(crate) revision_samples: VecDeque<(Timestamp, i64)>,
     /// Time and message of the last reported failure that was not specific to one archive.
     pub failure: Option<(Timestamp, String)>,
+    /// The kind of the failure with which the process exited, until the cluster responds again.
+    pub exit_kind: FailureKind,
     /// Time and description of a HashKV mismatch between members. Cleared when they agree.
     pub hash_mismatch: Option<(Timestamp, String)>,
     /// Time and result of the last HashKV comparison between members.
@@ -173,6 +183,10 @@ pub struct CaptureState {
     /// Number of timeline changes since continuous backup was first started.
     pub timeline_changes: u64,
 }
+
+/// Time without a response from the cluster after which continuous backup counts as stopped. Allows
+/// for restarts of the capture process.
+const CAPTURE_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 
 /// Maximum number of revision samples. At one sample per `SAMPLE_INTERVAL`, they cover a day.
 const SAMPLES_MAX: usize = 5760;
@@ -220,6 +234,8 @@ const PRUNE_SUSPENSION_MAX: SignedDuration = SignedDuration::from_hours(30 * 24)
 /// Current state of one scheduled job.
 #[derive(Clone, Debug, Default)]
 pub struct JobState {
+    /// URL of the job's archive or snapshot destination. Empty if it has none of its own.
+    pub location: String,
     /// Interval between scheduled runs.
     pub period: Duration,
     /// Schedule of the job.
@@ -274,6 +290,7 @@ impl AgentState {
             alerts: Vec::new(),
             delivery_failures: BTreeMap::new(),
             http: Arc::default(),
+            max_lag: rekindle_config::Alarms::default().behind.0,
         }
     }
 }
@@ -292,11 +309,27 @@ impl CaptureState {
             last_contact: None,
             revision_samples: VecDeque::new(),
             failure: None,
+            exit_kind: FailureKind::Unknown,
             hash_mismatch: None,
             last_hash_check: None,
             timeline_change: None,
             timeline_changes: 0,
         }
+    }
+
+    /// The time of the cluster's last response. A process that keeps restarting gets none either, so
+    /// it counts from its first start.
+    pub(crate) fn silent_since(&self) -> Timestamp {
+        self.last_contact.unwrap_or(self.first_started_at)
+    }
+
+    pub(crate) fn is_silent(&self, now: Timestamp) -> bool {
+        now.duration_since(self.silent_since()) >= CAPTURE_GRACE_PERIOD
+    }
+
+    /// Whether the cluster has been at `revision` or an earlier one since `since`.
+    pub(crate) fn was_at(&self, revision: i64, since: Timestamp) -> bool {
+        self.revision_samples.iter().any(|(at, sampled)| *at >= since && *sampled <= revision)
     }
 
     /// Records a sample of the cluster's revision, at most one per [`SAMPLE_INTERVAL`].
@@ -341,6 +374,7 @@ impl ClusterState {
             self.activity = std::mem::take(&mut before.activity);
         }
         self.deletions = std::mem::take(&mut before.deletions);
+        self.outages = std::mem::take(&mut before.outages);
         let mut holdings = std::mem::take(&mut before.listings);
         let archives = self.cluster.iter().flat_map(|cluster| &cluster.archives);
         let known = archives.filter_map(|archive| holdings.remove_entry(&archive.place));
@@ -402,6 +436,9 @@ impl ClusterState {
                 (capture.head, capture.lag_revisions) = (head, behind);
                 let ago = silent_seconds.map(SignedDuration::try_from_secs_f64);
                 let ago = ago.and_then(Result::ok);
+                if ago.is_some() {
+                    capture.exit_kind = FailureKind::Unknown;
+                }
                 capture.last_contact =
                     ago.and_then(|ago| now.checked_sub(ago).ok()).or(capture.last_contact);
                 // Revisions that have not been received yet already existed at the cluster's last
@@ -515,6 +552,7 @@ impl JobState {
     pub(crate) fn new(job: &Job, cluster: &Cluster, now: Timestamp) -> Self {
         let is_shared = cluster.archives.iter().any(|it| job.is_shared_through(cluster, &it.place));
         Self {
+            location: job.location.clone(),
             period: job.schedule.period(now),
             schedule: Some(job.schedule.clone()),
             jitter: job.jitter,

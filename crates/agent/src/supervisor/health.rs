@@ -111,7 +111,10 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
             if before.is_none_or(|(_, before)| before != cause) {
                 context.log(Level::Warning, None, format!("health check failed: {cause}"));
             }
-            context.with_state(|state| state.health.record_failure(cause, now()));
+            context.with_state(|state| {
+                state.health.record_failure(cause, now());
+                state.health.failure_kind = failure.kind;
+            });
             None
         }
     }

@@ -212,6 +212,7 @@ impl Supervisor {
             self.shared.lock().clusters.retain(|name, _| is_configured(name));
             let files =
                 ConfigFiles { original: &self.options.config_path, copy: &self.child_config };
+            self.shared.lock().observe_outages(self.config.alarms.behind.0, now);
             let mut found = firing_alerts(&self.shared.lock(), &self.config, files, now);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
             self.report_alerts(&found, now);
@@ -514,6 +515,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
         }
     }
     ClusterState {
+        outages: BTreeMap::new(),
         cluster: Some(Arc::new(cluster.clone())),
         health: Health {
             known_members: crate::state::known_members::read(&context.directory),

@@ -102,7 +102,8 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
         retried: BTreeMap::new(),
     };
     loop {
-        if let Err(cause) = watcher.check() {
+        let failure = watcher.check().err();
+        if let Some(cause) = &failure {
             // Continuous backup, the jobs and the listing report an unreachable archive.
             tracing::debug!(
                 cluster = context.cluster.name,
@@ -115,6 +116,7 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
             return;
         }
         context.with_state(|state| {
+            state.checks.entry(config.place.clone()).or_default().failure = failure;
             for job in &watcher.jobs {
                 state.jobs.entry(job.name.clone()).and_modify(|it| it.awaits_shared_runs = false);
             }

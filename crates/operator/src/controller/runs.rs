@@ -225,7 +225,8 @@ impl OnDemandRequests {
         if status.phase == Phase::Failed
             && let Some(found) = configurations.iter().find(|it| it.name_any() == configuration)
         {
-            status.message = with_secret_hint(&found.spec, &status.message, &status.message);
+            status.message =
+                with_secret_hint(&found.spec, &status.message, &request.state.causes());
         }
         if before == Some(&status) {
             return Ok(());

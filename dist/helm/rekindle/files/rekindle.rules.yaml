@@ -77,7 +77,7 @@ groups:
   # ConfigurationBad and LogGap are covered by RekindlePaused, RekindleConfigurationBad and RekindleGap.
   - alert: RekindleCritical
     expr: |
-      count by (name, severity, cluster, subject) (
+      count by (name, severity, cluster, subject, cause) (
         rekindle_alarm{severity="critical",name!~"Paused|ConfigurationBad"}
         unless (rekindle_alarm{name=~"Job.+"} and on (cluster) cluster:rekindle_cluster_paused:min == 1)
       )
@@ -91,7 +91,7 @@ groups:
 
   - alert: RekindleWarning
     expr: |
-      count by (name, severity, cluster, subject) (
+      count by (name, severity, cluster, subject, cause) (
         rekindle_alarm{severity="warning",name!~"Paused|ConfigurationBad|LogGap"}
         unless (rekindle_alarm{name=~"Job.+"} and on (cluster) cluster:rekindle_cluster_paused:min == 1)
       )

@@ -106,9 +106,14 @@ fn destinations(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     let head = ["Location", "Newest restore point", "Revision", "Size", "Status"];
     let state = |it: &Destination| match (&it.failure, it.stands_by, &it.newest) {
         (Some(why), ..) => html! { span .state .bad { "Unreachable" } " " (why) },
-        (None, true, _) => html! { span .state .well { "Healthy" } " (written by another host)" },
+        (None, ..) if it.is_outdated => {
+            html! { span .state .warn { "Outdated" } " A newer backup was expected." }
+        }
+        (None, true, Some(_)) => {
+            html! { span .state .well { "Healthy" } " (written by another host)" }
+        }
         (None, false, Some(_)) => html! { span .state .well { "Healthy" } },
-        (None, false, None) => html! { span .state .unknown { "No backup yet" } },
+        (None, _, None) => html! { span .state .unknown { "No backup yet" } },
     };
     let row = |it: &Destination| {
         vec![

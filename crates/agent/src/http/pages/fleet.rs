@@ -5,6 +5,7 @@ use super::parts::{age, alert_list, capitalize, status_class, table};
 use super::{Page, Part};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
+use crate::monitor::causes::group_by_cause;
 use crate::monitor::overview::{ClusterView, How, Standing, headline};
 use crate::state::alert::Alarm;
 use maud::{Markup, html};
@@ -74,11 +75,11 @@ fn clusters(views: &[ClusterView], request: &ApiRequest) -> Markup {
             html! { @match proof { Some(proof) => (age(proof.at, drawn)), None => "never" } },
             html! { @match view.restore_seconds { Some(time) => { (format!("{time:.1} s")) }, None => "–" } },
             html! {
-                @match &*view.alarms {
+                @match &*group_by_cause(&view.alarms) {
                     [] if view.standing == Standing::Lost => (truncate(no_backup_reason(view))),
                     [] => span .quiet { "none" },
                     [first, others @ ..] => {
-                        (capitalize(&truncate(&first.summary)))
+                        (capitalize(&truncate(&first.summary())))
                         @if !others.is_empty() { span .quiet { " and " (others.len()) " more" } }
                     }
                 }

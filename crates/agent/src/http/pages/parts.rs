@@ -1,5 +1,6 @@
 //! HTML components shared by several pages.
 
+use crate::monitor::causes::group_by_cause;
 use crate::monitor::overview::Standing;
 use crate::state::alert::{Alarm, Severity};
 use crate::text::{format_age, format_rfc3339, format_utc};
@@ -81,21 +82,28 @@ pub(super) fn advice(text: &str) -> Markup {
     } }
 }
 
-/// Renders alerts with their remedies.
+/// Renders one card for each cause, with its remedy and its effects.
 pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
+    let describe = |alarm: &Alarm| {
+        html! {
+            (if alarm.severity == Severity::Critical { "Critical" } else { "Warning" }) ": " (alarm.name.title())
+            " (" (alarm.name)
+            @if !alarm.subject.is_empty() { " " (alarm.subject) }
+            "), started " (age(alarm.since, rendered_at))
+        }
+    };
     html! {
         @if !alarms.is_empty() {
             section .alarms aria-label="Alerts" {
-                @for alarm in alarms {
-                    @let is_bad = alarm.severity == Severity::Critical;
+                @for group in group_by_cause(alarms) {
+                    @let (alarm, is_bad) = (group.leader, group.severity() == Severity::Critical);
                     article .bad[is_bad] .warn[!is_bad] {
-                        h2 { (capitalize(&alarm.summary)) }
+                        h2 { (capitalize(&group.summary())) }
                         p .todo { strong { "What to do: " } (advice(&alarm.remedy)) }
-                        p .quiet {
-                            (if is_bad { "Critical" } else { "Warning" }) ": " (alarm.name.title())
-                            " (" (alarm.name)
-                            @if !alarm.subject.is_empty() { " " (alarm.subject) }
-                            "), started " (age(alarm.since, rendered_at))
+                        p .quiet { (describe(alarm)) }
+                        @if !group.effects.is_empty() {
+                            p .quiet { "With the same cause:" }
+                            ul .quiet { @for effect in &group.effects { li title=(effect.summary) { (describe(effect)) } } }
                         }
                     }
                 }

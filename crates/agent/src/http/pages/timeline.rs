@@ -12,6 +12,7 @@ use crate::http::response::Reply;
 use crate::jobs::records::Outcome;
 use crate::monitor::overview::Destination;
 use crate::state::activity::{Activity, Deletion, Period, Restore};
+use crate::state::gaps::GapReason;
 use crate::state::restore_points::{ArchivePoints, column};
 use crate::text::{bytes, format_duration, format_rfc3339, format_utc, group_digits};
 use jiff::{SignedDuration, Timestamp};
@@ -269,9 +270,16 @@ impl TimeAxis<'_> {
         }
     }
 
+    /// The periods in view that have no change log, each with its reason.
+    fn gaps(&self) -> impl Iterator<Item = (Timestamp, Timestamp, GapReason)> {
+        let seen = self.points.gaps().filter(|(from, to)| *to >= self.from && *from <= self.to);
+        seen.map(|(from, to)| (from, to, GapReason::of(self.archive, to, self.request.now)))
+    }
+
     fn legend(&self, chart: &ActivityChart<'_>, has_failed: bool) -> Markup {
-        let gaps: Vec<_> =
-            self.points.gaps().filter(|(from, to)| *to >= self.from && *from <= self.to).collect();
+        let (pruned, gaps): (Vec<_>, Vec<_>) =
+            self.gaps().partition(|(.., why)| *why == GapReason::Pruned);
+        let has_loss = gaps.iter().any(|(.., why)| *why == GapReason::NotCaptured);
         html! {
             ul .legend {
                 (chart.legend_entries())
@@ -279,11 +287,20 @@ impl TimeAxis<'_> {
                 li { i .base {} " Base backup" }
                 li { i .drill {} " Successful drill" }
                 @if has_failed { li { i .drill .failed {} " Failed drill" } }
-                @if !gaps.is_empty() { li { i .gap {} " Gap: only base backups can be restored" } }
+                @if has_loss { li { i .gap {} " Never captured: only base backups can be restored" } }
             }
-            @for (from, to) in gaps {
-                p .gap { "Gap in the change log from " (absolute_time(from)) " to " (absolute_time(to)) ", "
-                    (format_duration(to.duration_since(from).as_secs().unsigned_abs())) "." }
+            @if let Some((_, to, _)) = pruned.last() {
+                p .quiet { "The change log before " (absolute_time(*to)) " was pruned, as the retention rules say. \
+                            The base backups of that period can be restored." }
+            }
+            @for (from, to, why) in gaps {
+                @let is_loss = why == GapReason::NotCaptured;
+                p .gap[is_loss] .quiet[!is_loss] {
+                    (if is_loss { "Gap in the change log" } else { "No change log" })
+                    " from " (absolute_time(from)) " to " (absolute_time(to)) ", "
+                    (format_duration(to.duration_since(from).as_secs().unsigned_abs()))
+                    (if is_loss { ": those changes were never captured." } else { ": it was pruned or never captured." })
+                }
             }
         }
     }
@@ -313,7 +330,10 @@ impl TimeAxis<'_> {
                 }
                 rect .all x="0" y="10" width="1200" height="42" {}
                 @for span in &self.points.spans { (bar("span", span.from, span.to)) }
-                @for (from, to) in self.points.gaps() { (bar("all", from, to)) (bar("gap", from, to)) }
+                @for (from, to, why) in self.gaps() {
+                    (bar("all", from, to))
+                    @if why == GapReason::NotCaptured { (bar("gap", from, to)) }
+                }
                 @for (first, last) in bases {
                     rect .base x=(first) y="56" width=((last - first).max(2)) height="16" {}
                 }

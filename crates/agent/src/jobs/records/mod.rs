@@ -11,7 +11,7 @@
 
 mod record;
 
-pub use record::{AgentIdentity, JobRun, Outcome, Record};
+pub use record::{AgentIdentity, JobFailure, JobRun, Outcome, Record};
 
 use super::claims::{Attempt, Attempts};
 use jiff::{SignedDuration, Timestamp};

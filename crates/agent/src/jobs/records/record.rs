@@ -1,6 +1,8 @@
 //! The record of one job run.
 
 use jiff::Timestamp;
+use rekindle_protocol::diagnostics::CommandFailure;
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::host_files::Certificate;
 use rekindle_protocol::jobs::{self, DrillOutput, JobOutput, VerifyOutput};
 use schemars::JsonSchema;
@@ -65,6 +67,27 @@ impl Outcome {
     }
 }
 
+/// What a job run failed on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct JobFailure {
+    /// The kind of the failure, as in the JSON errors of commands.
+    pub kind: FailureKind,
+    /// `etcd`, the file that the failure concerns, or else the job's archive or destination.
+    pub subject: String,
+}
+
+impl JobFailure {
+    /// The failure of a command that worked in `location`.
+    pub(crate) fn new(failure: &CommandFailure, location: &str) -> Self {
+        use FailureKind::{EtcdDenied, EtcdTimeout, EtcdTls, EtcdUnreachable};
+        let subject = match failure.kind {
+            EtcdUnreachable | EtcdTls | EtcdDenied | EtcdTimeout => "etcd",
+            _ => failure.path.as_deref().unwrap_or(location),
+        };
+        Self { kind: failure.kind, subject: subject.to_owned() }
+    }
+}
+
 /// One run of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -93,6 +116,9 @@ pub struct Record {
     pub command: Vec<String>,
     /// Error message, if the run did not succeed.
     pub reason: Option<String>,
+    /// The kind and the subject of the failure, if the job's command reported them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<JobFailure>,
     /// Output of the command, as printed with `-w json`.
     pub output: Option<Value>,
 }
@@ -126,6 +152,7 @@ impl Record {
             outcome,
             command: Vec::new(),
             reason: None,
+            failure: None,
             output: None,
         }
     }

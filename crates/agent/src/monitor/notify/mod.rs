@@ -67,6 +67,7 @@ impl Receiver {
             repeat: if is_alertmanager { repeat.min(ALERTMANAGER_RESEND) } else { repeat },
             separates_severities: is_alertmanager,
             expires_alerts: is_alertmanager,
+            groups_causes: !keeps_state(self.format),
         }
     }
 
@@ -186,12 +187,15 @@ impl Notifier {
     /// Queues the notifications and the heartbeat that are due, and publishes the failure counts.
     pub(crate) fn notify(&mut self, found: &[Alarm], shared: &SharedState, now: Timestamp) {
         self.collect_attempts();
+        let max_lag = shared.lock().max_lag;
         for receiver in &mut self.receivers {
             let policy = receiver.policy(self.repeat_interval);
             let is_undecided = |alarm: &Alarm| warm_up::is_undecided(alarm, &shared.lock(), now);
             let due = match receiver.is_removed {
                 true => receiver.tracker.update(&[], |_| false, policy, now),
-                false => receiver.tracker.update(found, is_undecided, policy, now),
+                false => {
+                    receiver.tracker.update_causes(found, is_undecided, (policy, max_lag), now)
+                }
             };
             for notification in due {
                 let _ = receiver.sender.notifications.send(notification);

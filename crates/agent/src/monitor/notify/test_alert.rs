@@ -22,6 +22,7 @@ pub fn send_test_alert(webhook: &Webhook) -> Result<(), String> {
         remedy: "no action is required".to_owned(),
         since: Timestamp::now(),
         muted: false,
+        cause: None,
     };
     let mut transport = Transport::new().map_err(|error| error.to_string())?;
     let mut send = |is_resolved| {

@@ -2,9 +2,14 @@
 //! and no clock.
 
 use super::outbox::{AlertId, Notification};
-use crate::state::alert::Alarm;
+use crate::monitor::causes::{group_by_cause, group_key};
+use crate::state::alert::{Alarm, AlertKey, AlertName, Severity};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// An outage that began this much later than the reported one is another one.
+const NEW_OUTAGE: SignedDuration = SignedDuration::from_secs(60);
 
 /// How a webhook is kept up to date.
 #[derive(Clone, Copy, Debug)]
@@ -15,11 +20,33 @@ pub(super) struct Policy {
     pub separates_severities: bool,
     /// Whether the receiver resolves an alert that is not repeated.
     pub expires_alerts: bool,
+    /// Whether people read the messages, and get one for each cause.
+    pub groups_causes: bool,
 }
 
 impl Policy {
+    fn key(self, alarm: &Alarm) -> AlertKey {
+        if self.groups_causes { group_key(alarm) } else { alarm.key() }
+    }
+
     fn id(self, alarm: &Alarm) -> AlertId {
-        (alarm.key(), self.separates_severities.then_some(alarm.severity))
+        (self.key(alarm), self.separates_severities.then_some(alarm.severity))
+    }
+
+    /// Whether the receiver must get `alarm` at once, although it has the `last` one.
+    fn is_news(self, alarm: &Alarm, last: &Alarm) -> bool {
+        if !self.groups_causes || alarm.cause.is_none() {
+            return alarm.is_news_after(last) || alarm.cause_label() != last.cause_label();
+        }
+        // The effects of a cause end one by one, so a lower severity is no news.
+        let outage = |alarm: &Alarm| alarm.cause.as_ref()?.outage.clone();
+        let is_new_outage = outage(alarm).zip(outage(last)).is_some_and(|(new, old)| {
+            new.until.is_none() && new.since.duration_since(old.since) > NEW_OUTAGE
+        });
+        let has_new_command = alarm.name == AlertName::RecoveryWanted && last.name != alarm.name;
+        alarm.severity < last.severity
+            || has_new_command
+            || (is_new_outage && alarm.severity == Severity::Critical)
     }
 }
 
@@ -60,6 +87,27 @@ impl Tracker {
         }
     }
 
+    /// Like [`Self::update`], with one notification for each cause if the policy asks for that.
+    pub(super) fn update_causes(
+        &mut self,
+        found: &[Alarm],
+        is_undecided: impl Fn(&Alarm) -> bool,
+        (policy, max_lag): (Policy, Duration),
+        now: Timestamp,
+    ) -> Vec<Notification> {
+        if !policy.groups_causes {
+            return self.update(found, is_undecided, policy, now);
+        }
+        let mut groups = group_by_cause(found);
+        groups.retain(|it| {
+            !it.is_premature(max_lag, now) || self.firing.contains_key(&policy.id(it.leader))
+        });
+        let messages: Vec<_> = groups.iter().map(|group| group.message(max_lag, now)).collect();
+        // An alert that has joined another cause is not resolved.
+        let is_firing = |alarm: &Alarm| found.iter().any(|it| it.key() == alarm.key());
+        self.update(&messages, |alarm| is_firing(alarm) || is_undecided(alarm), policy, now)
+    }
+
     /// Returns the notifications that are due, firing alerts first. An alert that is not in `found`
     /// is resolved unless `is_undecided`.
     pub(super) fn update(
@@ -79,11 +127,11 @@ impl Tracker {
             is_resolved,
             at: now,
         };
-        let found: BTreeMap<_, _> = found.iter().map(|alarm| (alarm.key(), alarm)).collect();
+        let found: BTreeMap<_, _> = found.iter().map(|alarm| (policy.key(alarm), alarm)).collect();
         let mut due = Vec::new();
         for &alarm in found.values() {
             let known = self.firing.get(&policy.id(alarm));
-            if known.is_none_or(|(last, sent)| alarm.is_news_after(last) || is_due(*sent)) {
+            if known.is_none_or(|(last, sent)| policy.is_news(alarm, last) || is_due(*sent)) {
                 due.push(notification(alarm, false));
             }
         }
@@ -114,8 +162,6 @@ impl Tracker {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::state::alert::AlertName;
-    use crate::state::alert::Severity;
 
     pub(in crate::monitor::notify) fn at(second: i64) -> Timestamp {
         Timestamp::from_second(1_000_000 + second).unwrap()
@@ -131,14 +177,23 @@ pub(super) mod tests {
             remedy: "fix it".to_owned(),
             since: at(0),
             muted: false,
+            cause: None,
         }
     }
 
     const REPEAT: SignedDuration = SignedDuration::from_secs(100);
-    const PLAIN: Policy =
-        Policy { repeat: REPEAT, separates_severities: false, expires_alerts: false };
-    const ALERTMANAGER: Policy =
-        Policy { repeat: REPEAT, separates_severities: true, expires_alerts: true };
+    const PLAIN: Policy = Policy {
+        repeat: REPEAT,
+        separates_severities: false,
+        expires_alerts: false,
+        groups_causes: false,
+    };
+    const ALERTMANAGER: Policy = Policy {
+        repeat: REPEAT,
+        separates_severities: true,
+        expires_alerts: true,
+        groups_causes: false,
+    };
 
     /// Each step is a time, the alerts and the expected notifications. `a` is a warning and `A` the
     /// same alert when critical. `?` means that missing alerts are undecided.

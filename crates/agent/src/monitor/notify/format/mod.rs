@@ -12,6 +12,9 @@ use message::Message;
 use rekindle_config::{Env, Webhook, WebhookFormat};
 use serde_json::{Value, json};
 
+/// Limit for the label of a cause, in bytes.
+const CAUSE_MAX: usize = 255;
+
 /// Builds a webhook's request body, without secrets. `ends` is the time at which Alertmanager
 /// considers the alert resolved. `incident_host` is the host name that identifies a PagerDuty
 /// incident.
@@ -24,7 +27,7 @@ pub(super) fn body(
 ) -> Value {
     let Alarm { name, severity, cluster, subject, summary, remedy, since, .. } = alarm;
     let message = || Message::new(alarm, resolved, &host_name());
-    match format {
+    let mut body = match format {
         WebhookFormat::Json => json!({
             "status": if resolved { "resolved" } else { "firing" },
             "name": name, "severity": severity.name(), "cluster": cluster,
@@ -44,7 +47,17 @@ pub(super) fn body(
         WebhookFormat::Teams => chat::teams(&message()),
         WebhookFormat::Discord => chat::discord(&message()),
         WebhookFormat::Pagerduty => pagerduty::event(alarm, resolved, &host_name(), incident_host),
+    };
+    let (pointer, field) = match format {
+        WebhookFormat::Json => ("", "cause"),
+        WebhookFormat::Alertmanager => ("/0/labels", "cause"),
+        WebhookFormat::Pagerduty => ("/payload", "group"),
+        _ => return body,
+    };
+    if let Some((fields, cause)) = body.pointer_mut(pointer).zip(alarm.cause_label()) {
+        fields[field] = message::one_line(&cause, CAUSE_MAX).into();
     }
+    body
 }
 
 /// Serializes a [`body`] for one request. The routing key is added only here, so that it is never

@@ -20,6 +20,7 @@ fn alarm(subject: &str, summary: &str, remedy: &str) -> Alarm {
         remedy: remedy.to_owned(),
         since: Timestamp::UNIX_EPOCH,
         muted: false,
+        cause: None,
     }
 }
 

@@ -1,0 +1,120 @@
+//! Groups alerts by their cause, for the people who read them.
+
+use super::summary::sanitize;
+use crate::state::alert::{Alarm, AlertKey, AlertName, Severity};
+use crate::state::cause::{Component, Outage};
+use jiff::Timestamp;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The alerts that describe a cause best come first.
+const LEADERS: [AlertName; 7] = [
+    AlertName::RecoveryWanted,
+    AlertName::NoQuorum,
+    AlertName::StateDiskFailing,
+    AlertName::NotFollowed,
+    AlertName::ArchiveBehind,
+    AlertName::BaseFailed,
+    AlertName::JobFailed,
+];
+/// Maximum number of effects that a message names.
+const EFFECTS_SHOWN_MAX: usize = 6;
+
+/// The alerts of one cause.
+#[derive(Debug)]
+pub struct AlertGroup<'a> {
+    /// The alert that describes the cause best.
+    pub leader: &'a Alarm,
+    /// The other alerts.
+    pub effects: Vec<&'a Alarm>,
+}
+
+/// The identity of an alert's group. Clusters share a storage and the state directory.
+#[must_use]
+pub(crate) fn group_key(alarm: &Alarm) -> AlertKey {
+    let Some(cause) = &alarm.cause else { return alarm.key() };
+    let is_shared = matches!(cause.component, Component::Storage | Component::StateDirectory);
+    let cluster = if is_shared { String::new() } else { alarm.cluster.clone() };
+    (AlertName::Unknown("Cause".to_owned()), cluster, cause.to_string())
+}
+
+/// Groups alerts by their cause. Critical groups come first, and then the older ones.
+#[must_use]
+pub fn group_by_cause(alarms: &[Alarm]) -> Vec<AlertGroup<'_>> {
+    let mut by_cause: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for alarm in alarms {
+        by_cause.entry(group_key(alarm)).or_default().push(alarm);
+    }
+    let rank = |alarm: &&Alarm| {
+        LEADERS.iter().position(|name| *name == alarm.name).unwrap_or(LEADERS.len())
+    };
+    let group = |mut effects: Vec<_>| {
+        effects.sort_by_key(rank);
+        AlertGroup { leader: effects.remove(0), effects }
+    };
+    let mut groups: Vec<_> = by_cause.into_values().map(group).collect();
+    groups.sort_by_key(|group| (group.severity(), group.leader.since));
+    groups
+}
+
+impl AlertGroup<'_> {
+    fn alerts(&self) -> impl Iterator<Item = &Alarm> {
+        std::iter::once(self.leader).chain(self.effects.iter().copied())
+    }
+
+    /// The highest severity among the alerts.
+    #[must_use]
+    pub fn severity(&self) -> Severity {
+        self.alerts().map(|alarm| alarm.severity).min().unwrap_or(self.leader.severity)
+    }
+
+    /// The outage that lasts and began first, or else one that has ended.
+    fn outage(&self) -> Option<&Outage> {
+        let outages = self.alerts().filter_map(|alarm| alarm.cause.as_ref()?.outage.as_ref());
+        outages.min_by_key(|outage| (outage.until.is_some(), outage.since))
+    }
+
+    /// The description of the cause.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let (leader, outage) = (self.leader, self.outage().filter(|outage| outage.until.is_none()));
+        match leader.cause.as_ref().zip(outage) {
+            // That alert does not have the error.
+            Some((cause, outage)) if leader.name == AlertName::JobOverdue => {
+                sanitize(&format!("storage {} cannot be used: {}", cause.subject, outage.error))
+            }
+            _ => leader.summary.clone(),
+        }
+    }
+
+    /// Whether a message must wait. An outage that may still become critical would cause a second one.
+    pub(crate) fn is_premature(&self, max_lag: Duration, now: Timestamp) -> bool {
+        self.severity() == Severity::Warning
+            && self.outage().is_some_and(|it| !has_lasted(it, max_lag, now))
+    }
+
+    /// The group as one alert. An outage that has lasted for `max_lag` is critical.
+    pub(crate) fn message(&self, max_lag: Duration, now: Timestamp) -> Alarm {
+        let is_long =
+            self.outage().is_some_and(|it| it.until.is_none() && has_lasted(it, max_lag, now));
+        let mut message = self.leader.clone();
+        message.severity = if is_long { Severity::Critical } else { self.severity() };
+        message.summary = self.summary();
+        message.cause.iter_mut().for_each(|cause| cause.outage = self.outage().cloned());
+        let describe = |alarm: &&Alarm| {
+            let cluster = Some(&alarm.cluster).filter(|it| **it != self.leader.cluster);
+            let parts = [alarm.name.as_str(), &alarm.subject, cluster.map_or("", String::as_str)];
+            parts.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ")
+        };
+        let shown: Vec<_> = self.effects.iter().take(EFFECTS_SHOWN_MAX).map(describe).collect();
+        if !shown.is_empty() {
+            let more = if self.effects.len() > shown.len() { " and more" } else { "" };
+            message.summary += &format!(". With the same cause: {}{more}", shown.join(", "));
+        }
+        message
+    }
+}
+
+fn has_lasted(outage: &Outage, time: Duration, now: Timestamp) -> bool {
+    now.duration_since(outage.since).unsigned_abs() >= time
+}

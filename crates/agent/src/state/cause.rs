@@ -1,0 +1,269 @@
+//! The cause of an alert, and the outages from which several alerts follow.
+
+use super::{AgentState, ClusterState, JobState};
+use crate::jobs::records::Record;
+use jiff::{SignedDuration, Timestamp};
+use rekindle_protocol::diagnostics::split_remedy;
+use rekindle_protocol::failure_kind::FailureKind;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+/// Failures with a shorter pause between them belong to one outage.
+const OUTAGE_PAUSE: SignedDuration = SignedDuration::from_secs(60);
+/// The subject of a failure of etcd.
+pub const ETCD: &str = "etcd";
+
+/// The part of a backup system that has failed.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum Component {
+    /// A bucket or a directory cannot be used.
+    Storage,
+    /// The cluster is down, or rejects the agent.
+    Etcd,
+    /// An archive has corrupt or missing data.
+    ArchiveData,
+    /// A key of an archive is missing or wrong.
+    ArchiveKey,
+    /// The agent's state directory cannot be written.
+    StateDirectory,
+    /// One job fails for another reason.
+    Job,
+    /// A part that only a newer version knows.
+    #[serde(other)]
+    Unknown,
+}
+
+/// What an alert follows from. Alerts with the same component and subject have one cause.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Cause {
+    /// The part that has failed.
+    pub component: Component,
+    /// The bucket, directory, archive or job. Empty for etcd and the state directory.
+    pub subject: String,
+    /// The kind of the failure, as in the JSON errors of commands. `Unknown` if none was reported.
+    pub kind: FailureKind,
+    /// The outage of the storage, if the agent has observed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Outage>,
+}
+
+impl Cause {
+    /// A cause without an observed outage.
+    #[must_use]
+    pub fn new(component: Component, subject: &str, kind: FailureKind) -> Self {
+        Self { component, subject: subject.to_owned(), kind, outage: None }
+    }
+
+    /// The storage that has the archive or snapshot at `place`.
+    #[must_use]
+    pub fn storage(place: &str, kind: FailureKind) -> Self {
+        Self::new(Component::Storage, storage_of(place), kind)
+    }
+
+    /// The cause that the kind of a failure proves. `place` is the location that was in use.
+    #[must_use]
+    pub fn of_kind(kind: FailureKind, place: &str) -> Option<Self> {
+        use FailureKind as K;
+        Some(match kind {
+            K::EtcdUnreachable | K::EtcdTls | K::EtcdDenied | K::EtcdTimeout => {
+                Self::new(Component::Etcd, "", kind)
+            }
+            _ if place.is_empty() => return None,
+            K::CorruptArchive => Self::new(Component::ArchiveData, place, kind),
+            K::WrongKey => Self::new(Component::ArchiveKey, place, kind),
+            K::StorageDenied | K::StorageUnavailable | K::NoArchive => Self::storage(place, kind),
+            _ => return None,
+        })
+    }
+}
+
+/// The value of the label `cause`.
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let component = match self.component {
+            Component::Storage => "storage",
+            Component::Etcd => ETCD,
+            Component::ArchiveData => "archive-data",
+            Component::ArchiveKey => "archive-key",
+            Component::StateDirectory => "state-directory",
+            Component::Job => "job",
+            Component::Unknown => "unknown",
+        };
+        f.write_str(format!("{component} {}", self.subject).trim_end())
+    }
+}
+
+/// The bucket of a URL, or else the path itself. The locations in one bucket fail together.
+#[must_use]
+pub fn storage_of(place: &str) -> &str {
+    let bucket = place.split_once("://").map(|(scheme, rest)| {
+        scheme.len() + "://".len() + rest.split('/').next().unwrap_or_default().len()
+    });
+    bucket.filter(|_| !place.starts_with("file:")).and_then(|end| place.get(..end)).unwrap_or(place)
+}
+
+/// A period in which a storage or the cluster could not be used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Outage {
+    /// Time when the outage was first observed.
+    pub since: Timestamp,
+    /// Time when it ended. Null while it lasts.
+    pub until: Option<Timestamp>,
+    /// The latest error message.
+    pub error: String,
+}
+
+impl Outage {
+    /// Whether the outage explains a failure at `at`. A failing request takes a while to end.
+    fn explains(&self, at: Timestamp) -> bool {
+        self.since.duration_since(at) <= OUTAGE_PAUSE
+            && self.until.is_none_or(|until| at.duration_since(until) <= OUTAGE_PAUSE)
+    }
+}
+
+/// The latest outage of each storage, and that of the cluster under [`ETCD`]. An outage is kept after
+/// its end, because its effects last until each job has run again.
+pub type Outages = BTreeMap<String, Outage>;
+
+impl AgentState {
+    /// Records which outages have begun or ended. `max_lag` is the setting `alerts.maxLag`.
+    pub(crate) fn observe_outages(&mut self, max_lag: Duration, now: Timestamp) {
+        self.max_lag = max_lag;
+        for state in self.clusters.values_mut() {
+            let failing = state.failing_parts(now);
+            for (part, outage) in &mut state.outages {
+                if !failing.contains_key(part) {
+                    outage.until.get_or_insert(now);
+                }
+            }
+            for (part, error) in failing {
+                let earlier = state.outages.get(&part).filter(|outage| outage.explains(now));
+                let since = earlier.map_or(now, |outage| outage.since);
+                state.outages.insert(part, Outage { since, until: None, error });
+            }
+        }
+    }
+}
+
+impl ClusterState {
+    /// Each storage that fails now, and [`ETCD`] if that does, with an error message.
+    fn failing_parts(&self, now: Timestamp) -> BTreeMap<String, String> {
+        fn text((_, why): &(Timestamp, String)) -> &str {
+            why
+        }
+        let written = self.archives.iter().filter_map(|(place, archive)| {
+            Some((place, text(archive.failure.as_ref().or(archive.base_failure.as_ref())?)))
+        });
+        let listed = self
+            .listings
+            .iter()
+            .filter_map(|(place, it)| Some((place, text(it.failure.as_ref()?))));
+        let checked =
+            self.checks.iter().filter_map(|(place, it)| Some((place, it.failure.as_deref()?)));
+        // Only its job uses a snapshot destination.
+        let saved =
+            self.jobs.values().filter(|job| !self.checks.contains_key(&job.location)).filter_map(
+                |job| {
+                    let run = job.last_run.as_ref()?;
+                    let is_down = run.failure.as_ref()?.kind == FailureKind::StorageUnavailable;
+                    is_down.then_some((&job.location, run.reason.as_deref()?))
+                },
+            );
+        let mut failing: BTreeMap<_, _> = (saved.chain(checked).chain(listed).chain(written))
+            .map(|(place, why)| (storage_of(place).to_owned(), split_remedy(why).0.to_owned()))
+            .collect();
+        let is_silent =
+            self.silence_cause(now).is_some_and(|cause| cause.component == Component::Etcd);
+        if is_silent || self.health.has_lost_quorum() {
+            failing.insert(ETCD.to_owned(), String::new());
+        }
+        failing
+    }
+
+    /// The cause for which continuous backup has stopped, if it has.
+    pub(crate) fn silence_cause(&self, now: Timestamp) -> Option<Cause> {
+        let kind = self.capture.as_ref().filter(|capture| capture.is_silent(now))?.exit_kind;
+        let places = self.archive_places();
+        let has_failed =
+            |place: &&&str| self.checks.get(**place).is_some_and(|it| it.failure.is_some());
+        let place = places.iter().find(has_failed).or(places.first()).copied().unwrap_or_default();
+        let on_disk =
+            || self.disk.problem(now).map(|_| Cause::new(Component::StateDirectory, "", kind));
+        let cause = Cause::of_kind(kind, place).or_else(on_disk);
+        Some(self.with_outage(cause.unwrap_or_else(|| Cause::new(Component::Etcd, "", kind))))
+    }
+
+    fn archive_places(&self) -> Vec<&str> {
+        self.cluster
+            .iter()
+            .flat_map(|it| &it.archives)
+            .map(|archive| archive.place.as_str())
+            .collect()
+    }
+
+    /// Adds the observed outage to a cause in a storage.
+    pub(crate) fn with_outage(&self, cause: Cause) -> Cause {
+        let outage =
+            self.outages.get(&cause.subject).filter(|_| cause.component == Component::Storage);
+        Cause { outage: outage.cloned(), ..cause }
+    }
+
+    /// The cause in the storage of one of `places`, or else in the cluster, whose outage passes `test`.
+    fn outage_cause(
+        &self,
+        places: &[&str],
+        kind: FailureKind,
+        test: impl Fn(&Outage) -> bool,
+    ) -> Option<Cause> {
+        let has_outage = |part: &str| self.outages.get(part).is_some_and(&test);
+        let place = places.iter().find(|place| has_outage(storage_of(place)));
+        let storage = place.map(|place| self.with_outage(Cause::storage(place, kind)));
+        storage.or_else(|| has_outage(ETCD).then(|| Cause::new(Component::Etcd, "", kind)))
+    }
+
+    /// The locations that a job needs. A job without one of its own works in or through every archive.
+    fn places_of<'a>(&'a self, job: &'a JobState) -> Vec<&'a str> {
+        if job.location.is_empty() { self.archive_places() } else { vec![&job.location] }
+    }
+
+    /// The cause of a failed run. Runs of released versions have no kind, so the time counts too.
+    pub(crate) fn cause_of_run(&self, job: &JobState, run: &Record) -> Cause {
+        let kind = run.failure.as_ref().map(|failure| failure.kind).unwrap_or_default();
+        let is_local = matches!(kind, FailureKind::NoSpace | FailureKind::PermissionDenied);
+        let has_data_loss = kind == FailureKind::BadData && job.data_loss_since.is_some();
+        Cause::of_kind(
+            if has_data_loss { FailureKind::CorruptArchive } else { kind },
+            &job.location,
+        )
+        .map(|cause| self.with_outage(cause))
+        .or_else(|| {
+            let is_disk = is_local && self.disk.problem(run.ended).is_some();
+            is_disk.then(|| Cause::new(Component::StateDirectory, "", kind))
+        })
+        .or_else(|| self.outage_cause(&self.places_of(job), kind, |it| it.explains(run.ended)))
+        .unwrap_or_else(|| Cause::new(Component::Job, &run.job, kind))
+    }
+
+    /// The cause for which a job has not succeeded since `since`.
+    pub(crate) fn cause_of_delay(&self, name: &str, job: &JobState, since: Timestamp) -> Cause {
+        let failed = job.last_run.as_ref().filter(|run| run.reason.is_some() && run.ended >= since);
+        let of_run = failed.map(|run| self.cause_of_run(job, run));
+        let has_delayed = |outage: &Outage| {
+            outage
+                .until
+                .is_none_or(|until| since < until && failed.is_none_or(|run| run.ended < until))
+        };
+        (of_run.clone().filter(|cause| cause.component != Component::Job))
+            .or_else(|| self.outage_cause(&self.places_of(job), FailureKind::Unknown, has_delayed))
+            .or(of_run)
+            .unwrap_or_else(|| Cause::new(Component::Job, name, FailureKind::Unknown))
+    }
+}
