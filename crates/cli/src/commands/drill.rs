@@ -15,7 +15,8 @@ use rekindle_ops::error::Failure;
 /// data does not match the backup.
 ///
 /// If --etcd is not set and etcd is not in PATH, no etcd is started. The restored files are checked
-/// instead, and their HashKV is compared with the backup's and with a recorded member hash.
+/// instead, and their HashKV is compared with the backup's and with a recorded member hash. The
+/// files are also checked if etcd starts but the drill cannot log in.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DrillArgs {
     #[command(flatten)]

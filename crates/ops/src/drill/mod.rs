@@ -154,17 +154,19 @@ fn restore_and_check(
             let etcd = directory.start_etcd(program, &client_url, &peer_url, quota)?;
             let checks = EtcdChecks { context, options, calls, client_url: &client_url, probes };
             match checks.run(etcd, &expected_hash)? {
-                Some(results) => results,
-                None => {
+                EtcdOutcome::Checked(results) => results,
+                EtcdOutcome::Denied(fault) => {
+                    accept_denial(context, options, fault)?;
                     // etcd has written to the files, so they are restored again.
                     std::fs::remove_dir_all(&data_dir)
                         .map_err(|error| Failure::io("removing", &data_dir, &error))?;
                     restore()?;
-                    check_without_etcd(&history, &data_dir, &expected_hash)?
+                    let results = check_without_etcd(&history, &data_dir, &expected_hash, probes)?;
+                    DrillResults { was_denied: true, ..results }
                 }
             }
         }
-        None => check_without_etcd(&history, &data_dir, &expected_hash)?,
+        None => check_without_etcd(&history, &data_dir, &expected_hash, probes)?,
     };
     let total_duration = started.elapsed();
     let status = ensure_passed(settings.max_duration, probes, &results, total_duration)
@@ -180,8 +182,10 @@ fn restore_and_check(
         results,
         at_rest_keys,
         total_duration,
+        failure: status.as_ref().err(),
     };
-    Ok(Outcome { report: Output::of(&report), status })
+    let report = Output::of(&report);
+    Ok(Outcome { report, status })
 }
 
 /// Stores a passed drill in its archive, where agents find it.
@@ -200,15 +204,17 @@ fn check_without_etcd(
     history: &CompactedSource<'_>,
     data_dir: &Path,
     expected_hash: &HashKv,
+    probes: &[Probe],
 ) -> Result<DrillResults, Failure> {
     let started = Instant::now();
     let offline::OfflineResults { hash, witness } = offline::check_data_dir(history, data_dir)?;
     Ok(DrillResults {
         hash_matches: hash == *expected_hash,
-        probe_counts: Vec::new(),
+        probe_counts: offline::count_keys(data_dir, probes)?,
         duration: started.elapsed(),
         witness,
         has_started_etcd: false,
+        was_denied: false,
         write_result: None,
     })
 }
@@ -225,8 +231,46 @@ struct DrillResults {
     witness: Option<WitnessEntry>,
     /// Whether an etcd was started on the restored data, and was queried.
     has_started_etcd: bool,
+    /// Whether etcd started but denied access, so that the files were checked instead.
+    was_denied: bool,
     /// The result of the final write; `None` if it could not be tried.
     write_result: Option<Result<(), String>>,
+}
+
+/// How far the checks against the temporary etcd got.
+enum EtcdOutcome {
+    Checked(DrillResults),
+    /// etcd started, but the drill has no login with the rights that the checks require.
+    Denied(EtcdFault),
+}
+
+/// Why etcd denied access, if that is what an error reports.
+fn denial(error: &rekindle_client::Error) -> Option<EtcdFault> {
+    use EtcdFault::{AuthFailed, PermissionDenied, UserEmpty};
+    error.etcd_fault().filter(|fault| matches!(fault, AuthFailed | PermissionDenied | UserEmpty))
+}
+
+/// A denial says nothing about the data: a restore point has the users of its own time, and the
+/// temporary etcd has no TLS for logins by certificate. The drill therefore continues with the
+/// files, unless `--user` asked for this very login.
+fn accept_denial(
+    context: &Context,
+    options: &DrillOptions,
+    fault: EtcdFault,
+) -> Result<(), Failure> {
+    let reason = match fault {
+        EtcdFault::UserEmpty => "it requires a login, and a drill can log in only with a password",
+        EtcdFault::PermissionDenied => "the user lacks the root role",
+        _ => "it rejected the login, and a backup has the users and passwords of its own time",
+    };
+    let message = format!("the drill cannot query the restored etcd: {reason}");
+    if options.user.is_some() {
+        return Err(Failure::new(Code::Failed, message).remedy(
+            "set --user to a login that had the root role at this restore point, or omit it",
+        ));
+    }
+    context.warn(format!("{message}. The drill checks only the restored files"));
+    Ok(())
 }
 
 /// The checks that run against the temporary etcd.
@@ -239,12 +283,7 @@ struct EtcdChecks<'a> {
 }
 
 impl EtcdChecks<'_> {
-    /// Returns `None` if etcd rejects the configured login, and the files must be checked instead.
-    fn run(
-        &self,
-        mut etcd: EtcdProcess,
-        expected: &HashKv,
-    ) -> Result<Option<DrillResults>, Failure> {
+    fn run(&self, mut etcd: EtcdProcess, expected: &HashKv) -> Result<EtcdOutcome, Failure> {
         let Self { context, options, calls, client_url, probes } = self;
         let starting = Instant::now();
         let (endpoints, user) = (Some((*client_url).to_owned()), options.user.clone());
@@ -254,10 +293,10 @@ impl EtcdChecks<'_> {
         loop {
             match calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })? {
                 Ok(_) => break,
-                Err(error) if error.etcd_fault() == Some(EtcdFault::AuthFailed) => {
-                    return self.accept_rejected_login().map(|()| None);
-                }
                 Err(error) => {
+                    if let Some(fault) = denial(&error) {
+                        return Ok(EtcdOutcome::Denied(fault));
+                    }
                     let failure = Failure::from(error);
                     etcd.check_startup(&failure, starting.elapsed() >= options.start_timeout)?;
                 }
@@ -268,12 +307,23 @@ impl EtcdChecks<'_> {
         let member = client.members().first().ok_or_else(|| {
             Failure::new(Code::Failed, "the client has no endpoint for the temporary etcd")
         })?;
-        let actual = calls.wait(member.hash_kv_at_head(expected.revision.get()))?;
-        let found = probes.iter().map(|probe| {
-            let range = Range::new(Keys::prefix(probe.prefix.clone())).count_only();
-            calls.wait(client.range(range)).map(|answer| answer.count)
-        });
-        let found = found.collect::<Result<Vec<_>, _>>()?;
+        let hash = member.hash_kv_at_head(expected.revision.get());
+        let actual = match calls.wait(async { Ok::<_, Failure>(hash.await) })? {
+            Ok(actual) => actual,
+            Err(error) => {
+                return denial(&error).map(EtcdOutcome::Denied).ok_or_else(|| error.into());
+            }
+        };
+        let mut found = Vec::new();
+        for probe in *probes {
+            let range = client.range(Range::new(Keys::prefix(probe.prefix.clone())).count_only());
+            match calls.wait(async { Ok::<_, Failure>(range.await) })? {
+                Ok(answer) => found.push(answer.count),
+                Err(error) => {
+                    return denial(&error).map(EtcdOutcome::Denied).ok_or_else(|| error.into());
+                }
+            }
+        }
         let compact = expected.compact_revision.map_or(-1, Revision::get);
         let is_same = (actual.hash, actual.compact_revision) == (expected.hash, compact);
         let put = client.put(Put::new(TEST_KEY, ""));
@@ -287,28 +337,15 @@ impl EtcdChecks<'_> {
             }
             answer => Some(answer.map(drop).map_err(|error| error.to_string())),
         };
-        Ok(Some(DrillResults {
+        Ok(EtcdOutcome::Checked(DrillResults {
             hash_matches: is_same,
             probe_counts: found,
             duration: took,
             witness: None,
             has_started_etcd: true,
+            was_denied: false,
             write_result: write,
         }))
-    }
-
-    /// A restore point has the passwords of its own time, so the configured password need not work on it. The drill
-    /// continues without etcd, unless the user gave the login or requires probes of this very point.
-    fn accept_rejected_login(&self) -> Result<(), Failure> {
-        let message = "the restored etcd rejected the login: a backup has the users and passwords of its own time";
-        let DrillOptions { user, random, .. } = self.options;
-        let is_configured = user.is_none() && self.context.cluster().is_some();
-        if is_configured && (*random || self.probes.is_empty()) {
-            self.context.warn(format!("{message}. The drill checks only the restored files"));
-            return Ok(());
-        }
-        Err(Failure::new(Code::BadData, message)
-            .remedy("set --user to a login that was valid at this restore point"))
     }
 }
 

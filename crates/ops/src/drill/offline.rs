@@ -7,6 +7,8 @@ use crate::restore::CompactedSource;
 use crate::source::{Source, SourceKind};
 use crate::status;
 use rekindle_archive::{Archive, WitnessEntry};
+use rekindle_browse::{KeyFilter, Keyspace};
+use rekindle_config::drill_probe::Probe;
 use rekindle_etcd::wal::{Ending, WalCorruption};
 use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction};
 use rekindle_os::advice;
@@ -58,6 +60,23 @@ pub(super) fn check_data_dir(
         _ => None,
     };
     Ok(OfflineResults { hash, witness })
+}
+
+/// Counts the keys under each probe's prefix in the database in `data_dir`.
+pub(super) fn count_keys(data_dir: &Path, probes: &[Probe]) -> Result<Vec<i64>, Failure> {
+    if probes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let prefixes: Vec<_> = probes.iter().map(|probe| probe.prefix.clone().into_bytes()).collect();
+    let mut keyspace = Keyspace::keys_only(KeyFilter::Prefixes(prefixes.clone()));
+    let restored = Source::open(data_dir, None)?.with_read_ahead();
+    restored.backend()?.for_each_record(&[], |key, kv| {
+        keyspace.add(key, &kv);
+        Ok::<_, Failure>(())
+    })?;
+    let keys = keyspace.finish();
+    let count = |prefix: &Vec<u8>| keys.keys().filter(|key| key.starts_with(prefix)).count();
+    Ok(prefixes.iter().map(|prefix| i64::try_from(count(prefix)).unwrap_or(i64::MAX)).collect())
 }
 
 /// Checks the restored WAL, which etcd would read first at startup.

@@ -1,6 +1,7 @@
 //! Formats the result of a drill.
 
 use super::DrillResults;
+use crate::error::Failure;
 use crate::report::{Field, Report};
 use crate::source::{Source, SourceKind};
 use crate::text::{self, group_digits};
@@ -11,9 +12,6 @@ use rekindle_protocol::jobs::{AtRestKey, DrillOutput, ProbeResult};
 use serde::Serialize;
 use std::time::Duration;
 
-/// The note that marks a drill that ran without an etcd binary.
-const NOT_STARTED_NOTE: &str = "etcd was not started";
-
 /// The outcome and timings of a drill.
 pub(super) struct DrillReport<'a> {
     pub source: &'a Source,
@@ -23,6 +21,8 @@ pub(super) struct DrillReport<'a> {
     pub results: DrillResults,
     pub at_rest_keys: Vec<AtRestKey>,
     pub total_duration: Duration,
+    /// Why the drill failed, if it did.
+    pub failure: Option<&'a Failure>,
 }
 
 impl Report for DrillReport<'_> {
@@ -52,7 +52,7 @@ impl Report for DrillReport<'_> {
             keys: *keys,
         };
         DrillOutput {
-            verdict: results.verdict().to_owned(),
+            verdict: self.verdict().to_owned(),
             level: results.level().to_owned(),
             booted,
             source: self.source.path.display().to_string(),
@@ -71,33 +71,15 @@ impl Report for DrillReport<'_> {
 
     fn text(&self) -> String {
         let results = &self.results;
-        let verdict = results.verdict();
-        let hash = self.expected_hash.hash;
-        let revision = group_digits(self.expected_hash.revision.get());
-        let (summary, check_label) = if results.has_started_etcd {
-            (
-                format!(
-                    "{verdict}: etcd started; expected and actual HashKV were compared (backup: \
-                     {hash} at revision {revision})"
-                ),
-                "to start etcd",
-            )
-        } else {
-            (
-                format!(
-                    "{verdict}: the restored files are valid; expected and actual HashKV were \
-                         compared (backup: {hash} at revision {revision}); {NOT_STARTED_NOTE}"
-                ),
-                "to check the restored files",
-            )
-        };
+        let check_label =
+            if results.has_started_etcd { "to start etcd" } else { "to check the restored files" };
         let took = format!(
             "{:.1} s in total ({:.1} s to restore, {:.1} s {check_label})",
             self.total_duration.as_secs_f64(),
             self.restore_duration.as_secs_f64(),
             results.duration.as_secs_f64()
         );
-        let mut rows = vec![("verdict", summary)];
+        let mut rows = vec![("verdict", self.summary())];
         if let SourceKind::Base(base) = &self.source.kind {
             let point = format!("revision {} ({})", base.revision(), format_time(base.time()));
             rows.push(("restore point", point));
@@ -122,11 +104,39 @@ impl Report for DrillReport<'_> {
     }
 }
 
-impl DrillResults {
+impl DrillReport<'_> {
     fn verdict(&self) -> &'static str {
-        if self.hash_matches { "OK" } else { "CONTRADICTS" }
+        match self.failure {
+            None => "OK",
+            Some(_) if self.results.hash_matches => "FAILED",
+            Some(_) => "CONTRADICTS",
+        }
     }
 
+    /// The verdict, followed by the failure or by what was checked.
+    fn summary(&self) -> String {
+        let verdict = self.verdict();
+        if let Some(failure) = self.failure {
+            return format!("{verdict}: {}", failure.message);
+        }
+        let hash = self.expected_hash.hash;
+        let revision = group_digits(self.expected_hash.revision.get());
+        let compared = format!(
+            "expected and actual HashKV were compared (backup: {hash} at revision {revision})"
+        );
+        if self.results.has_started_etcd {
+            return format!("{verdict}: etcd started; {compared}");
+        }
+        let limit = if self.results.was_denied {
+            "etcd started, but the drill could not log in to query it"
+        } else {
+            "etcd was not started"
+        };
+        format!("{verdict}: the restored files are valid; {compared}; {limit}")
+    }
+}
+
+impl DrillResults {
     /// The verification level that this drill established for the restore point.
     fn level(&self) -> &'static str {
         match (self.has_started_etcd, &self.witness) {

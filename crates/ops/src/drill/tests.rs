@@ -52,5 +52,7 @@ fn a_corrupt_snapshot_fails() {
 fn a_slow_drill_fails_but_has_a_report() {
     let Outcome { report, status } = drill_snapshot(&snapshot(42), Some(Duration::ZERO)).unwrap();
     assert_eq!(status.unwrap_err().code, Code::Failed);
-    assert_eq!(report.json["verdict"], "OK");
+    assert_eq!(report.json["verdict"], "FAILED");
+    let text = crate::report::Report::text(&report);
+    assert!(text.lines().next().unwrap().contains("FAILED: the drill took"), "{text}");
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DrillOutput {
-    /// `OK`, or `CONTRADICTS` if the restored data has an unexpected hash.
+    /// `OK`, `CONTRADICTS` if the restored data has an unexpected hash, or `FAILED` if another check failed.
     pub verdict: String,
     /// How thoroughly the restored data was checked.
     pub level: String,

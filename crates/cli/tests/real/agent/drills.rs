@@ -1,11 +1,13 @@
 //! Drills: the restored data must match the archive, and any mismatch must fail the drill.
 
 use crate::agent::harness::{Guarding, Place};
-use crate::harness::{done, rekindle, told};
+use crate::agent::init::Host;
+use crate::harness::{done, exits, failed, rekindle, told};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
 use rekindle_testkit::Version;
+use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
@@ -83,6 +85,45 @@ fn drill_restores_archive_contents() {
     assert!(told(&ended).contains("it is broken"), "{}", told(&ended));
     let left: Vec<_> = fs::read_dir(place.path("drills")).unwrap().flatten().collect();
     assert_eq!(left.len(), 1, "only the lock file may remain: {left:?}");
+}
+
+/// The temporary etcd has no TLS, so a user without a password cannot log in to it.
+#[test]
+fn a_drill_that_cannot_log_in_checks_the_files() {
+    let ca = Ca::new("ca");
+    let server = ca.issue("server", &Leaf::server());
+    let cluster = Cluster::with(Version::LATEST).mutual_tls(&ca, &server).start();
+    for line in [
+        "put /shop/1 x",
+        "put /shop/2 x",
+        "del /shop/2",
+        "user add reader:secret",
+        "user add root --no-password",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        cluster.etcdctl(line.split(' '));
+    }
+    let root = ca.issue("root", &Leaf::client("root"));
+    let host = Host::new();
+    let mut init = host.init("archive");
+    init.args(["--yes", "--endpoints", cluster.member(0).client_url()]);
+    init.arg("--cacert").arg(ca.path()).arg("--cert").arg(&root.cert).arg("--key").arg(&root.key);
+    host.expect(0, &mut init);
+    let drill = |flag| host.command(["drill", "--config=etc/config.yaml", "--etcd", &etcd(), flag]);
+    let passed = done(drill("--probe=/shop/"));
+    assert!(
+        passed.contains("OK: the restored files") && passed.contains("could not log in"),
+        "{passed}"
+    );
+    assert_eq!(host.expect(0, &mut drill("-w=json"))["booted"], false);
+    let missing = exits(3, drill("--probe=/shop/=2")).stdout;
+    assert!(
+        missing.lines().next().unwrap().contains("FAILED: probe failed: found 1 "),
+        "{missing}"
+    );
+    assert!(failed(1, drill("--user=reader:secret")).contains("lacks the root role"));
+    assert!(failed(1, drill("--user=root:secret")).contains("rejected the login"));
 }
 
 /// A scheduled drill names no cluster ID, so it must work on an archive that contains several.

@@ -130,6 +130,6 @@ fn a_drill_of_a_point_with_an_older_password_checks_the_files() {
     assert_eq!(host.expect(0, &mut drill())["booted"], true);
     fs::write(host.path("keys #1/etcd-password"), "changed later").unwrap();
     assert_eq!(host.expect(0, &mut drill())["booted"], false);
-    host.expect(3, drill().arg("--probe=key"));
-    host.expect(3, drill().arg("--user=root:wrong"));
+    assert_eq!(host.expect(3, drill().arg("--probe=key"))["verdict"], "FAILED");
+    host.expect(1, drill().arg("--user=root:wrong"));
 }
