@@ -174,9 +174,14 @@ const RANCHER_TOKEN: Step = (
     &["{restore-files} --to=/ --replace{access}"],
 );
 const RANCHER_MOVE_DATA: &str = "mv {root}/server/db {root}/server/db.before-$(date +%s)";
-const RANCHER_RESET: &str = "On the chosen server, remove `server` from the configuration if it \
-     is set, because a reset refuses it. Reset the cluster to the snapshot, wait for the command \
-     to exit, and start the service:";
+const RANCHER_SHOW_SERVICE: &str = "On the chosen server, note the service's flags in \
+     `ExecStart`, and its variables in `Environment` and in each `EnvironmentFile`:";
+const RANCHER_RESET: &str = "On the chosen server, remove `server` from the configuration and from \
+     the service if it is set, because a reset refuses it. Reset the cluster to the snapshot, wait \
+     for the command to exit, and start the service. The reset reads the default configuration \
+     file, but not the service's settings. Add the service's other flags to it, such as \
+     `--node-ip`, `--node-name` and `--config`, and export its variables. Otherwise the member \
+     can get another address than the service uses, and the service does not start:";
 const RANCHER_JOIN_ALL: &str = "On each other server, one at a time, set `server` in the \
      configuration to the chosen server's URL, and `token` to the content of its `server/token`. \
      Move the old data aside, and join again:";
@@ -200,6 +205,7 @@ pub static K3S: Procedure = Procedure {
         RANCHER_EXPORT,
         ("Stop k3s on every server:", &["systemctl stop k3s"]),
         RANCHER_TOKEN,
+        (RANCHER_SHOW_SERVICE, &["systemctl cat k3s"]),
         (
             RANCHER_RESET,
             &[
@@ -233,6 +239,7 @@ pub static RKE2: Procedure = Procedure {
         RANCHER_EXPORT,
         ("Stop RKE2 and its containers on every server:", RKE2_STOP),
         RANCHER_TOKEN,
+        (RANCHER_SHOW_SERVICE, &["systemctl cat rke2-server"]),
         (
             RANCHER_RESET,
             &[
@@ -467,8 +474,14 @@ pub static KOPS: Procedure = Procedure {
     ],
 };
 
+const TALOS_FIND_VOLUME: Step = (
+    "Find the partition that holds etcd's data on each node that you will wipe. Since Talos 1.14, \
+     etcd can have its own, which a wipe of EPHEMERAL does not clear. If the volume ETCD has the \
+     type `partition`, LABEL in the next step is `ETCD`. Otherwise it is `EPHEMERAL`:",
+    &["talosctl --nodes=NODE get volumestatus"],
+);
 const TALOS_WIPE: &str =
-    "talosctl --nodes=NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL";
+    "talosctl --nodes=NODE reset --graceful=false --reboot --system-labels-to-wipe=LABEL";
 
 /// Talos, which has no shell: the commands run on a workstation.
 pub static TALOS: Procedure = Procedure {
@@ -479,8 +492,9 @@ pub static TALOS: Procedure = Procedure {
     etcd_dir: "",
     restore: &[
         ("On a host with talosctl, export the backup:", &[MAKE_DIRECTORY, EXPORT_WITH_BUMP]),
+        TALOS_FIND_VOLUME,
         (
-            "Wipe the EPHEMERAL partition of every control-plane node. This deletes etcd's data \
+            "Wipe that partition on every control-plane node. This deletes etcd's data \
              for good. Create a lost node again from its original machine configuration:",
             &[TALOS_WIPE],
         ),
@@ -502,10 +516,8 @@ pub static TALOS: Procedure = Procedure {
                 "talosctl --nodes=HEALTHY-NODE etcd remove-member MEMBER-ID",
             ],
         ),
-        (
-            "Wipe the lost node's EPHEMERAL partition. The node joins after its reboot:",
-            &[TALOS_WIPE],
-        ),
+        TALOS_FIND_VOLUME,
+        ("Wipe that partition on the lost node. The node joins after its reboot:", &[TALOS_WIPE]),
     ],
 };
 
@@ -559,6 +571,18 @@ mod tests {
     fn k3s_steps_say_that_they_need_embedded_etcd() {
         for text in [K3S.restore_steps(&values()), K3S.replace_steps(&values())] {
             assert!(text.starts_with("These steps apply only to embedded etcd"), "{text}");
+        }
+    }
+
+    #[test]
+    fn site_settings_are_looked_up_before_the_step_that_needs_them() {
+        for (text, lookup, command) in [
+            (K3S.restore_steps(&values()), "systemctl cat k3s", "`--node-ip`"),
+            (RKE2.restore_steps(&values()), "systemctl cat rke2-server", "`--node-ip`"),
+            (TALOS.restore_steps(&values()), "get volumestatus", "wipe=LABEL"),
+            (TALOS.replace_steps(&values()), "get volumestatus", "wipe=LABEL"),
+        ] {
+            assert!(text.split_once(lookup).unwrap().1.contains(command), "{text}");
         }
     }
 
