@@ -60,6 +60,6 @@ pub use put_back::{
     field_managers, managers_patch, released_claim, skip_reason, without_server_fields,
 };
 pub use selection::{Namespaces, Selection, Target};
-pub use text::{printable, printable_json, printable_text};
+pub use text::{printable, printable_json, printable_text, unescape_key};
 pub use tree::{PrefixUsage, SpaceUsage, UsageTree};
 pub use value::{Content, Secrets, StoredValue};

@@ -18,6 +18,26 @@ pub fn printable(bytes: &[u8]) -> String {
     escape(bytes, |letter| letter != '\\' && is_visible(letter))
 }
 
+/// The key that [`printable`] formats as `text`. `None` if there is none, or if it is `text` itself.
+#[must_use]
+pub fn unescape_key(text: &[u8]) -> Option<Vec<u8>> {
+    let mut key = Vec::with_capacity(text.len());
+    let mut rest = text;
+    loop {
+        let (byte, tail) = match rest {
+            [] => break,
+            [b'\\', b'\\', tail @ ..] => (b'\\', tail),
+            [b'\\', b'x', high, low, tail @ ..] => {
+                (u8::from_str_radix(std::str::from_utf8(&[*high, *low]).ok()?, 16).ok()?, tail)
+            }
+            [byte, tail @ ..] => (*byte, tail),
+        };
+        key.push(byte);
+        rest = tail;
+    }
+    (key != text && printable(&key).as_bytes() == text).then_some(key)
+}
+
 /// Formats a multi-line value like [`printable`], but keeps newlines, tabs and backslashes.
 #[must_use]
 pub fn printable_text(bytes: &[u8]) -> String {
@@ -98,7 +118,20 @@ mod tests {
         assert_eq!(printable_text(b"a: \\\n\tb\x1b[2J\r\n"), "a: \\\n\tb\\x1b[2J\\x0d\n");
     }
 
+    #[test]
+    fn only_printed_escapes_are_decoded() {
+        for text in ["plain", r"a\b", r"a\x41", r"a\x1", r"a\x+1", r"a\x1B"] {
+            assert_eq!(unescape_key(text.as_bytes()), None, "{text}");
+        }
+    }
+
     proptest! {
+        #[test]
+        fn a_printed_key_is_read_back(key: Vec<u8>) {
+            let shown = printable(&key).into_bytes();
+            prop_assert_eq!(unescape_key(&shown).unwrap_or(shown), key);
+        }
+
         #[test]
         fn no_two_keys_look_the_same(one: Vec<u8>, other: Vec<u8>) {
             let shown = printable(&one);

@@ -4,7 +4,7 @@ use crate::access::archive::open_archive;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
-use crate::time::now;
+use crate::time::{format_time, now};
 use clap::Args;
 use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{Archive, NamedPoint};
@@ -59,16 +59,46 @@ fn name_in_use(archive: &Archive, name: &str) -> Failure {
     )
 }
 
-/// The selector of the restore point with a name. `None` if the archive has no such name.
-pub(crate) fn select(archive: &Archive, name: &str) -> Result<Option<Selector>, Failure> {
+/// The selector of the restore point with a name.
+pub(crate) fn select(
+    context: &Context,
+    archive: &Archive,
+    name: &str,
+) -> Result<Selector, Failure> {
+    let list = ShellCommand::rekindle("archive list").location(archive.store().location());
+    let choose = advice!(
+        "choose a name, a revision or a time from ",
+        context.suggest(list).purpose("list the restore points")
+    );
     let found = parse_point_name(name).is_ok().then(|| archive.named_point(name));
-    let Some(point) = found.transpose()?.flatten() else { return Ok(None) };
+    let Some(point) = found.transpose()?.flatten() else {
+        let message =
+            format!("the archive has no restore point named {name:?}{}", other_names(archive));
+        return Err(Failure::usage(message).remedy(choose));
+    };
     let listing = archive.list()?;
     let base = point.find(&listing.bases).ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("the backup named {name} is no longer in the archive"))
-            .remedy("its name has expired, or an older release has pruned it. Choose another point")
+        let reason = match point.expires.filter(|_| point.has_expired(now())) {
+            Some(expires) => format!("its name expired at {}", format_time(expires)),
+            None => "it was deleted, or an older release pruned it".to_owned(),
+        };
+        let message = format!("the backup named {name} is no longer in the archive: {reason}");
+        Failure::new(Code::NotFound, message).remedy(choose)
     })?;
-    Ok(Some(Selector::in_base(base, Position::Base)))
+    Ok(Selector::in_base(base, Position::Base))
+}
+
+/// The end of the error for an unknown name, which lists some names that the archive has.
+fn other_names(archive: &Archive) -> String {
+    const NAMES_SHOWN_MAX: usize = 10;
+    let points = archive.named_points().unwrap_or_default();
+    let valid = points.iter().filter(|point| !point.has_expired(now()));
+    let mut names: Vec<_> = valid.map(|point| point.name.as_str()).collect();
+    if names.len() > NAMES_SHOWN_MAX {
+        names.truncate(NAMES_SHOWN_MAX);
+        names.push("...");
+    }
+    if names.is_empty() { String::new() } else { format!(". Its names are: {}", names.join(", ")) }
 }
 
 /// The options of `rekindle archive remove-name`.

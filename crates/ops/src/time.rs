@@ -47,6 +47,8 @@ pub(crate) fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
     let text = text.trim();
     let parsed = parse_rfc3339(text)
         .or_else(|| parse_calendar(text, now))
+        .or_else(|| parse_month_name(text, now))
+        .or_else(|| parse_time_of_day(text, now))
         .or_else(|| parse_relative(text, now).map(Ok));
     let cause = match parsed {
         Some(Ok(time)) => return Ok(time),
@@ -89,11 +91,11 @@ fn parse_relative(text: &str, now: &Zoned) -> Option<Timestamp> {
     (time < now.timestamp()).then_some(time)
 }
 
-/// `[WEEKDAY] DAY [TIME] [ZONE]`, as systemd, Go and `date` print it. DAY is a date, `today` or
+/// `[WEEKDAY] DAY [TIME] [ZONE]`, as systemd and Go print it. DAY is a date, `today` or
 /// `yesterday`. A day without a time means its start, as in journalctl.
 fn parse_calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
     let mut words: Vec<_> = text.split_whitespace().collect();
-    if ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].contains(words.first()?) {
+    if is_weekday(words.first()?) {
         words.remove(0);
     }
     let is_zone = |word: &&str| !word.starts_with(|c: char| c.is_ascii_digit());
@@ -112,11 +114,7 @@ fn parse_calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> 
         // Eight digits alone are a revision.
         _ => word.parse::<Date>().ok().filter(|_| word.len() == "2026-11-20".len()),
     };
-    // jiff's civil types would silently drop an offset.
-    let is_plain = |time: &str| time.chars().all(|c| c.is_ascii_digit() || ":.,".contains(c));
-    let at = |date: &str, time: &str| {
-        Some(day(date)?.to_datetime(time.parse::<Time>().ok().filter(|_| is_plain(time))?))
-    };
+    let at = |date: &str, time: &str| Some(day(date)?.to_datetime(parse_clock(time)?));
     let civil = match words[..] {
         [date, time] => at(date, time)?,
         [word] => match (day(word), &zone) {
@@ -134,6 +132,82 @@ fn parse_calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> 
         }),
         None => in_local_zone(civil, named?, now.time_zone()),
     })
+}
+
+fn is_weekday(word: &str) -> bool {
+    ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].contains(&word.trim_end_matches(','))
+}
+
+/// A time without a date or zone, such as `09:30:00.5` or `9:30`.
+fn parse_clock(text: &str) -> Option<Time> {
+    // jiff's civil types would silently drop an offset.
+    let is_plain = text.chars().all(|c| c.is_ascii_digit() || ":.,".contains(c));
+    let padding = if text.find(':') == Some(1) { "0" } else { "" };
+    format!("{padding}{text}").parse().ok().filter(|_| is_plain)
+}
+
+/// A time with the name of a month: `Fri Nov 20 10:00:00 UTC 2026` from `date`, whose order of words
+/// depends on the locale and the flags, or `Nov 20 10:00:00` from journalctl.
+fn parse_month_name(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
+    const MONTHS: [&str; 12] =
+        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    /// Removes the first word that `parse` accepts.
+    fn take<T>(words: &mut Vec<&str>, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
+        let (index, value) =
+            words.iter().enumerate().find_map(|(index, word)| Some((index, parse(word)?)))?;
+        words.remove(index);
+        Some(value)
+    }
+    let is_number = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
+    let mut words: Vec<_> = text.split_whitespace().filter(|word| !is_weekday(word)).collect();
+    let (month, _) = take(&mut words, |word| {
+        (1..).zip(MONTHS).find(|(_, name)| word.eq_ignore_ascii_case(name))
+    })?;
+    let day =
+        take(&mut words, |word| word.parse().ok().filter(|_| is_number(word) && word.len() <= 2))?;
+    let year =
+        take(&mut words, |word| word.parse().ok().filter(|_| is_number(word) && word.len() == 4));
+    let mut time = take(&mut words, |word| parse_clock(word).filter(|_| word.contains(':')))?;
+    let half_day = take(&mut words, |word| {
+        [(0, "AM"), (12, "PM")].into_iter().find(|(_, name)| word.eq_ignore_ascii_case(name))
+    });
+    if let Some((first_hour, _)) = half_day {
+        let hour = Some(time.hour()).filter(|hour| (1..=12).contains(hour))?;
+        time = time.with().hour(first_hour + hour % 12).build().ok()?;
+    }
+    let date = if let Some(year) = year {
+        Date::new(year, month, day).ok()?
+    } else {
+        // The last such day. It can be tomorrow, in the log of a host in another time zone.
+        let limit = now.date().tomorrow().ok()?;
+        let years = [limit.year(), limit.year() - 1].into_iter();
+        years.filter_map(|year| Date::new(year, month, day).ok()).find(|date| *date <= limit)?
+    };
+    parse_calendar(&format!("{date} {time} {}", words.join(" ")), now)
+}
+
+/// Whether `text` is `HOUR:MINUTE[:SECOND] [ZONE]`.
+pub(crate) fn is_time_of_day(text: &str) -> bool {
+    let is_clock = |word: &str| word.contains(':') && parse_clock(word).is_some();
+    match text.split_whitespace().collect::<Vec<_>>()[..] {
+        [clock] => is_clock(clock),
+        [clock, zone] => {
+            is_clock(clock) && (parse_zone(zone).is_some() || zone.chars().all(char::is_uppercase))
+        }
+        _ => false,
+    }
+}
+
+/// A time of today. One that is still to come is an error, because it may mean yesterday or
+/// another time zone.
+fn parse_time_of_day(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
+    let today = is_time_of_day(text).then(|| parse_calendar(&format!("today {text}"), now))??;
+    Some(today.and_then(|time| {
+        let is_past = time <= now.timestamp();
+        is_past.then_some(time).ok_or_else(|| {
+            format!("today, this time is in the future. Add the day, as in \"yesterday {text}\"")
+        })
+    }))
 }
 
 /// `UTC`, an offset such as `+0100`, or an IANA name such as `Europe/Berlin`.
@@ -198,8 +272,20 @@ mod tests {
                     "Sun 2026-07-19 12:00:00 CEST",
                     "2026-07-19 19:00 Asia/Tokyo",
                     "2026-07-19T19:00[Asia/Tokyo]",
+                    "Sun Jul 19 12:00:00 CEST 2026",
+                    "Sun Jul 19 10:00:00 AM UTC 2026",
+                    "Sun 19 Jul 2026 12:00:00 PM CEST",
+                    "Sun 19 Jul 07:00:00 -03 2026",
+                    "Sun, 19 Jul 2026 10:00:00 +0000",
+                    "Sun Jul 19 11:00:00 2026 +0100",
+                    "Jul 19 12:00:00",
+                    "Jul 19 12:00:00.000000",
                 ],
             ),
+            ("2026-07-03T00:30:00Z", &["Fri Jul  3 12:30:00 AM UTC 2026", "Jul 03 02:30:00"]),
+            ("2025-12-31T22:00:00Z", &["Dec 31 23:00:00", "Wed Dec 31 11:00:00 PM CET 2025"]),
+            ("2026-07-20T22:30:00Z", &["Jul 21 00:30:00"]),
+            ("2026-07-20T07:30:00Z", &["09:30", "9:30", "09:30:00", "07:30 UTC", "9:30 CEST"]),
             ("2026-10-25T01:30:00Z", &["2026-10-25 02:30 CET"]),
         ] {
             for text in texts {
@@ -223,6 +309,14 @@ mod tests {
             "yesterday 12:00+09:00",
             "2026-07-20T12:00[Nowhere/Else]",
             "99999999999 years ago",
+            "14:01",
+            "13:00 UTC",
+            "10",
+            "Jul 19",
+            "Feb 30 10:00:00",
+            "Jul 19 13:00:00 PM",
+            "Jul 19 20 10:00:00",
+            "Sun Jul 19 12:00:00 PST 2026",
         ] {
             let failure = parse(text).unwrap_err();
             assert!(failure.message.contains("Europe/Berlin (UTC+02:00)"), "{text}: {failure:?}");

@@ -13,7 +13,8 @@ use rekindle_ops::error::Failure;
 /// List the keys in a snapshot, a stopped member, a restore point or a running cluster.
 ///
 /// With --tree, shows the number of keys and bytes under each prefix. Each key is printed on one
-/// line. Control characters are printed as \xNN, and a backslash is doubled.
+/// line. Control characters are printed as \xNN, and a backslash is doubled. Other commands
+/// accept a key in this form.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct KeysArgs {
     #[command(flatten)]

@@ -15,3 +15,4 @@ mod restore;
 mod save;
 mod second_restore;
 mod stores;
+mod typed_input;

@@ -234,16 +234,15 @@ fn selects_original_cluster_after_rollback() {
     }
 }
 
-/// A time of day such as `16:06` parses as CLUSTER:REVISION, so the error must explain both.
+/// A time of day is also CLUSTER:REVISION, but only if the archive has that cluster.
 #[test]
-fn time_without_date_is_not_parsed_as_cluster_id() {
+fn time_without_date_is_today_unless_it_names_a_cluster() {
     let host = Host::new();
-    host.archive(&[(24, 1, 50, &[])]);
-    let told = host.restore(6, "archive@16:06", &["--dry-run"]);
-    assert!(
-        told.contains("no backups of cluster 16") && told.contains("include the date"),
-        "{told}"
-    );
+    host.archive(&[(72, 1, 40, &[]), (48, 1, 50, &[])]);
+    let told = host.restore(0, "archive@00:00", &["--dry-run"]);
+    assert!(told.contains("at revision 50"), "{told}");
+    let told = host.restore(4, "archive@01:40", &["--dry-run"]);
+    assert!(told.contains("revision 40 exists in several"), "{told}");
 }
 
 /// If the backups from the requested time were pruned, the predecessor cluster must not be restored

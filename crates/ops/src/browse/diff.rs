@@ -4,7 +4,8 @@ use super::halt::{Halt, ignore_early_stop};
 use super::lines::LineWriter;
 use super::objects::KubernetesOptions;
 use super::open::{BrowseOptions, BrowseSource};
-use super::render::{change_json, format_change, key_bytes, to_json};
+use super::render::{change_json, format_change, to_json};
+use super::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{OtherStorageOptions, StorageOptions};
@@ -67,7 +68,8 @@ pub fn run(
     let store = &options.store;
     let a = access.open_one_of_two(context, &options.a, &store.for_first())?;
     let b = access.open_one_of_two(context, &options.b, &store.for_second(&options.other))?;
-    let key_filter = KeyFilter::prefix(key_bytes(&options.prefix));
+    let prefix = TypedKey::new(&options.prefix).resolve(&[&a, &b], KeyFilter::prefix)?;
+    let key_filter = KeyFilter::prefix(&prefix);
     let differences = match diff_from_log(&a, &b, &key_filter)? {
         Some(differences) => differences,
         None => diff_keyspaces(&a, &b, key_filter)?,
@@ -303,7 +305,9 @@ impl DiffReport<'_> {
             keys: Vec::new(),
         });
         // The keys are the last member of the object, and are streamed into its empty list.
-        lines.write(without_keys.strip_suffix(JSON_END).unwrap_or_default().as_bytes())?;
+        lines.write(
+            printable_json(without_keys.strip_suffix(JSON_END).unwrap_or_default()).as_bytes(),
+        )?;
         let all = self.differences.iter().filter(|_| !self.options.sums);
         for (number, difference) in all.enumerate() {
             let mut key = key_json(&difference);
@@ -330,9 +334,9 @@ fn format_size_change(before: Option<KeyMetadata>, after: Option<KeyMetadata>) -
 fn format_group(group: &KeyGroup) -> String {
     match group {
         KeyGroup::Objects { resource, namespace: Some(namespace) } => {
-            format!("{resource} in {namespace}")
+            printable(format!("{resource} in {namespace}").as_bytes())
         }
-        KeyGroup::Objects { resource, namespace: None } => resource.clone(),
+        KeyGroup::Objects { resource, namespace: None } => printable(resource.as_bytes()),
         KeyGroup::Prefix(prefix) if prefix.is_empty() => "keys without a slash".to_owned(),
         KeyGroup::Prefix(prefix) => printable(prefix),
     }

@@ -6,9 +6,10 @@ use super::lines::LineWriter;
 use super::list::ListWriter;
 use super::objects::{self, KubernetesOptions, ResourceArg};
 use super::open::{BrowseOptions, BrowseSource};
-use super::render::{base64, key_bytes};
+use super::render::base64;
 use super::selector::SelectorOptions;
 use super::suggest::SourceCommands;
+use super::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
@@ -155,7 +156,8 @@ impl GetCommand<'_> {
                 return Ok(());
             }
         }
-        let what: Vec<_> = self.options.what.iter().map(|it| printable(key_bytes(it))).collect();
+        let what: Vec<_> =
+            self.options.what.iter().map(|key| TypedKey::new(key).printable()).collect();
         let what = match (&what[..], &filter.namespace) {
             ([], _) => "no matching objects found".to_owned(),
             (what, Some(namespace)) => {
@@ -191,8 +193,9 @@ impl GetCommand<'_> {
 
     /// Prints the values of the given keys. Returns false if none of them exists.
     fn print_keys(&self, lines: &mut LineWriter) -> Result<bool, Halt> {
-        let typed: BTreeSet<_> =
-            self.options.what.iter().map(|it| key_bytes(it).to_vec()).collect();
+        let resolve =
+            |key: &OsString| TypedKey::new(key).resolve(&[self.source], KeyFilter::single);
+        let typed: BTreeSet<_> = self.options.what.iter().map(resolve).collect::<Result<_, _>>()?;
         let found = self.read_values(KeyFilter::Keys(typed.clone()))?;
         if found.is_empty() {
             return Ok(false);
@@ -246,15 +249,12 @@ impl GetCommand<'_> {
             (Content::Object(object), form) => {
                 warn_if_incomplete(&self.commands.context, &object, &shown);
                 let text = match form {
-                    Some(ValueFormat::Json) if lines.is_terminal() => {
-                        printable_json(&object.to_json())
-                    }
                     Some(ValueFormat::Json) => object.to_json(),
                     Some(ValueFormat::Name) => shown + "\n",
-                    _ if lines.is_terminal() => printable_text(object.to_yaml().as_bytes()),
+
                     _ => object.to_yaml(),
                 };
-                lines.write(text.as_bytes())
+                lines.write(self.escape_object(text, lines).as_bytes())
             }
             (_, Some(ValueFormat::Name)) => lines.write_line(&shown),
             (Content::Hidden, _) => {
@@ -265,6 +265,15 @@ impl GetCommand<'_> {
                 lines.write_line(&printable_text(value))
             }
             (Content::Bytes, None) => lines.write(value),
+        }
+    }
+
+    /// Escapes an object's YAML or JSON, if it goes to a terminal.
+    fn escape_object(&self, text: String, lines: &LineWriter) -> String {
+        match self.options.form {
+            _ if !lines.is_terminal() => text,
+            Some(ValueFormat::Json) => printable_json(&text),
+            _ => printable_text(text.as_bytes()),
         }
     }
 
@@ -295,7 +304,8 @@ impl GetCommand<'_> {
                 ListLayout::Names => lines.write_line(&found.name()),
                 ListLayout::Values => self.print_value(lines, &found.key, &found.entry),
                 ListLayout::List(list) => {
-                    lines.write(list.format_item(self.decoded_object(found)?).as_bytes())
+                    let item = list.format_item(self.decoded_object(found)?);
+                    lines.write(self.escape_object(item, lines).as_bytes())
                 }
                 ListLayout::Table(rows) => {
                     rows.push(found.row());

@@ -4,8 +4,9 @@ use super::halt::{Halt, ignore_early_stop};
 use super::lines::LineWriter;
 use super::objects::{self, KubernetesOptions};
 use super::open::{BrowseOptions, BrowseSource};
-use super::render::{change_json, format_change, format_lease, key_bytes, to_json};
+use super::render::{change_json, format_change, format_lease, to_json};
 use super::suggest::{SourceCommands, with_key};
+use super::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
@@ -124,20 +125,9 @@ pub fn run(
     if options.prefix {
         return super::prefix_history::run(context, options, &source, format, lines);
     }
-    let argument = key_bytes(&options.key);
     let decoder = options.kubernetes.decoder(&source)?;
-    let object = object_key(&options.key, options.namespace.as_deref(), &source, &decoder)?;
-    let (key, key_history) = match object
-        .map(|key| read_history(&source, &key).map(|key_history| (key, key_history)))
-        .transpose()?
-    {
-        Some((key, key_history))
-            if !key_history.versions.is_empty() || options.namespace.is_some() =>
-        {
-            (key, key_history)
-        }
-        _ => (argument.to_vec(), read_history(&source, argument)?),
-    };
+    let (key, key_history) =
+        find_history(&options.key, options.namespace.as_deref(), &source, &decoder)?;
     let what = format!("no versions of {} found", printable(&key));
     let missing = key_history.versions.is_empty().then(|| Failure::new(Code::NotFound, what));
     key_history.check_found(context, options, missing)?;
@@ -156,7 +146,10 @@ fn other_histories_remedy(
             .location(source)
             .optional_flag("--namespace", options.namespace.as_ref())
             .args(options.prefix.then_some("--prefix"));
-        with_key(options.commands(context).with_decoding(command), options.key.display())
+        with_key(
+            options.commands(context).with_decoding(command),
+            TypedKey::new(&options.key).argument(),
+        )
     })
 }
 
@@ -192,17 +185,10 @@ pub(super) fn deletion_remedy(
     let get = |source: &str| {
         let command =
             ShellCommand::rekindle("get").location(source).optional_flag("--namespace", namespace);
-        with_key(commands.with_decoding(command), argument.display())
+        with_key(commands.with_decoding(command), TypedKey::new(argument).argument())
     };
-    let object = object_key(argument, namespace, source, decoder).ok()?;
-    let keys = object.into_iter().chain([key_bytes(argument).to_vec()]);
-    let mut key_history = HistoryReport::default();
-    for found in keys.filter_map(|key| read_history(source, &key).ok()) {
-        key_history = found;
-        if !key_history.versions.is_empty() {
-            break;
-        }
-    }
+
+    let (_, key_history) = find_history(argument, namespace, source, decoder).ok()?;
     let Some(newest) = key_history.versions.last() else {
         return describe_other_histories(&key_history.others, get);
     };
@@ -227,6 +213,26 @@ pub(super) fn deletion_remedy(
         command.purpose("read the value before the deletion"),
         format!(": the key was deleted at revision {revision}{at}")
     ))
+}
+
+/// Returns the first key with versions among those that `argument` may mean, or else the last one.
+fn find_history(
+    argument: &OsString,
+    namespace: Option<&str>,
+    source: &BrowseSource,
+    decoder: &Decoder,
+) -> Result<(Vec<u8>, HistoryReport), Failure> {
+    let object = object_key(argument, namespace, source, decoder)?;
+    let may_be_key = object.is_none() || namespace.is_none();
+    let typed = TypedKey::new(argument);
+    let mut found = (Vec::new(), HistoryReport::default());
+    for key in object.as_deref().into_iter().chain(typed.readings().filter(|_| may_be_key)) {
+        found = (key.to_vec(), read_history(source, key)?);
+        if !found.1.versions.is_empty() {
+            break;
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the etcd key of the object that `typed` names, if it names one.

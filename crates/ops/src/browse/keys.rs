@@ -3,8 +3,9 @@
 use super::halt::{Halt, ignore_early_stop};
 use super::lines::LineWriter;
 use super::open::{BrowseOptions, BrowseSource};
-use super::render::{KeyRow, base64, format_lease, key_bytes, to_json};
+use super::render::{KeyRow, base64, format_lease, to_json};
 use super::tree;
+use super::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
@@ -52,12 +53,15 @@ pub fn list(
     // As in etcdctl, 0 means no limit.
     let limit = options.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let printer = KeyPrinter { context, lines, format, count: 0, limit };
-    ignore_early_stop(list_keys(&source, key_bytes(&options.prefix), printer))
+    let prefix = TypedKey::new(&options.prefix).resolve(&[&source], KeyFilter::prefix)?;
+    ignore_early_stop(list_keys(&source, &prefix, printer))
 }
 
 /// Sums the space usage by prefix, for `--tree`.
 pub fn usage(context: &Context, options: &KeysOptions) -> Result<Output, Failure> {
-    tree::run(&open(context, options)?, key_bytes(&options.prefix), options.depth)
+    let source = open(context, options)?;
+    let prefix = TypedKey::new(&options.prefix).resolve(&[&source], KeyFilter::prefix)?;
+    tree::run(&source, &prefix, options.depth)
 }
 
 fn open(context: &Context, options: &KeysOptions) -> Result<BrowseSource, Failure> {

@@ -2,6 +2,7 @@
 
 use super::halt::Halt;
 use crate::error::Failure;
+use rekindle_os::text::escape_controls_in_lines;
 use rekindle_protocol::exit::Code;
 use std::io::{BufWriter, Write};
 
@@ -38,9 +39,9 @@ impl LineWriter {
         Self::map_write_result(self.out.write_all(bytes))
     }
 
-    /// Writes a line.
+    /// Writes a line of text, with control characters escaped.
     pub fn write_line(&mut self, text: &str) -> Result<(), Halt> {
-        self.write(text.as_bytes())?;
+        self.write(escape_controls_in_lines(text).as_bytes())?;
         self.write(b"\n")
     }
 

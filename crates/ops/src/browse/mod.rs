@@ -16,3 +16,4 @@ pub mod render;
 pub mod selector;
 pub mod suggest;
 mod tree;
+pub(crate) mod typed_key;

@@ -6,9 +6,10 @@ use super::history::{HistoryOptions, HistoryReport, format_gap, format_when, tim
 use super::lines::LineWriter;
 use super::objects;
 use super::open::BrowseSource;
-use super::render::{key_bytes, to_json};
+use super::render::to_json;
 use super::selector::SelectorOptions;
 use super::suggest::{SourceCommands, with_key};
+use super::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::report::Format;
@@ -46,9 +47,10 @@ pub(super) fn run(
     lines: &mut LineWriter,
 ) -> Result<(), Failure> {
     let selection = select_objects(options, source)?;
+    let typed = TypedKey::new(&options.key);
     let is_wanted = |key: &[u8]| match &selection {
         Some(selection) => selection.match_key(key).is_some(),
-        None => key.starts_with(key_bytes(&options.key)),
+        None => typed.is_prefix_of(key),
     };
     let (mut activity, mut coverage) = (Activity::default(), HistoryReport::default());
     if let Some(point) = source.archived() {
@@ -75,7 +77,7 @@ pub(super) fn run(
         Some(namespace) => {
             format!("no changes found in namespace {}", printable(namespace.as_bytes()))
         }
-        None => format!("no changes found under {}", printable(key_bytes(&options.key))),
+        None => format!("no changes found under {}", typed.printable()),
     };
     let missing = history.bursts.is_empty().then(|| Failure::new(Code::NotFound, what));
     history.coverage.check_found(context, options, missing)?;
@@ -98,7 +100,7 @@ fn select_objects(
         None => None,
     };
     let targets = targets.ok_or_else(|| {
-        Failure::usage(format!("unknown resource type {}", printable(key_bytes(&options.key))))
+        Failure::usage(format!("unknown resource type {}", TypedKey::new(&options.key).printable()))
             .remedy("give a type such as deploy, or '' for all types; for a key prefix, remove -n")
     })?;
     let selector = SelectorOptions { namespace: options.namespace.clone(), ..Default::default() };
@@ -178,7 +180,7 @@ impl PrefixHistory<'_> {
         let gap = self.coverage.gap_at(burst.last.revision);
         let end = gap.map_or(Some(burst.last.revision), |gap| gap.last.later(1));
         let after = end.and_then(|end| self.coverage.source_at(end))?;
-        let key = self.options.key.to_str()?;
+        let key = &*TypedKey::new(&self.options.key).argument();
         let prefix = match self.selection.as_ref().map(|it| (it.key_filter(), it.decoder.prefix()))
         {
             None => key.to_owned(),
@@ -248,7 +250,7 @@ impl PrefixHistory<'_> {
         };
         PrefixHistoryJson {
             coverage: self.coverage.coverage(),
-            prefix: printable(key_bytes(&self.options.key)),
+            prefix: TypedKey::new(&self.options.key).printable(),
             namespace: self.options.namespace.clone(),
             changes: self.bursts.iter().map(change).collect(),
         }

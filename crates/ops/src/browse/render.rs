@@ -6,17 +6,10 @@ use rekindle_browse::{FieldChange, printable, printable_text};
 use rekindle_protocol::jobs::browse::Change;
 use serde::Serialize;
 use serde_json::Value;
-use std::ffi::OsStr;
 use std::fmt;
-use std::os::unix::ffi::OsStrExt;
 
 /// Maximum number of characters shown of a changed value.
 const MAX_VALUE_CHARS: usize = 200;
-
-/// Returns the raw bytes of a key argument, which need not be UTF-8.
-pub fn key_bytes(typed: &OsStr) -> &[u8] {
-    typed.as_bytes()
-}
 
 /// Encodes a key or value as in etcdctl's JSON output.
 pub fn base64(bytes: &[u8]) -> String {

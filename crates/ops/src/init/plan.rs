@@ -139,7 +139,10 @@ impl SetupPlan {
         {
             match self.existing.clone() {
                 Some(archive) => self.adopt_archive(&archive, &writer)?,
-                None => self.plan_keys(&writer.spool)?,
+                None => {
+                    self.warn_of_copied_key(context);
+                    self.plan_keys(&writer.spool)?;
+                }
             }
             warn_if_on_etcd_disk(context, &writer.spool, "use --state-dir");
         }
@@ -151,6 +154,19 @@ impl SetupPlan {
             );
         }
         Ok(())
+    }
+
+    /// The agent's key without the recovery key was probably copied here to join an existing archive.
+    fn warn_of_copied_key(&self, context: &Context) {
+        let identity = self.paths.identity();
+        if identity.exists() && !self.paths.recovery_key().exists() {
+            context.warn(format!(
+            "{} exists, but {} has no archive, so init will create a separate one. To join the \
+             archive of another host, give a location that both hosts reach: a bucket or a shared mount",
+            identity.display(),
+            self.location
+        ));
+        }
     }
 
     /// Plans the keys of a new archive. Key files of an earlier run are used again.

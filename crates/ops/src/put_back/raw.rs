@@ -11,7 +11,7 @@ use super::{
 use crate::browse::halt::{Halt, ignore_early_stop};
 use crate::browse::live::LiveCluster;
 use crate::browse::open::{BrowseSource, RecordVisitor};
-use crate::browse::render::key_bytes;
+use crate::browse::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::text::name_some;
@@ -165,7 +165,9 @@ fn read_selected(
     (source, decoder): (&BrowseSource, &Decoder),
     skipped: &mut Vec<Item>,
 ) -> Result<(Entries, KeyFilter), Failure> {
-    let typed: BTreeSet<Vec<u8>> = options.what.iter().map(|key| key_bytes(key).to_vec()).collect();
+    let filter = if options.prefix { KeyFilter::prefix } else { KeyFilter::single };
+    let typed = options.what.iter().map(|key| TypedKey::new(key).resolve(&[source], filter));
+    let typed: BTreeSet<_> = typed.collect::<Result<_, _>>()?;
     let are_keys = options.prefix || typed.iter().any(|key| key.starts_with(b"/"));
     if are_keys && options.filter.is_set() {
         return Err(Failure::usage(

@@ -112,7 +112,8 @@ fn ensure_lists_all_members(
 fn relative_time(options: &RestoreOptions) -> Option<&str> {
     let source = options.source.as_deref().filter(|path| !path.exists());
     let suffix = source.and_then(|path| path.to_str()?.rsplit_once('@')).map(|(_, point)| point);
-    let on_day = |text: &str, day: i64| parse_selector(text, Moment(day * 86_400_000)).ok();
+    let today = crate::time::now().0;
+    let on_day = |text: &str, day: i64| parse_selector(text, Moment(today + day * 86_400_000)).ok();
     let is_relative = |text: &&str| on_day(text, 0) != on_day(text, 2);
     options.point.moment.to_time.as_deref().into_iter().chain(suffix).find(is_relative)
 }

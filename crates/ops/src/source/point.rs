@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{MomentOptions, PointOptions, StorageOptions};
 use crate::text::group_digits;
-use crate::time::{assumed_zone, format_time, now, parse_in};
+use crate::time::{assumed_zone, format_time, is_time_of_day, now, parse_in};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use rekindle_archive::Archive;
@@ -23,9 +23,6 @@ use std::path::Path;
 
 /// Hexadecimal digits of a cluster ID. No revision has this many digits, and few IDs have fewer.
 const CLUSTER_ID_DIGITS: std::ops::RangeInclusive<usize> = 14..=16;
-/// The largest cluster ID that may be a misread hour. A time without a date, such as `23:59`, is
-/// parsed as `CLUSTER:REVISION` with a hexadecimal cluster ID.
-const LAST_HOUR: u64 = 0x23;
 
 /// Parses the text after the `@`: `latest`, a revision, a time in this host's zone or a base
 /// backup's name. A cluster ID, a timeline ID or a base backup's name and a colon may precede it. An
@@ -66,7 +63,7 @@ fn parse_selector_in(text: &str, now: &Zoned) -> Result<Selector, Failure> {
     if let Some(timeline) = TimelineId::parse(text) {
         return Ok(Selector::in_timeline(timeline, Position::Latest));
     }
-    if let Some((id, rest)) = text.split_once(':') {
+    if let Some((id, rest)) = text.split_once(':').filter(|_| !is_time_of_day(text)) {
         let scope = Selector {
             cluster: parse_cluster(id),
             timeline: TimelineId::parse(id),
@@ -95,12 +92,20 @@ fn parse_position(text: &str, now: &Zoned) -> Result<Position, Failure> {
     if let Some(revision) = text.parse().ok().or(ungrouped).and_then(Revision::new) {
         return Ok(Position::Revision(revision));
     }
-    parse_time_position(text, now).map_err(|failure| {
+    parse_time_position(text, now).map_err(|mut failure| {
+        if looks_like_name(text) {
+            failure.message = format!("invalid restore point {text:?}: not a time or a revision");
+        }
         let remedy = failure.remedy.clone().unwrap_or_default();
         failure.remedy(remedy.then(
             "; after @ you can also give latest or a revision, or a name that archive list shows",
         ))
     })
+}
+
+/// Whether `text` was probably meant as a name, even if it is not a valid one.
+fn looks_like_name(text: &str) -> bool {
+    text.starts_with(char::is_alphabetic) && !text.contains([' ', ':'])
 }
 
 fn parse_time_position(text: &str, now: &Zoned) -> Result<Position, Failure> {
@@ -126,27 +131,11 @@ pub(super) fn narrow(scope: Selector, selector: Selector) -> Result<Selector, Fa
             (one, other) => Ok(one.or(other)),
         }
     }
-    let cluster = merge("cluster", scope.cluster, selector.cluster).map_err(|failure| {
-        scope.cluster.and_then(|hour| time_without_date(hour, &failure.message)).unwrap_or(failure)
-    })?;
     Ok(Selector {
-        cluster,
+        cluster: merge("cluster", scope.cluster, selector.cluster)?,
         timeline: merge("timeline", scope.timeline, selector.timeline)?,
         base: merge("base backup", scope.base, selector.base)?,
         at: selector.at,
-    })
-}
-
-/// The failure for a cluster ID that is probably the hour of a time. `problem` says why the ID
-/// selects nothing.
-pub(super) fn time_without_date(cluster: ClusterId, problem: &str) -> Option<Failure> {
-    (cluster.0 <= LAST_HOUR).then(|| {
-        let message = format!(
-            "a time must include the date: without a date, the value after @ is read as \
-             CLUSTER:REVISION, and {problem}"
-        );
-        Failure::new(Code::NotFound, message)
-            .remedy("include the date, for example ARCHIVE@2026-11-20T10:00")
     })
 }
 
@@ -238,14 +227,31 @@ pub fn parse_source(
     };
     match try_open_archive(context, location, store)? {
         Some(archive) => {
-            let selector = parse_selector(point, now())
-                .or_else(|failure| crate::point_names::select(&archive, point)?.ok_or(failure))?;
+            let selector = select_in(context, &archive, point)?;
             Ok(Some((archive, selector)))
         }
         None if is_url => {
             Ok(Some((open_archive_at(context, location, store)?, Selector::default())))
         }
         None => Ok(None),
+    }
+}
+
+/// Like [`parse_selector`], for the points whose meaning depends on the archive.
+fn select_in(context: &Context, archive: &Archive, point: &str) -> Result<Selector, Failure> {
+    // `10:20` is also revision 20 of cluster 10, if the archive has such a cluster.
+    if let Some((hour, rest)) = point.split_once(':').filter(|_| is_time_of_day(point))
+        && let Ok(cluster) = u64::from_str_radix(hour, 16).map(ClusterId)
+        && archive.list()?.bases.iter().any(|base| base.header.facts.cluster == cluster)
+    {
+        return narrow(
+            Selector::in_cluster(cluster, Position::Latest),
+            parse_selector(rest, now())?,
+        );
+    }
+    match parse_selector(point, now()) {
+        Err(_) if looks_like_name(point) => crate::point_names::select(context, archive, point),
+        parsed => parsed,
     }
 }
 
@@ -279,6 +285,9 @@ mod tests {
         for (text, want) in [
             ("before-1.34", "before-1.34"),
             ("4,711", "4711"),
+            ("10:00", "2026-07-20T08:00:00.000Z"),
+            ("a1:9:30:15", "a1:2026-07-20T07:30:15.000Z"),
+            ("Jul 19 12:00:00", "2026-07-19T10:00:00.000Z"),
             ("a1:10 minutes ago", "a1:2026-07-20T11:50:00.000Z"),
             ("x.base:today 09:30", "x.base:2026-07-20T07:30:00.000Z"),
             ("../../other/x.base", "x.base"),
@@ -286,7 +295,7 @@ mod tests {
             assert_eq!(absolute_point(text, &now).unwrap(), want);
             assert_eq!(absolute_point(want, &Zoned::default()).unwrap(), want);
         }
-        for text in ["", "../other", "-other@5", "x@y.base", "x#y.base", "$(NAME)"] {
+        for text in ["", "../other", "-other@5", "x@y.base", "x#y.base", "$(NAME)", "14:01"] {
             assert_eq!(absolute_point(text, &now).unwrap_err().code, Code::Usage, "{text}");
         }
     }
@@ -294,10 +303,9 @@ mod tests {
     #[test]
     fn contradicting_scopes_select_nothing() {
         let timelines = format!("{}:{}", TimelineId([3; 16]), TimelineId([4; 16]));
-        for text in ["a1:b2:5", &timelines, "x.base:y.base", "10:15:00"] {
+        for text in ["a1:b2:5", &timelines, "x.base:y.base"] {
             let failure = parse_selector(text, Moment(0)).unwrap_err();
             assert_eq!(failure.code, Code::NotFound, "{text}");
-            assert_eq!(failure.message.contains("include the date"), text == "10:15:00");
         }
     }
 

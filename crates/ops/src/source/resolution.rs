@@ -1,6 +1,6 @@
 //! Turns the answers of [`rekindle_archive::points`] into notes and failures.
 
-use super::point::{explain_time, point_text, source_argument, time_without_date};
+use super::point::{explain_time, point_text, source_argument};
 use crate::context::Context;
 use crate::error::{Failure, FailureKind};
 use crate::text::group_digits;
@@ -89,9 +89,7 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
     match reason {
         Reason::NoCluster(cluster) => {
             let message = format!("the archive has no backups of cluster {cluster}");
-            time_without_date(cluster, &message).unwrap_or_else(|| {
-                not_found(message).remedy(advice!("run ", list, " to see the cluster IDs"))
-            })
+            not_found(message).remedy(advice!("run ", list, " to see the cluster IDs"))
         }
         Reason::NoBase(selector) => not_found(no_base_message(&selector)).remedy(advice!(
             "run ",

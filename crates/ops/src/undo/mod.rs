@@ -10,8 +10,8 @@ mod text;
 use crate::browse::live::LiveCluster;
 use crate::browse::objects::KubernetesOptions;
 use crate::browse::open::{BrowseOptions, BrowseSource, FLUSH_TIMEOUT};
-use crate::browse::render::key_bytes;
 use crate::browse::suggest::SourceCommands;
+use crate::browse::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
@@ -99,7 +99,7 @@ impl UndoOptions {
     }
 
     fn key_prefix(&self) -> &[u8] {
-        self.prefix.as_ref().map_or(&[], |prefix| key_bytes(prefix))
+        self.prefix.as_ref().map_or(&[], |prefix| TypedKey::new(prefix).common_prefix())
     }
 
     /// Whether the source names a restore point, after which nothing is read.

@@ -5,7 +5,7 @@ use crate::browse::halt::ignore_early_stop;
 use crate::browse::history::{HistoryReport, format_gap};
 use crate::browse::objects;
 use crate::browse::open::BrowseSource;
-use crate::browse::render::key_bytes;
+use crate::browse::typed_key::TypedKey;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::source::ArchivePoint;
@@ -184,7 +184,7 @@ impl<'a> Search<'a> {
 
     fn matches(&self, targets: &[Target], deletion: &Deletion) -> bool {
         if let Some(prefix) = &self.options.prefix {
-            return deletion.key.starts_with(key_bytes(prefix));
+            return TypedKey::new(prefix).is_prefix_of(&deletion.key);
         }
         let Some(name) = &deletion.name else { return !self.options.has_selection() };
         let is_in_namespace = match (&self.options.namespace, &name.namespace) {

@@ -308,7 +308,7 @@ fn points_of_an_archive_are_found_or_refused() {
     assert!(none.contains("revision 1 is not in the archive"), "{none}");
     let none = plan("2020-01-01T00:00:00Z", 6);
     assert!(none.contains("no base backup from before 2020-01-01T00:00:00.000Z"), "{none}");
-    assert!(plan("someday", 2).contains("invalid time \"someday\""));
+    assert!(plan("someday", 2).contains("no restore point named \"someday\""));
     assert!(!only(&sites).data_dir().exists(), "a plan touches nothing");
 
     // An unreadable base backup could be the requested one, so no other is chosen silently.
