@@ -197,7 +197,7 @@ impl Record {
             JobOutput::CapturedBases(bases) => format!("revision {}", bases.revision?),
             JobOutput::Drill(drill) if drill.booted => format!("revision {}", drill.revision),
             JobOutput::Drill(drill) => {
-                format!("revision {} (etcd was not started)", drill.revision)
+                format!("revision {} (only the files were checked)", drill.revision)
             }
             JobOutput::Verify(verify) => format!(
                 "{}: {} of {} restore points passed verification (level: {})",
@@ -277,7 +277,7 @@ mod tests {
         record.output = Some(json!({ "revision": 3, "newBytes": 5 }));
         assert_eq!((record.summary().as_deref(), record.bytes()), (Some("revision 3"), Some(5)));
         record.output = Some(json!({ "revision": 3, "booted": false }));
-        assert_eq!(record.summary().as_deref(), Some("revision 3 (etcd was not started)"));
+        assert_eq!(record.summary().as_deref(), Some("revision 3 (only the files were checked)"));
         record.output = Some(json!({ "removed": 2, "collectedBytes": 5 }));
         assert_eq!((record.summary().as_deref(), record.bytes()), (Some("removed: 2"), None));
         record.output = Some(json!({

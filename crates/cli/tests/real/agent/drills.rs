@@ -258,7 +258,7 @@ fn agent_reports_missing_etcd_binary() {
     assert!(told(&checked).contains("without starting etcd"), "{}", told(&checked));
     let mut agent = Guarding::start(&config);
     let line = agent.wait_for("drill-main: job succeeded");
-    assert!(line.contains("etcd was not started"), "{line}");
+    assert!(line.contains("only the files were checked"), "{line}");
     agent.stop();
     let records = place.records();
     let record = records.iter().find(|record| record["job"] == "drill-main").unwrap();
