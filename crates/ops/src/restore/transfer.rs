@@ -26,6 +26,8 @@ pub struct BuiltDatabase {
     pub metas: Vec<u8>,
     /// The token from which the IDs of the cluster and its members are derived.
     pub token: String,
+    /// The token from which the member IDs are derived instead.
+    pub member_token: Option<String>,
     /// What the first backup of the cluster records about its origin.
     pub note: RestoreNote,
 }
@@ -56,7 +58,12 @@ pub fn build_for_transfer(
     });
     let metas = metas.map_err(|failure| source.suggest_intact_point(context, failure))?;
     let note = note::of(&source, &prepared, original.as_ref());
-    Ok(BuiltDatabase { metas, token: prepared.token.clone(), note })
+    Ok(BuiltDatabase {
+        metas,
+        token: prepared.token.clone(),
+        member_token: settings.member_token.clone(),
+        note,
+    })
 }
 
 /// Checks everything that [`write_for_transfer`] needs, and writes nothing.

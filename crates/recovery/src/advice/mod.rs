@@ -2,7 +2,7 @@
 
 mod commands;
 pub(crate) mod flags;
-mod pods;
+pub(crate) mod pods;
 #[cfg(test)]
 mod tests;
 

@@ -12,7 +12,7 @@ pub(super) fn is_in_pod() -> bool {
 }
 
 /// The namespace in the DNS name of a Service or of a StatefulSet's pod.
-fn namespace_of(url: &str) -> Option<&str> {
+pub(crate) fn namespace_of(url: &str) -> Option<&str> {
     let host = host_of(url);
     let (name, _) = host.split_once(".svc.").or_else(|| Some((host.strip_suffix(".svc")?, "")))?;
     Some(name.rsplit_once('.')?.1)

@@ -134,7 +134,8 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, F
         }
         None => check_once(context, options, &calls, &client, &discovery::cached_members(context))?,
     };
-    let recorded = options.witnesses.then(|| RecordedHashes::read(context)).transpose()?;
+    let recorded =
+        options.witnesses.then(|| RecordedHashes::read(context, observed.cluster)).transpose()?;
     if let Some(finding) = recorded.as_ref().and_then(|recorded| recorded.mismatch(&observed)) {
         health.findings.insert(0, finding);
         health.verdict = health.verdict.max(Verdict::Degraded);

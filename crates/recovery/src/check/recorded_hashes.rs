@@ -35,14 +35,15 @@ struct RecordedHash {
 pub(super) struct RecordedHashes(BTreeMap<u64, RecordedHash>);
 
 impl RecordedHashes {
-    /// Reads the first configured archive.
-    pub(super) fn read(context: &Context) -> Result<Self, Failure> {
+    /// Reads the hashes of `cluster` from the first configured archive. Its predecessor may have had
+    /// the same member IDs.
+    pub(super) fn read(context: &Context, cluster: Option<u64>) -> Result<Self, Failure> {
         let archive = context.cluster().and_then(|cluster| cluster.archives.first());
         let archive = archive.ok_or_else(|| {
             Failure::usage("--show-recorded-hashes requires a configured archive")
                 .remedy("add --config FILE with a configuration that lists the cluster's archives")
         })?;
-        Ok(Self(latest_hashes(&open_unlocked(archive)?)?))
+        Ok(Self(latest_hashes(&open_unlocked(archive)?, cluster)?))
     }
 
     /// Reports two present members whose latest hashes are comparable and differ.
@@ -87,8 +88,12 @@ fn open_unlocked(archive: &rekindle_config::Archive) -> Result<Archive, Failure>
     Ok(unlocked.unwrap_or(opened))
 }
 
-fn latest_hashes(archive: &Archive) -> Result<BTreeMap<u64, RecordedHash>, Failure> {
+fn latest_hashes(
+    archive: &Archive,
+    cluster: Option<u64>,
+) -> Result<BTreeMap<u64, RecordedHash>, Failure> {
     let mut witnesses = archive.witnesses()?;
+    witnesses.retain(|entry| cluster.is_none_or(|id| id == entry.facts.cluster.0));
     witnesses.sort_by_key(|entry| entry.facts.state_at);
     let older = witnesses.len().saturating_sub(WITNESSES_READ_MAX);
     let newest = witnesses.split_off(older);

@@ -5,6 +5,7 @@ use super::checks::{ArchiveFacts, check_archive};
 use crate::health::{Finding, FindingKind, ObservedCluster};
 use crate::remedy::Action;
 use jiff::Timestamp;
+use rekindle_archive::format::ObjectFacts;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, Position, Selector};
 use rekindle_archive::{Archive, BaseEntry, VerificationLevel};
@@ -154,9 +155,14 @@ fn inspect_archive(
         Err(failure) => return Err(failure),
     }
     let last_saved = catalog.bases().iter().map(BaseEntry::time).max();
-    let is_replaced = |id: u64, at: Moment| {
-        let is_listed = observed.members.iter().any(|member| member.id == Some(id));
-        live.is_some() && observed.list_error.is_none() && !is_listed && last_saved > Some(at)
+    let is_replaced = |hash: &ObjectFacts| {
+        // A restored cluster may have the member IDs of its predecessor.
+        let is_listed = observed.cluster == Some(hash.cluster.0)
+            && observed.members.iter().any(|member| member.id == Some(hash.member.0));
+        live.is_some()
+            && observed.list_error.is_none()
+            && !is_listed
+            && last_saved > Some(hash.state_at)
     };
     facts.hash_mismatch = find_hash_mismatch(&opened, is_replaced)?;
     Ok(facts)
@@ -175,14 +181,14 @@ fn last_stored_proof(archive: &Archive) -> Option<Timestamp> {
 /// has left the cluster and a base backup has followed.
 fn find_hash_mismatch(
     archive: &Archive,
-    is_replaced: impl Fn(u64, Moment) -> bool,
+    is_replaced: impl Fn(&ObjectFacts) -> bool,
 ) -> Result<Option<(String, String, i64)>, Failure> {
     let mut hashes = BTreeMap::new();
     let mut witnesses = archive.witnesses()?;
     let older = witnesses.len().saturating_sub(WITNESSES_READ_MAX);
     for entry in witnesses.split_off(older) {
         let facts = &entry.facts;
-        if is_replaced(facts.member.0, facts.state_at) {
+        if is_replaced(facts) {
             continue;
         }
         // `archive verify` reports unreadable member hashes.

@@ -46,6 +46,9 @@ struct Trailer {
     digest: String,
     metas: Vec<u8>,
     token: String,
+    /// Only a host that reports [`super::HostReport::empty_start`] knows this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    member_token: Option<String>,
     note: RestoreNote,
 }
 
@@ -62,10 +65,11 @@ impl<W: Write> Sender<W> {
 
     /// Marks the database as complete.
     pub(crate) fn finish(mut self, built: BuiltDatabase) -> io::Result<()> {
-        let BuiltDatabase { metas, token, note } = built;
+        let BuiltDatabase { metas, token, member_token, note } = built;
         let digest = self.digest.update(&metas).finalize().to_string();
         let mut frames = FrameWriter::start(self.frames.finish()?)?;
-        frames.write_all(&serde_json::to_vec(&Trailer { digest, metas, token, note })?)?;
+        let trailer = Trailer { digest, metas, token, member_token, note };
+        frames.write_all(&serde_json::to_vec(&trailer)?)?;
         frames.finish().map(drop)
     }
 }
@@ -152,9 +156,10 @@ pub(super) fn stage(
             "another command has replaced or rolled back this recovery during the transfer",
         ));
     }
-    let staged = received.and_then(|Trailer { token, note, .. }| {
+    let staged = received.and_then(|Trailer { token, member_token, note, .. }| {
         let members = InitialCluster::parse(initial_cluster).map_err(invalid_cluster)?;
-        let cluster = members.with_token(&token).map_err(invalid_cluster)?;
+        let cluster =
+            members.with_tokens(&token, member_token.as_deref()).map_err(invalid_cluster)?;
         let member = cluster.member(&local.name).filter(|_| cluster.id == note.cluster);
         let member = member.ok_or_else(|| invalid_cluster("the database has other members"))?;
         if from.is_some() {

@@ -5,6 +5,7 @@ pub(crate) mod built;
 mod corruption;
 pub mod data_dir;
 mod drain;
+pub(crate) mod empty_start;
 pub(crate) mod evidence;
 mod flag_sources;
 pub mod framing;

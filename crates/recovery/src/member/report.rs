@@ -15,6 +15,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::exec::find_in_path;
+use rekindle_protocol::restore_job::EmptyStart;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -177,6 +178,10 @@ pub struct HostReport {
     /// Whether kube-apiserver is stopped and started together with etcd.
     #[serde(default)]
     pub(crate) restarts_control_plane: bool,
+    /// What etcd does without data. Only a host that can stage members with the IDs of etcd's own token
+    /// reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) empty_start: Option<EmptyStart>,
 }
 
 impl HostReport {
@@ -337,6 +342,7 @@ pub(crate) fn inspect_host(
         predecessors: predecessors(local),
         is_left_out: super::steps::excluded_marker_path(&local.paths).exists(),
         initial_peers: local.initial_peers(),
+        empty_start: Some(local.empty_start()),
         forces_new_cluster: local.forces_new_cluster(),
         has_stopped_clients: local.host.is_unfinished(),
         restarts_control_plane: local.host.restarts_control_plane(),

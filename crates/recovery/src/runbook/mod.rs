@@ -3,6 +3,7 @@
 mod commands;
 mod markdown;
 mod source;
+mod stateful_set;
 #[cfg(test)]
 mod tests;
 
@@ -366,6 +367,9 @@ impl<'a> RunbookFacts<'a> {
                  encrypted, add `--identity=FILE` to the commands. The private key is kept at: \
                  {BLANK}\n"
             );
+        }
+        if let Some(sections) = self.stateful_set_sections().filter(|_| self.procedure.is_none()) {
+            return text + &sections;
         }
         match self.procedure {
             Some(procedure) => text += &self.distribution_sections(procedure),

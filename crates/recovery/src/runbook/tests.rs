@@ -164,3 +164,12 @@ fn an_archive_on_the_command_line_gets_its_section() {
     assert!(text.contains(&format!("Archive ID {}", archive.unwrap().id())), "{text}");
     assert!(!text.contains("--host=NAME") && !text.contains("ARCHIVE"), "{text}");
 }
+
+#[test]
+fn a_cluster_in_pods_is_restored_through_the_operator() {
+    let directory = tempfile::tempdir().unwrap();
+    let peer_urls = vec!["http://kv-0.peers.db.svc.cluster.local:2380".to_owned()];
+    let (text, _) = render(directory.path(), vec![MemberInfo { peer_urls, ..member(1, "kv-0") }]);
+    let restore = "kubectl rekindle restore STATEFULSET --target-namespace db";
+    assert!(text.contains(restore) && !text.contains("systemctl"), "{text}");
+}

@@ -14,6 +14,7 @@ mod histories;
 mod journal;
 mod learners;
 mod lies;
+mod member_ids;
 mod membership;
 mod one_command;
 mod outage;

@@ -3,11 +3,9 @@
 use crate::health::{Finding, FindingKind, ObservedCluster};
 use crate::host::forces_new_cluster;
 use crate::member::LocalMember;
+use crate::member::empty_start::DISCOVERY_FLAGS;
 use rekindle_etcd::InitialCluster;
 use rekindle_ops::local_etcd::{LocalEtcd, SettingSource};
-
-/// The settings with which an empty etcd finds its cluster without `initial-cluster`.
-const DISCOVERY_FLAGS: [&str; 3] = ["discovery", "discovery-srv", "discovery-endpoints"];
 
 /// Checks the settings with which this host's member will start next.
 pub(crate) fn check_start_settings(

@@ -138,6 +138,7 @@ impl Executor<'_> {
             restore.target.name = self.survey.reports().next().map(|it| it.name.clone());
             restore.target.initial_cluster = Some(self.survey.initial_cluster());
             restore.target.initial_cluster_token = Some(id);
+            restore.target.member_token = self.survey.member_token().map(str::to_owned);
             let options = StageOptions { built: true, beside_etcd: self.phase == Phase::Prepared };
             let step = self.stage_step(&source.name, options, RestoreOptions::default());
             let hosts: Vec<_> = self.survey.hosts.iter().map(|it| &it.host).collect();

@@ -115,7 +115,9 @@ impl Planner<'_> {
                 members: names(&draft.expected.serving),
                 revision: draft.expected.revision,
             },
-            warnings: self.warnings(),
+            warnings: (self.warnings().into_iter())
+                .chain(draft.source().and_then(|_| self.survey.empty_start_warning()))
+                .collect(),
         }
     }
 }

@@ -183,6 +183,8 @@ impl Planner<'_> {
         let members = &self.survey.cluster.members;
         let own =
             host.evidence().filter(|own| members.iter().any(|it| it.identity.id == own.member));
+        // A restored cluster may have the member IDs of its predecessor.
+        let own = own.filter(|own| Some(own.cluster) == self.survey.cluster.id);
         // The founder of a cluster gets its old ID again if it starts empty.
         let own = own.filter(|_| !self.survey.is_stray(host));
         let Some(own) = own else {

@@ -258,6 +258,9 @@ impl Planner<'_> {
                 Vec::from_iter(omitted).join(", ")
             );
         }
+        if let Some(warning) = survey.empty_start_warning() {
+            let _ = writeln!(text, "  warning: {}", escape_controls(&warning));
+        }
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
             let _ = writeln!(
                 text,

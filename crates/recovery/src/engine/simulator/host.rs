@@ -15,6 +15,7 @@ use crate::plan::recover::Voter;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::restore_job::EmptyStart;
 use std::collections::BTreeMap;
 
 /// A host, with its settings, its etcd process and its disk.
@@ -215,6 +216,11 @@ impl Model {
             .filter(|it| **it != at)
             .map(|it| peer_url(*it))
             .collect();
+        report.empty_start = Some(if machine.has_joined {
+            EmptyStart::Joins
+        } else {
+            EmptyStart::Token(u32::from(machine.is_unrelated).to_string())
+        });
         report.forces_new_cluster = machine.forces_new_cluster.then(|| "its settings".to_owned());
         report.restored =
             operation.restored.as_ref().filter(|_| is_activated).map(|(_, summary, order)| {
@@ -263,13 +269,14 @@ impl Model {
     }
 
     /// Restores `source`, or else the received data. `members` are the addresses of the new cluster. Without
-    /// the label `from`, the host is not fenced.
+    /// the label `from`, the host is not fenced. With `member_token`, only the cluster ID is new.
     pub(super) fn stage_step(
         &mut self,
         at: usize,
         id: &str,
         from: Option<&str>,
         members: &[usize],
+        member_token: Option<u32>,
         source: Option<Point>,
     ) -> Result<StagedSummary, Failure> {
         let order = self.unique();
@@ -284,8 +291,12 @@ impl Model {
         let point =
             point.ok_or_else(|| Failure::new(Code::NotFound, "no database was received"))?;
         let token = id.rsplit('-').next().unwrap().parse().unwrap();
-        let data =
-            Data { writes: point.writes, is_restored: true, ..Data::founding(members, at, token) };
+        let data = Data {
+            cluster: Data::founding(members, at, token).cluster,
+            writes: point.writes,
+            is_restored: true,
+            ..Data::founding(members, at, member_token.unwrap_or(token))
+        };
         let summary = StagedSummary {
             revision: data.revision(),
             compact_revision: -1,

@@ -166,7 +166,8 @@ impl SimulatedWorld<'_> {
                 let source =
                     restore.0.source.as_deref().map(|source| model.point(source)).transpose()?;
                 let label = (!options.beside_etcd).then_some(&**from);
-                let summary = model.stage_step(at, id, label, &members, source)?;
+                let token = restore.0.target.member_token.as_ref().map(|it| it.parse().unwrap());
+                let summary = model.stage_step(at, id, label, &members, token, source)?;
                 if let Some(cluster) =
                     model.machines[at].operations[id].staged.as_ref().map(|data| data.cluster)
                 {

@@ -5,6 +5,7 @@
 
 mod collect;
 mod hosts;
+mod member_ids;
 mod questions;
 mod roster;
 

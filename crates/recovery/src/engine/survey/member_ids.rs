@@ -1,0 +1,49 @@
+//! Decides whether restored members get the IDs that their own settings compute.
+//!
+//! An etcd that starts empty with the state `new` exits only if a peer lists the ID that it computes.
+
+use super::Survey;
+use crate::plan::members::is_quorum;
+use rekindle_protocol::restore_job::EmptyStart;
+use std::collections::BTreeSet;
+
+impl Survey {
+    /// The token for the restored members' IDs, if every host supports that and no two tokens differ.
+    pub(in crate::engine) fn member_token(&self) -> Option<&str> {
+        self.builds_database().then_some(())?;
+        let mut tokens = BTreeSet::new();
+        for report in self.reports() {
+            if let EmptyStart::Token(token) = report.empty_start.as_ref()? {
+                tokens.insert(&**token);
+            }
+        }
+        // A single member has no peer that could stop it.
+        tokens.pop_first().filter(|_| tokens.is_empty() && self.hosts.len() > 1)
+    }
+
+    /// A warning if members that lose their data after a restore could form a quorum of their own.
+    pub(in crate::engine) fn empty_start_warning(&self) -> Option<String> {
+        let has_own_ids = self.member_token().is_some();
+        let exposed = self.reports().filter(|report| match report.empty_start {
+            Some(EmptyStart::Joins) => false,
+            Some(EmptyStart::Token(_)) => !has_own_ids,
+            Some(EmptyStart::Unknown) => true,
+            // Flags that are not from a unit are from a manifest, which gets the state `existing`.
+            None => report.flags.is_none() || report.unit().is_some(),
+        });
+        let names: Vec<_> = exposed.map(|report| &*report.name).collect();
+        let reason = if self.reports().any(|report| report.empty_start.is_none()) {
+            "a host has an older release"
+        } else {
+            "its initial-cluster-token is unknown or differs between the hosts"
+        };
+        (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
+            format!(
+                "the members will not have the IDs that etcd computes, because {reason}. If a \
+                 majority loses its data later, it may form an empty cluster. Set \
+                 initial-cluster-state to existing on {}",
+                names.join(", ")
+            )
+        })
+    }
+}
