@@ -59,7 +59,7 @@ pub struct Webhook {
 #[serde(rename_all = "camelCase")]
 pub enum WebhookFormat {
     /// One JSON object with the fields `status` (firing or resolved), `name`, `severity`,
-    /// `cluster`, `subject`, `summary`, `remedy` and `since`.
+    /// `cluster`, `subject`, `summary`, `remedy`, `since` and, if it is known, `cause`.
     #[default]
     Json,
     /// A list of alerts for Alertmanager's `/api/v2/alerts`.

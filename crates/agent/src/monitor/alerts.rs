@@ -290,8 +290,7 @@ impl AlertEvaluator<'_> {
             let check = self.agent_command("agent --check");
             let remedy = &format!("run `{check}` to test the connections to etcd and the storage");
             self.raise(AlertName::NotFollowed, "", &summary, remedy, capture.silent_since())
-                .cause
-                .clone_from(&silence);
+                .cause = silence;
         }
         if let Some((since, text)) = &capture.hash_mismatch {
             self.raise(AlertName::MembersDiffer, "", text, &self.divergence_remedy(), *since);
@@ -304,7 +303,6 @@ impl AlertEvaluator<'_> {
             self.raise(AlertName::AnotherHistory, "", text, remedy, *since);
         }
         for (place, archive) in &state.archives {
-            let storage = || state.with_outage(Cause::storage(place, FailureKind::Unknown));
             let since = archive.complete_at.unwrap_or(capture.first_started_at);
             if archive.lag(capture.first_started_at, self.now) >= self.config.alarms.behind.0 {
                 let why = capture.failure.as_ref().filter(|(at, _)| *at >= since);
@@ -321,8 +319,7 @@ impl AlertEvaluator<'_> {
                 let check = self.agent_command("agent --check");
                 let remedy =
                     &format!("run `{check}` to test the connections to etcd and the storage");
-                let cause =
-                    silence.clone().filter(|_| archive.failure.is_none()).unwrap_or_else(storage);
+                let cause = state.cause_of_lag(place, since, self.now);
                 self.raise(AlertName::ArchiveBehind, place, &summary, remedy, since).cause =
                     Some(cause);
             }
@@ -343,7 +340,7 @@ impl AlertEvaluator<'_> {
                 let remedy =
                     "fix the reported error; the agent retries the base backup automatically";
                 self.raise(AlertName::BaseFailed, place, text, remedy, *since).cause =
-                    Some(storage());
+                    Some(state.with_outage(Cause::storage(place, FailureKind::Unknown)));
             }
         }
     }
@@ -510,12 +507,19 @@ impl AlertEvaluator<'_> {
                 ),
             };
             let summary = format!("{summary}; {}", overdue_cause(job));
-            let remedy = &format!(
-                "check the job history with `{}`, and check that an agent with this job is running",
-                self.command("records").flag("--job", name)
-            );
-            self.raise(AlertName::JobOverdue, name, &summary, remedy, since).cause =
-                Some(state.cause_of_delay(name, job, since));
+            let cause = state.cause_of_delay(name, job, since);
+            let remedy = &if cause.is_outage() {
+                format!(
+                    "run `{}` to test the connection to the storage",
+                    self.agent_command("agent --check")
+                )
+            } else {
+                format!(
+                    "check the job history with `{}`, and check that an agent with this job is running",
+                    self.command("records").flag("--job", name)
+                )
+            };
+            self.raise(AlertName::JobOverdue, name, &summary, remedy, since).cause = Some(cause);
         }
     }
 }
@@ -593,6 +597,54 @@ mod tests {
         agent_state.config_error = Some((at(1), "line 3".to_owned()));
         let found = firing_alerts(&agent_state, &config(), files(), at(999));
         assert!(found[0].remedy.contains("/my etc/") && found[3].remedy.contains("/state/"));
+    }
+
+    /// The labels of the causes of the firing alerts.
+    fn causes(agent_state: &mut AgentState, config: &Config, second: i64) -> BTreeSet<String> {
+        agent_state.observe_outages(config.alarms.behind.0, at(second));
+        firing_alerts(agent_state, config, files(), at(second))
+            .iter()
+            .filter_map(Alarm::cause_label)
+            .collect()
+    }
+
+    fn with_archives(archives: &str) -> (AgentState, Config) {
+        let yaml = format!("clusters:\n- {{name: a, endpoints: ['h:1'], archives: {archives}}}\n");
+        let (config, mut agent_state) = (Config::parse(&yaml).unwrap(), AgentState::new(at(0)));
+        let cluster = config.clusters[0].clone();
+        let archives =
+            cluster.archives.iter().map(|it| (it.place.clone(), ArchiveState::default())).collect();
+        let (cluster, capture) = (Some(cluster.into()), Some(CaptureState::new(at(0))));
+        agent_state.clusters.insert(
+            "a".to_owned(),
+            ClusterState { cluster, capture, archives, ..ClusterState::default() },
+        );
+        (agent_state, config)
+    }
+
+    #[test]
+    fn the_lag_after_an_outage_of_etcd_is_not_blamed_on_the_storage() {
+        let (mut agent_state, config) = with_archives("[{url: /a}]");
+        assert_eq!(causes(&mut agent_state, &config, 900), ["etcd".to_owned()].into());
+        agent_state.clusters.get_mut("a").unwrap().capture.as_mut().unwrap().last_contact =
+            Some(at(901));
+        assert_eq!(causes(&mut agent_state, &config, 902), ["etcd".to_owned()].into());
+    }
+
+    #[test]
+    fn the_buckets_of_one_server_have_one_outage() {
+        let (mut agent_state, config) = with_archives(
+            "[{url: 's3://one/a'}, {name: b, url: 's3://two/a'}, \
+             {name: c, url: 's3://far/a', storage: {endpointUrl: 'https://far'}}]",
+        );
+        let state = agent_state.clusters.get_mut("a").unwrap();
+        state.capture.as_mut().unwrap().last_contact = Some(at(900));
+        state
+            .archives
+            .values_mut()
+            .for_each(|it| it.failure = Some((at(900), "refused".to_owned())));
+        let want = ["storage s3://far", "storage s3://one"].map(str::to_owned);
+        assert_eq!(causes(&mut agent_state, &config, 900), want.into());
     }
 
     #[test]

@@ -273,6 +273,16 @@ impl Alarm {
         (self.name.clone(), self.cluster.clone(), self.subject.clone())
     }
 
+    /// The title of a message for people.
+    #[must_use]
+    pub fn title(&self) -> &'static str {
+        if self.cause.as_ref().is_some_and(Cause::is_outage) {
+            "Storage cannot be used"
+        } else {
+            self.name.title()
+        }
+    }
+
     /// The value of the label `cause`.
     #[must_use]
     pub fn cause_label(&self) -> Option<String> {

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Failures with a shorter pause between them belong to one outage.
 const OUTAGE_PAUSE: SignedDuration = SignedDuration::from_secs(60);
+/// Time within which the jobs of all buckets notice that their server is back.
+const RECOVERY_SPREAD: SignedDuration = SignedDuration::from_mins(10);
 /// The subject of a failure of etcd.
 pub const ETCD: &str = "etcd";
 
@@ -59,6 +61,12 @@ impl Cause {
     #[must_use]
     pub fn new(component: Component, subject: &str, kind: FailureKind) -> Self {
         Self { component, subject: subject.to_owned(), kind, outage: None }
+    }
+
+    /// Whether this is a storage that cannot be used now.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        self.outage.as_ref().is_some_and(|outage| outage.until.is_none())
     }
 
     /// The storage that has the archive or snapshot at `place`.
@@ -119,6 +127,9 @@ pub struct Outage {
     pub until: Option<Timestamp>,
     /// The latest error message.
     pub error: String,
+    /// The storage on the same server whose outage began first and includes this one.
+    #[serde(skip)]
+    part_of: Option<String>,
 }
 
 impl Outage {
@@ -138,7 +149,7 @@ impl AgentState {
     pub(crate) fn observe_outages(&mut self, max_lag: Duration, now: Timestamp) {
         self.max_lag = max_lag;
         for state in self.clusters.values_mut() {
-            let failing = state.failing_parts(now);
+            let failing = state.failing_parts(max_lag, now);
             for (part, outage) in &mut state.outages {
                 if !failing.contains_key(part) {
                     outage.until.get_or_insert(now);
@@ -147,15 +158,46 @@ impl AgentState {
             for (part, error) in failing {
                 let earlier = state.outages.get(&part).filter(|outage| outage.explains(now));
                 let since = earlier.map_or(now, |outage| outage.since);
-                state.outages.insert(part, Outage { since, until: None, error });
+                state.outages.insert(part, Outage { since, until: None, error, part_of: None });
             }
+            state.join_outages(now);
         }
     }
 }
 
 impl ClusterState {
+    /// The scheme and the configured endpoint of the server that has a bucket.
+    fn server_of<'a>(&'a self, storage: &'a str) -> Option<(&'a str, Option<&'a str>)> {
+        let cluster = self.cluster.as_ref()?;
+        let archives = cluster.archives.iter().map(|archive| (&archive.place, &archive.store));
+        let snapshots =
+            cluster.snapshots.iter().flat_map(|job| job.to.iter().map(move |to| (to, &job.store)));
+        let (_, store) =
+            archives.chain(snapshots).find(|(place, _)| storage_of(place) == storage)?;
+        Some((storage.split_once("://")?.0, store.endpoint_url.as_deref()))
+    }
+
+    /// Makes the outages of the buckets on one server part of the first.
+    fn join_outages(&mut self, now: Timestamp) {
+        let first_of = |(storage, own): (&String, &Outage)| {
+            let server = self.server_of(storage)?;
+            let includes = |(other, it): &(&String, &Outage)| {
+                let outlasts =
+                    |end: Timestamp| own.until.unwrap_or(now).duration_since(end) > RECOVERY_SPREAD;
+                self.server_of(other) == Some(server)
+                    && it.explains(own.since)
+                    && !it.until.is_some_and(outlasts)
+            };
+            Some(self.outages.iter().filter(includes).min_by_key(|(_, it)| it.since)?.0.clone())
+        };
+        let firsts: Vec<_> = self.outages.iter().map(first_of).collect();
+        for (outage, first) in self.outages.values_mut().zip(firsts) {
+            outage.part_of = first;
+        }
+    }
+
     /// Each storage that fails now, and [`ETCD`] if that does, with an error message.
-    fn failing_parts(&self, now: Timestamp) -> BTreeMap<String, String> {
+    fn failing_parts(&self, max_lag: Duration, now: Timestamp) -> BTreeMap<String, String> {
         fn text((_, why): &(Timestamp, String)) -> &str {
             why
         }
@@ -182,7 +224,13 @@ impl ClusterState {
             .collect();
         let is_silent =
             self.silence_cause(now).is_some_and(|cause| cause.component == Component::Etcd);
-        if is_silent || self.health.has_lost_quorum() {
+        // With a short `max_lag`, an archive lags before continuous backup counts as stopped.
+        let contact = self.capture.as_ref().and_then(|capture| capture.last_contact);
+        let is_slow = contact.is_some_and(|at| now.duration_since(at).unsigned_abs() >= max_lag);
+        if is_silent
+            || (is_slow && self.silence_cause(now).is_none())
+            || self.health.has_lost_quorum()
+        {
             failing.insert(ETCD.to_owned(), String::new());
         }
         failing
@@ -213,7 +261,8 @@ impl ClusterState {
     pub(crate) fn with_outage(&self, cause: Cause) -> Cause {
         let outage =
             self.outages.get(&cause.subject).filter(|_| cause.component == Component::Storage);
-        Cause { outage: outage.cloned(), ..cause }
+        let subject = outage.and_then(|outage| outage.part_of.clone()).unwrap_or(cause.subject);
+        Cause { subject, outage: outage.cloned(), ..cause }
     }
 
     /// The cause in the storage of one of `places`, or else in the cluster, whose outage passes `test`.
@@ -250,6 +299,15 @@ impl ClusterState {
         })
         .or_else(|| self.outage_cause(&self.places_of(job), kind, |it| it.explains(run.ended)))
         .unwrap_or_else(|| Cause::new(Component::Job, &run.job, kind))
+    }
+
+    /// The cause for which the archive at `place` has lacked changes since `since`.
+    pub(crate) fn cause_of_lag(&self, place: &str, since: Timestamp, now: Timestamp) -> Cause {
+        let is_writable = self.archives.get(place).is_some_and(|it| it.failure.is_none());
+        let has_delayed = |outage: &Outage| outage.until.is_none_or(|until| since < until);
+        (self.silence_cause(now).filter(|_| is_writable))
+            .or_else(|| self.outage_cause(&[place], FailureKind::Unknown, has_delayed))
+            .unwrap_or_else(|| Cause::storage(place, FailureKind::Unknown))
     }
 
     /// The cause for which a job has not succeeded since `since`.

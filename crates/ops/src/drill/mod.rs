@@ -154,7 +154,7 @@ fn restore_and_check(
             let etcd = directory.start_etcd(program, &client_url, &peer_url, quota)?;
             let checks = EtcdChecks { context, options, calls, client_url: &client_url, probes };
             match checks.run(etcd, &expected_hash)? {
-                EtcdOutcome::Checked(results) => results,
+                EtcdOutcome::Checked(results) => *results,
                 EtcdOutcome::Denied(fault) => {
                     accept_denial(context, options, fault)?;
                     // etcd has written to the files, so they are restored again.
@@ -239,7 +239,7 @@ struct DrillResults {
 
 /// How far the checks against the temporary etcd got.
 enum EtcdOutcome {
-    Checked(DrillResults),
+    Checked(Box<DrillResults>),
     /// etcd started, but the drill has no login with the rights that the checks require.
     Denied(EtcdFault),
 }
@@ -337,7 +337,7 @@ impl EtcdChecks<'_> {
             }
             answer => Some(answer.map(drop).map_err(|error| error.to_string())),
         };
-        Ok(EtcdOutcome::Checked(DrillResults {
+        Ok(EtcdOutcome::Checked(Box::new(DrillResults {
             hash_matches: is_same,
             probe_counts: found,
             duration: took,
@@ -345,7 +345,7 @@ impl EtcdChecks<'_> {
             has_started_etcd: true,
             was_denied: false,
             write_result: write,
-        }))
+        })))
     }
 }
 

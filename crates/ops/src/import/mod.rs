@@ -36,8 +36,8 @@ pub struct ImportOptions {
     pub from: String,
     /// Path or URL of the archive to import into
     pub archive: String,
-    /// Cluster ID as shown by etcdctl endpoint status; needed if members were replaced after the
-    /// cluster was created [default: computed from the snapshot's members]
+    /// Cluster ID as shown by etcdctl endpoint status; needed if the cluster was restored, or if
+    /// members were replaced [default: computed from the snapshot's members]
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub cluster_id: Option<ClusterId>,
     /// Private key file (age identity) for encrypted snapshots (*.age); can be repeated [default:

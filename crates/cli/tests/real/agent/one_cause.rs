@@ -33,7 +33,7 @@ fn an_outage_of_the_storage_gives_one_message_and_one_card_on_each_agent() {
   capture: {flushInterval: 1s, baseBackupSchedule: '@every 1m'}
   snapshots: [{name: s, schedule: '@every 10s', destinations: ['s3://backup/snapshot.db']}]
 ";
-    let mut agents = ["a", "b", "c"].map(|name| {
+    let agents = ["a", "b", "c"].map(|name| {
         let (chat, messages) = listener();
         let more = format!(
             "alerts: {{maxLag: 20s}}\nwebhooks: [{{format: slack, url: 'http://{chat}/'}}]\n"
@@ -46,17 +46,18 @@ fn an_outage_of_the_storage_gives_one_message_and_one_card_on_each_agent() {
     });
     server.proxy().reject(|_| Some((403, "AccessDenied")));
     cluster.etcdctl(["put", "a", "1"]);
-    for (agent, address, _) in &mut agents {
-        agent.wait_for_all(&["JobOverdue prune", "JobOverdue verify", "JobOverdue snapshot"]);
+    for (_, address, _) in &agents {
+        for job in ["prune-main", "verify-main", "snapshot-s"] {
+            let labels = format!(
+                "name=\"JobOverdue\",severity=\"critical\",cluster=\"prod\",subject=\"{job}\""
+            );
+            Guarding::wait_for_metric(address, &format!("rekindle_alarm{{{labels}"));
+        }
         let metrics = Guarding::metrics(address);
-        let alerts = metrics
+        let mut alerts = metrics
             .lines()
             .filter(|line| line.starts_with("rekindle_alarm{") && line.contains("Job"));
-        assert!(
-            alerts.clone().count() >= 3
-                && alerts.clone().all(|it| it.contains("cause=\"storage s3://backup\"")),
-            "{metrics}"
-        );
+        assert!(alerts.all(|it| it.contains("cause=\"storage s3://backup\"")), "{metrics}");
         let page = overview_page(address);
         assert_eq!(page.matches("<article class=\"bad").count(), 1, "{page}");
     }

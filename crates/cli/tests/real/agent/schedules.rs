@@ -311,13 +311,14 @@ fn job_is_not_repeated_if_its_record_cannot_be_written() {
     );
     fs::create_dir_all(place.path("agent/clusters/prod")).unwrap();
     fs::write(place.path("agent/clusters/prod/records"), "no directory").unwrap();
-    let mut agent = Guarding::start(&config);
+    let (began, mut agent) = (Timestamp::now(), Guarding::start(&config));
     let mut time = || {
         let line = agent.wait_for("snapshot-often: job succeeded");
         line.split(' ').next().unwrap().parse::<Timestamp>().unwrap()
     };
-    let (first, second) = (time(), time());
-    assert!(second.duration_since(first).as_millis() > 2000, "{first} {second}");
+    // The first run may be due at once, but the next two are a period apart.
+    let [.., third] = [time(), time(), time()];
+    assert!(third.duration_since(began).as_millis() > 4000, "{began} {third}");
     let said = agent.stop();
     assert!(
         said.iter().any(|line| line.contains("cannot save the job run in the local")),

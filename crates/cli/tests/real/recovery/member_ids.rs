@@ -1,6 +1,6 @@
 //! `recover` gives the members the IDs that their settings compute, if every host can.
 
-use crate::harness::{done, rekindle};
+use crate::harness::{done, failed, rekindle};
 use crate::recovery::scene::Scene;
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
@@ -70,6 +70,10 @@ fn a_rollback_tells_clusters_with_the_same_member_ids_apart() {
     let scene = static_cluster(Version::LATEST);
     let original = ids(&scene);
     restore(&scene, "r1");
+    // The members of a snapshot give the ID of the original cluster.
+    let (snapshot, archive) = (scene.path("restored.db"), scene.path("archive"));
+    done(["save", &snapshot, "--endpoints", &scene.hosts.endpoints()]);
+    assert!(failed(4, ["archive", "import", &snapshot, &archive]).contains("--cluster-id"));
     let mut rollback = scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]);
     rollback.env("HOME", scene.path(""));
     done(rollback);
@@ -83,7 +87,8 @@ fn with_an_older_host_the_members_get_new_ids_and_the_plan_warns() {
     let (_, members) = ids(&scene);
     scene.lie("m1", "look", "s/,\"emptyStart\":{[^}]*}//");
     let text = restore(&scene, "r1");
-    assert!(text.contains("a host has an older release") && text.contains(WARNING), "{text}");
+    assert!(text.contains("a host has an older release"), "{text}");
+    assert!(text.contains(&format!("{WARNING} m1, m2")), "{text}");
     assert!(ids(&scene).1.iter().all(|id| !members.contains(id)));
     scene.has(5);
 }

@@ -12,8 +12,8 @@ use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::format::segment::LeaseGrant;
 use rekindle_archive::{
-    Archive, BaseRequest, Change, LogWriter, SegmentBuilder, SnapshotOrigin, SourceMember, Store,
-    WriteProgress, prepare_base,
+    Archive, BaseRequest, Change, HistoryRecord, LogWriter, SegmentBuilder, SnapshotOrigin,
+    SourceMember, Store, WriteProgress, prepare_base,
 };
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
@@ -115,6 +115,20 @@ impl Importer<'_> {
         let listing = self.archive.list()?;
         if let Some(known) = listing.bases.iter().map(|it| &it.header.facts).find(is_same) {
             return Ok((known.clone(), false));
+        }
+        // A restore can keep the member IDs, from which that cluster ID was computed.
+        let has_replaced = |record: &HistoryRecord| {
+            record.time <= state
+                && record.cluster != cluster
+                && record.given_up.iter().any(|it| it.cluster == cluster)
+        };
+        if self.cluster.is_none() && self.archive.history_records()?.valid.iter().any(has_replaced)
+        {
+            return Err(Failure::refused(format!(
+                "cannot tell the cluster of {}: its members are those of cluster {cluster}, which a restore had replaced by then",
+                source.path.display()
+            ))
+            .remedy("add --cluster-id with the ID that `rekindle archive list` shows for the cluster of that time"));
         }
         if let Some(end) = self.archive.log_end(cluster)?.filter(|end| end.last > own.revision()) {
             let message = format!(

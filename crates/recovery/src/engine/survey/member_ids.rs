@@ -4,6 +4,7 @@
 
 use super::Survey;
 use crate::plan::members::is_quorum;
+use rekindle_config::static_pod::HELD_DIR;
 use rekindle_protocol::restore_job::EmptyStart;
 use std::collections::BTreeSet;
 
@@ -28,8 +29,8 @@ impl Survey {
             Some(EmptyStart::Joins) => false,
             Some(EmptyStart::Token(_)) => !has_own_ids,
             Some(EmptyStart::Unknown) => true,
-            // Flags that are not from a unit are from a manifest, which gets the state `existing`.
-            None => report.flags.is_none() || report.unit().is_some(),
+            // A released host shows a static pod only in this text. Its manifest gets the state `existing`.
+            None => !report.stops.contains(HELD_DIR),
         });
         let names: Vec<_> = exposed.map(|report| &*report.name).collect();
         let reason = if self.reports().any(|report| report.empty_start.is_none()) {

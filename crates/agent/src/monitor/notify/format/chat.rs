@@ -119,7 +119,7 @@ pub(super) fn text(alarm: &Alarm, resolved: bool) -> Value {
     let about: Vec<_> = [&**cluster, &**subject].into_iter().filter(|it| !it.is_empty()).collect();
     let about = break_mentions(&about.join(", "));
     let about = if about.is_empty() { about } else { format!(" ({about})") };
-    let alert = format!("{name}{about} [{}]", name.title());
+    let alert = format!("{name}{about} [{}]", alarm.title());
     if resolved {
         return json!({ "text": format!("Resolved: {alert}") });
     }

@@ -44,7 +44,7 @@ impl Message {
             Some(Severity::Warning) => "Warning",
             None => "Resolved",
         };
-        let alert = format!("{state}: {} ({})", alarm.name.title(), alarm.name);
+        let alert = format!("{state}: {} ({})", alarm.title(), alarm.name);
         let title = match &*alarm.cluster {
             "" => alert,
             cluster => format!("{alert} in cluster {cluster}"),
