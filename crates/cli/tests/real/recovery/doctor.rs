@@ -284,7 +284,7 @@ fn load_manifest(host: &Host, image: &str) -> String {
         format!("--initial-advertise-peer-urls={}", host.peer_url),
         format!("--advertise-client-urls={}", host.client_url),
         format!("--listen-client-urls={}", host.client_url),
-        "--quota-backend-bytes=8589934592".to_owned(),
+        "--quota-backend-bytes=2147483648".to_owned(),
     ];
     let flags: String = flags.iter().map(|flag| format!("    - {flag}\n")).collect();
     format!(
