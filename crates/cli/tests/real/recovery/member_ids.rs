@@ -1,6 +1,6 @@
 //! `recover` gives the members the IDs that their settings compute, if every host can.
 
-use crate::harness::{done, failed, rekindle};
+use crate::harness::{done, exits, rekindle};
 use crate::recovery::scene::Scene;
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
@@ -73,7 +73,8 @@ fn a_rollback_tells_clusters_with_the_same_member_ids_apart() {
     // The members of a snapshot give the ID of the original cluster.
     let (snapshot, archive) = (scene.path("restored.db"), scene.path("archive"));
     done(["save", &snapshot, "--endpoints", &scene.hosts.endpoints()]);
-    assert!(failed(4, ["archive", "import", &snapshot, &archive]).contains("--cluster-id"));
+    let import = exits(3, ["archive", "import", &snapshot, &archive]);
+    assert!(import.all().contains("--cluster-id"));
     let mut rollback = scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]);
     rollback.env("HOME", scene.path(""));
     done(rollback);
