@@ -17,7 +17,8 @@ pub fn root() -> PathBuf {
     // started directly.
     let manifest = env::var_os("CARGO_MANIFEST_DIR")
         .unwrap_or_else(|| OsString::from(env!("CARGO_MANIFEST_DIR")));
-    Path::new(&manifest).parent().map_or_else(PathBuf::new, Path::to_path_buf)
+    let mut directories = Path::new(&manifest).ancestors();
+    directories.find(|it| it.join("Cargo.lock").exists()).map(Path::to_path_buf).unwrap_or_default()
 }
 
 /// Returns a command for the cargo that started xtask, running in the checkout root.
@@ -83,18 +84,11 @@ pub fn build_workspace(name: &str) -> Result<PathBuf> {
     build_binary(build, name)
 }
 
-/// Builds a benchmark example in release mode.
-pub fn build_example(package: &str, example: &str) -> Result<PathBuf> {
+/// Builds one of the programs in `xtask/programs` in release mode.
+pub fn build_program(name: &str) -> Result<PathBuf> {
     let mut build = cargo();
-    build.args(["build", "--release", "--locked", "--package", package, "--example", example]);
-    build_binary(build, example)
-}
-
-/// Builds an example with the same workspace selection as the tests, to reuse their artifacts.
-pub fn build_workspace_example(example: &str) -> Result<PathBuf> {
-    let mut build = cargo();
-    build.args(["build", "--locked", "--example", example]).args(TESTED);
-    build_binary(build, example)
+    build.args(["build", "--release", "--locked", "--package", "xtask-programs", "--bin", name]);
+    build_binary(build, name)
 }
 
 /// Builds the unit tests of all libraries, as `cargo xtask test` does, and returns the binary of one.

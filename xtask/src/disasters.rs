@@ -62,7 +62,7 @@ pub fn pass(rekindle: &Path, args: &[impl AsRef<OsStr>]) -> Result<bool> {
     for tool in TOOLS {
         tools::folder(tool)?;
     }
-    let mut test = Process::new(checkout::build_workspace_example("disasters")?);
+    let mut test = Process::new(checkout::build_workspace("disasters")?);
     test.arg(rekindle).args(args).current_dir(checkout::root());
     Ok(test.status().with_context(|| checkout::missing(&test))?.success())
 }

@@ -77,7 +77,7 @@ fn clippy(_: &[String]) -> Result<Count> {
 
 fn shell(_: &[String]) -> Result<Count> {
     let mut find = Command::new("find");
-    find.args(["crates", "dist", "xtask-lanes", "-name", "*.sh", "-exec"]);
+    find.args(["crates", "dist", "xtask", "-name", "*.sh", "-exec"]);
     find.args(["shellcheck", "--severity=warning", ".ci/run", "{}", "+"])
         .current_dir(checkout::root());
     must_succeed(find)
@@ -148,7 +148,9 @@ fn runs_real_servers(target: &str) -> bool {
 
 fn cargo_test(args: &[&str]) -> Command {
     let mut cargo = checkout::cargo();
-    cargo.args(["test", "--locked", "--no-fail-fast"]).args(checkout::TESTED).args(args);
+    cargo.args(["test", "--locked", "--no-fail-fast"]).args(checkout::TESTED);
+    // The programs have no tests, and each would be linked as an empty test binary.
+    cargo.args(["--exclude", "xtask-programs"]).args(args);
     cargo
 }
 

@@ -22,7 +22,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
 mod candidates;
-#[path = "../../examples/fleet/inside.rs"]
 mod inside;
 mod timeline;
 mod tls;
