@@ -1,7 +1,7 @@
 //! Colour for errors, warnings and status words on a terminal.
 
 use anstyle::{AnsiColor, Style};
-use rekindle_ops::report::Tone;
+use rekindle_ops::runtime::report::Tone;
 use rekindle_protocol::diagnostics::{ERROR_PREFIX, REMEDY_PREFIX, WARNING_PREFIX};
 use std::io::IsTerminal;
 

@@ -10,8 +10,8 @@ use parking_lot::RwLock;
 use rekindle_agent::log::{Level, LogLine};
 use rekindle_browse::printable_json;
 use rekindle_ops::access::cluster::env_var;
-use rekindle_ops::error::Failure;
-use rekindle_ops::report::Tone;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::report::Tone;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::diagnostics::{
     self, Diagnostic, ERROR_PREFIX, LEVEL_VARIABLE, LogLevel, LogMessage, WARNING_PREFIX,

@@ -38,9 +38,9 @@ mod terminal;
 
 use command_line::{AccessFlags, ParseError, RejectedFlags};
 use commands::{Args, Command};
-use rekindle_ops::completion::complete_failure;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::source::completion::complete_failure;
 use rekindle_os::text::escape_controls_in_lines;
 use rekindle_protocol::diagnostics::ERROR_PREFIX;
 use rekindle_protocol::exit::Code;
@@ -165,7 +165,7 @@ fn dispatch(
         Command::Get(args) => commands::browse::get(context, &args),
         Command::History(args) => commands::browse::history(context, &args),
         Command::Diff(args) => commands::browse::diff(context, &args),
-        Command::Undo(args) => rekindle_ops::undo::run(context, &args.options),
+        Command::Undo(args) => rekindle_ops::restore::undo::run(context, &args.options),
         Command::PutBack(args) => commands::put_back::run(context, &args),
         Command::Archive(args) => commands::archive::run(context, &args),
         Command::Drill(args) => commands::drill::run(context, &args),

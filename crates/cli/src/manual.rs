@@ -6,7 +6,7 @@ use crate::commands::{CompletionArgs, ManualArgs};
 use crate::output::print;
 use clap::{Arg, Command};
 use clap_mangen::Man;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;

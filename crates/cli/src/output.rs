@@ -2,14 +2,14 @@
 
 use crate::color;
 use rekindle_browse::printable_json;
-use rekindle_ops::browse::lines::LineWriter;
-use rekindle_ops::error::Failure;
-use rekindle_ops::report::Report;
+use rekindle_ops::inspect::browse::lines::LineWriter;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::report::Report;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::exit::Code;
 use std::io::{IsTerminal, Write};
 
-pub(crate) use rekindle_ops::report::Format;
+pub(crate) use rekindle_ops::runtime::report::Format;
 
 /// Prints a result to standard output.
 pub(crate) fn print_report(report: &impl Report, format: Format) -> Result<(), Failure> {

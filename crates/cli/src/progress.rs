@@ -3,7 +3,7 @@
 use crate::color;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use rekindle_archive::Traffic;
-use rekindle_ops::text::format_bytes;
+use rekindle_ops::runtime::text::format_bytes;
 use rekindle_os::text::escape_controls;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};

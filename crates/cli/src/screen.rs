@@ -1,7 +1,7 @@
 //! Full-screen mode for `top`. The terminal is restored when [`Screen`] is dropped.
 
 use crate::output::print_verbatim;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use rustix::process::getpgrp;
 use rustix::termios::{

@@ -1,10 +1,10 @@
 //! Interaction with the user: confirmations and Ctrl-C.
 
 use crate::progress::{transferring, watching};
-use rekindle_ops::calls::STOP_POLL_INTERVAL;
-use rekindle_ops::error::Failure;
-use rekindle_ops::error::FailureKind;
-use rekindle_ops::ui::{Progress, Ui};
+use rekindle_ops::runtime::calls::STOP_POLL_INTERVAL;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::FailureKind;
+use rekindle_ops::runtime::ui::{Progress, Ui};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};

@@ -7,8 +7,8 @@ use crate::remedy::{Action, Remedy};
 use rekindle_client::{
     Alarm, AlarmKind, Client, Compare, CompareIs, Error, EtcdFault, Op, Put, Txn,
 };
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::calls::CallRunner;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::time::{Duration, Instant};
 

@@ -4,13 +4,13 @@
 use crate::health::{Finding, FindingKind};
 use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, env_var, etcdctl_var};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_ops::local_etcd::{
     LOCAL_ETCD_VAR, LocalEtcd, Selector, discover, distributions_on_host, selected,
 };
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::url::{authority, host_of, is_loopback_host};
 
 /// This host's etcd, if it belongs to the cluster whose members have `peer_urls`.

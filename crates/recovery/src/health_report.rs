@@ -4,8 +4,8 @@ use crate::health::{
     DebouncedState, FindingKind, HashSource, Health, HealthHistory, ObservedCluster,
     ObservedMember, Severity, Verdict,
 };
-use rekindle_ops::report::Tone;
-use rekindle_ops::text;
+use rekindle_ops::runtime::report::Tone;
+use rekindle_ops::runtime::text;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::health::{self as json, Finding, HealthReport, MemberHealth};
 

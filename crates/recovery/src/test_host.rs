@@ -1,7 +1,7 @@
 //! A host without a running etcd, for the tests of the workflows.
 
 use crate::member::MemberOptions;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_testkit::HeldPort;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

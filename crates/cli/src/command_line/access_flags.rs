@@ -5,11 +5,11 @@ use super::definition;
 use super::old_versions::is_withheld;
 use super::table::{Row, Trait};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use rekindle_ops::access::arguments::{Arguments, Audience, ToArgs};
 use rekindle_ops::access::key_files::is_pipe;
-use rekindle_ops::arguments::{Arguments, Audience, ToArgs};
-use rekindle_ops::browse::open::LIVE_SOURCE;
-use rekindle_ops::context::InheritedFlags;
-use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use rekindle_ops::inspect::browse::open::LIVE_SOURCE;
+use rekindle_ops::runtime::context::InheritedFlags;
+use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_os::command::Input;
 use rekindle_protocol::suggestion::Argument;
 use std::path::PathBuf;
@@ -119,7 +119,7 @@ fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
 #[cfg(test)]
 mod tests {
     use crate::command_line::{check_syntax, parse};
-    use rekindle_ops::context::InheritedFlags;
+    use rekindle_ops::runtime::context::InheritedFlags;
 
     /// The flags that `suggested` inherits from `given`. The completed command must be valid.
     fn inherited(given: &str, suggested: &str) -> String {

@@ -3,8 +3,8 @@
 use super::table::{ArchiveArgument, Row, Trait};
 use super::tokens::Invocation;
 use rekindle_config::is_same_location;
-use rekindle_ops::configured;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::configured;
+use rekindle_ops::runtime::error::Failure;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
@@ -83,8 +83,8 @@ pub(super) fn is_source(argument: &OsStr) -> bool {
     let text = argument.to_string_lossy();
     let before_point = text.split('@').next().unwrap_or_default();
     text.contains("://")
-        || before_point == rekindle_ops::browse::open::LIVE_SOURCE
-        || text == rekindle_ops::ui::STANDARD_STREAM
+        || before_point == rekindle_ops::inspect::browse::open::LIVE_SOURCE
+        || text == rekindle_ops::runtime::ui::STANDARD_STREAM
         || (text != "/" && (Path::new(argument).exists() || Path::new(before_point).exists()))
 }
 

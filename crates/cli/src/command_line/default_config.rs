@@ -5,9 +5,9 @@ use super::tokens::Invocation;
 use crate::operator_node::operator_config;
 use rekindle_config::{Cluster, Config};
 use rekindle_ops::access::cluster::{EnvLookup, env_var, etcdctl_var};
-use rekindle_ops::configured;
-use rekindle_ops::init::DEFAULT_CONFIG_PATH;
+use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
 use rekindle_ops::local_etcd::LOCAL_ETCD_VAR;
+use rekindle_ops::runtime::configured;
 use std::path::Path;
 
 /// Flags with which the user describes a cluster, a member or a store, which may be another one.

@@ -5,7 +5,7 @@
 
 use super::definition;
 use crate::commands::Command;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::suggestion::Suggestion;

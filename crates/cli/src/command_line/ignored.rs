@@ -7,7 +7,7 @@
 use super::table::{Row, Trait};
 use super::tokens::Invocation;
 use clap::{Arg, ArgAction, Command};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 
 /// etcdctl's global flags that take a value.
 const CONNECTION_VALUE_FLAGS: [&str; 14] = [

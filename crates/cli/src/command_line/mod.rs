@@ -19,7 +19,7 @@ use clap::{Command, CommandFactory, FromArgMatches};
 pub(crate) use default_config::host_configs;
 pub(crate) use foreign_advice::RejectedFlags;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use std::ffi::OsString;
 #[cfg(test)]
 pub(crate) use tests::check_syntax;

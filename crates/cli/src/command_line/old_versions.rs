@@ -4,7 +4,7 @@ use super::map_commands;
 use super::table::{Row, Trait};
 use super::tokens::Invocation;
 use clap::Command;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 
 /// The flags, without dashes.
 const FLAGS: [&str; 2] = ["old-versions", "versions-before"];

@@ -2,7 +2,7 @@
 //! accepts. clap then validates the result.
 
 use clap::{Arg, ArgAction, Command};
-use rekindle_ops::options::parse_switch;
+use rekindle_ops::runtime::options::parse_switch;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 

@@ -14,12 +14,12 @@ use rekindle_ops::archive::prune::{self, PruneOptions};
 use rekindle_ops::archive::rekey::{self, RekeyOptions};
 use rekindle_ops::archive::repair::{self, RepairOptions};
 use rekindle_ops::archive::stats::{self, StatsOptions};
+use rekindle_ops::archive::undelete::{self, UndeleteOptions};
 use rekindle_ops::archive::verify::{self, VerifyOptions};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::point_names;
-use rekindle_ops::undelete::{self, UndeleteOptions};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::outcome::Outcome;
+use rekindle_ops::source::point_names;
 
 /// Create, inspect and maintain archives.
 ///

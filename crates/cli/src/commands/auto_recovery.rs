@@ -2,9 +2,9 @@
 
 use clap::Args as ClapArgs;
 use rekindle_ops::access::key_files::create_signing_key;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_recovery::auto_recovery::{adopt, participate};
 use std::path::PathBuf;
 

@@ -3,12 +3,12 @@
 use crate::args::OutputArgs;
 use crate::output::{print_report, stdout_lines};
 use clap::Args as ClapArgs;
-use rekindle_ops::browse::diff::{self, DiffOptions};
-use rekindle_ops::browse::get::{self, GetOptions};
-use rekindle_ops::browse::history::{self, HistoryOptions};
-use rekindle_ops::browse::keys::{self, KeysOptions};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::inspect::browse::diff::{self, DiffOptions};
+use rekindle_ops::inspect::browse::get::{self, GetOptions};
+use rekindle_ops::inspect::browse::history::{self, HistoryOptions};
+use rekindle_ops::inspect::browse::keys::{self, KeysOptions};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// List the keys in a snapshot, a stopped member, a restore point or a running cluster.
 ///

@@ -3,8 +3,8 @@
 use crate::args::OutputArgs;
 use crate::output;
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_recovery::check::{self, CheckOptions, CheckReport};
 use std::io::Write;
 

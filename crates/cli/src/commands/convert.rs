@@ -3,9 +3,9 @@
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_config::Config;
 use rekindle_import::OutputForm;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::preflight::validate_destination;
+use rekindle_ops::backup::preflight::validate_destination;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::fs::{read_bounded, read_small_text};
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};

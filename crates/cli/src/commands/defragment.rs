@@ -3,9 +3,9 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::defragment::{DefragmentOptions, defragment};
-use rekindle_ops::error::Failure;
+use rekindle_ops::cluster::defragment::{DefragmentOptions, defragment};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// Defragment members whose database files contain much free space
 ///

@@ -6,8 +6,8 @@ use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::jobs::records::{self, Outcome};
 use rekindle_archive::Store;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::jobs::JobOutput;
 use rekindle_recovery::doctor::{DoctorOptions, diagnose};
 

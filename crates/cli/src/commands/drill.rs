@@ -3,9 +3,9 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::drill::{DrillOptions, drill};
-use rekindle_ops::error::Failure;
+use rekindle_ops::restore::drill::{DrillOptions, drill};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// Test a backup by restoring it into a temporary etcd
 ///

@@ -6,12 +6,12 @@ use super::status::{self, StatusArgs};
 use crate::args::{ENVIRONMENT_HELP, OutputArgs};
 use crate::output::{Format, print, print_json};
 use clap::{Args as ClapArgs, Subcommand};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::etcdctl::cluster::{Consistency, alarm_list, member_list};
-use rekindle_ops::etcdctl::defrag::{self, DefragOptions};
-use rekindle_ops::etcdctl::endpoint::{endpoint_hashkv, endpoint_health, endpoint_status};
-use rekindle_ops::etcdctl::report::{EtcdctlReport, QueryOptions};
+use rekindle_ops::cluster::etcdctl::cluster::{Consistency, alarm_list, member_list};
+use rekindle_ops::cluster::etcdctl::defrag::{self, DefragOptions};
+use rekindle_ops::cluster::etcdctl::endpoint::{endpoint_hashkv, endpoint_health, endpoint_status};
+use rekindle_ops::cluster::etcdctl::report::{EtcdctlReport, QueryOptions};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {

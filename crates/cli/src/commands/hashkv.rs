@@ -3,9 +3,9 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::hashkv::{HashkvOptions, hashkv};
+use rekindle_ops::inspect::hashkv::{HashkvOptions, hashkv};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// Compute the HashKV of a backup or data directory.
 ///

@@ -3,9 +3,9 @@
 use crate::args::{ENVIRONMENT_HELP, OutputArgs};
 use crate::output::{Format, print_report};
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::init::{self, SetupOptions};
+use rekindle_ops::backup::init::{self, SetupOptions};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use std::path::Path;
 
 /// Set up encrypted continuous backup and take the first backup

@@ -1,9 +1,9 @@
 //! `rekindle on-host`: runs the step that a coordinating host sends.
 
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_recovery::member::framing::{HEARTBEAT, HEARTBEAT_INTERVAL};
 use rekindle_recovery::member::{HostStep, MemberOptions, run_step};
 use std::io::Write;
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
     use crate::commands::{Args, Command};
     use clap::Parser;
-    use rekindle_ops::arguments::{Audience, ToArgs};
+    use rekindle_ops::access::arguments::{Audience, ToArgs};
     use std::ffi::OsString;
 
     const RELEASED: &str = include_str!("../../tests/golden/474910f/command-line.txt");

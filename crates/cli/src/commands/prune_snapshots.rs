@@ -3,9 +3,9 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
+use rekindle_ops::backup::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// Delete old snapshot files that rekindle save wrote with a date in the name
 ///

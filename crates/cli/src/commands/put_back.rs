@@ -1,9 +1,9 @@
 //! `rekindle put-back`: restores objects and keys from a backup into a running cluster.
 
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::put_back::{self, PutBackOptions};
+use rekindle_ops::restore::put_back::{self, PutBackOptions};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use std::io::IsTerminal;
 
 /// Restore Kubernetes objects or keys from a backup into a running cluster.

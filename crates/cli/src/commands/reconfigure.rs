@@ -1,8 +1,8 @@
 //! `rekindle reconfigure`.
 
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_recovery::reconfigure::{ReconfigureOptions, reconfigure};
 
 /// Decide how this host's etcd must start (for ExecStartPre in its systemd unit)

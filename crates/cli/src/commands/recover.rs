@@ -3,8 +3,8 @@
 use crate::args::OutputArgs;
 use crate::output::{self, Format};
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_recovery::recover::{RecoverOptions, recover};
 
 /// Recover the whole cluster from its members' data or from a backup, with the least data loss

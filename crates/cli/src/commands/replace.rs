@@ -3,8 +3,8 @@
 use crate::args::OutputArgs;
 use crate::output::{self, Format};
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_recovery::replace::{ReplaceOptions, replace};
 
 /// Replace this host's failed etcd member while the other members have a quorum

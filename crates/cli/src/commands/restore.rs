@@ -1,9 +1,9 @@
 //! `rekindle restore`: restores a backup into new data directories.
 
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{RestoreOptions, restore};
+use rekindle_ops::restore::data_dir::{RestoreOptions, restore};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// Restore a backup into new etcd data directories.
 ///

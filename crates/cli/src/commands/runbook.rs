@@ -1,8 +1,8 @@
 //! `rekindle runbook`: prints recovery instructions for a cluster.
 
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_recovery::runbook::{RunbookOptions, runbook};
 
 /// Print a disaster recovery runbook for the configured cluster or this host's etcd, to keep on paper

@@ -3,9 +3,9 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::salvage::{SalvageOptions, salvage};
+use rekindle_ops::restore::salvage::{SalvageOptions, salvage};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// Recover what is readable from a corrupt database, and write it as a snapshot.
 ///

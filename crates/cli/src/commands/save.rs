@@ -3,10 +3,10 @@
 use crate::args::{ENVIRONMENT_HELP, OutputArgs};
 use crate::output::{format_report, print_report};
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::save::{SaveOptions, save};
-use rekindle_ops::ui::STANDARD_STREAM;
+use rekindle_ops::backup::save::{SaveOptions, save};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::ui::STANDARD_STREAM;
 
 /// Save a snapshot to a file, a URL or an archive.
 ///

@@ -1,7 +1,7 @@
 //! `rekindle undo`: undoes a deletion in a running cluster.
 
 use clap::Args as ClapArgs;
-use rekindle_ops::undo::UndoOptions;
+use rekindle_ops::restore::undo::UndoOptions;
 
 /// Undo a deletion in a running cluster, without downtime.
 ///

@@ -6,11 +6,11 @@ use super::keyspaces::{all_of, forget, verdict};
 use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{Archive, BaseRecords, Error, Store, objects_to_read};
 use rekindle_etcd::Revision;
-use rekindle_ops::options::ReadKeyOptions;
-use rekindle_ops::recording::{Answer, RecordingUi};
-use rekindle_ops::restore::later_changes;
+use rekindle_ops::restore::data_dir::later_changes;
+use rekindle_ops::runtime::options::ReadKeyOptions;
+use rekindle_ops::runtime::recording::{Answer, RecordingUi};
+use rekindle_ops::runtime::time::now;
 use rekindle_ops::source::{ArchivePoint, AuthPolicy};
-use rekindle_ops::time::now;
 use rekindle_testkit::fault_store::{FaultStore, Op};
 
 fn empty_archive() -> Archive {

@@ -2,7 +2,7 @@
 
 use super::generator::Event::{Capture, Write};
 use super::{Case, keyspaces};
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
+use rekindle_ops::runtime::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::source::{AuthPolicy, Source, SourceOptions};
 use rekindle_protocol::exit::Code;
 use std::io::Write as _;

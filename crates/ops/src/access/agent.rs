@@ -1,7 +1,7 @@
 //! Finds the agent on this host, so that commands share its key pins and advice keeps its access to files.
 
-use crate::configured;
-use crate::context::Context;
+use crate::runtime::configured;
+use crate::runtime::context::Context;
 use rekindle_config::{Archive, Cluster, Config};
 use rekindle_os::command::ShellCommand;
 use rekindle_os::user::User;

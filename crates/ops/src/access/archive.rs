@@ -1,10 +1,10 @@
 //! Opens the archive that an argument names.
 
 use super::store;
-use crate::context::{ArchiveUse, Context};
-use crate::error::Failure;
-use crate::error::suggest;
-use crate::options::StorageOptions;
+use crate::runtime::context::{ArchiveUse, Context};
+use crate::runtime::error::Failure;
+use crate::runtime::error::suggest;
+use crate::runtime::options::StorageOptions;
 use rekindle_archive::{Archive, Error, Location, Store, StoreErrorKind};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;

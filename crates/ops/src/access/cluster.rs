@@ -1,11 +1,11 @@
 //! Builds the etcd client. Settings come from options, then the configuration or the environment,
 //! then the local etcd, then etcdctl's defaults.
 
-use crate::context::Context;
-use crate::error::Failure;
 use crate::local_etcd::manifest::{KUBEADM_PATH, Manifest};
 use crate::local_etcd::{self, LOCAL_ETCD_VAR, LocalEtcd, NO_SEARCH};
-use crate::options::ConnectOptions;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::ConnectOptions;
 use rekindle_client::{Client, Config, Credentials, Timeouts, TlsFiles};
 use rekindle_config::{Cluster, parse_duration};
 use std::io::{Read, Write};
@@ -13,7 +13,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use crate::error::explain;
+pub use crate::runtime::error::explain;
 
 /// The endpoint that etcdctl uses if none is given.
 pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -265,7 +265,7 @@ fn resolve_timeouts(options: &ConnectOptions, env: EnvLookup<'_>) -> Result<Time
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::test_context;
+    use crate::runtime::recording::test_context;
     use rekindle_protocol::exit::Code;
     use std::collections::BTreeMap;
 

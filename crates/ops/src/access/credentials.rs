@@ -4,7 +4,7 @@
 //! The fields are converted to the providers' standard variables, and override them. No message
 //! ever contains their values.
 
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_archive::{Location, Provider};
 use rekindle_protocol::exit::Code;
 use serde_json::Value;

@@ -1,8 +1,8 @@
 //! Determines which cluster the given endpoints belong to, and how to reach it while they are down.
 //! [`Client::discover`] verifies every endpoint that was not given.
 
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_capture::snapshot::{foreign_endpoints, query_statuses_within};
 use rekindle_client::{Client, Membership};
 use rekindle_protocol::health::STATE_FILE;

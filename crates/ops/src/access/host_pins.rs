@@ -5,8 +5,8 @@
 
 use super::agent::AgentWriter;
 use super::key_pin::KeyPin;
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_archive::Archive;
 use rekindle_archive::format::Fingerprint;
 use rekindle_os::advice;

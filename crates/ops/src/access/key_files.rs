@@ -4,10 +4,10 @@
 //! accessible to other users, even briefly. Secret files that other users can access are refused.
 
 use super::cluster::env_var;
-use crate::configured;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::{ReadKeyOptions, WriteKeyOptions};
+use crate::runtime::configured;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::{ReadKeyOptions, WriteKeyOptions};
 use rekindle_archive::{Archive, Identity, KeyError, Recipient, Signer, SigningKey, Store};
 use rekindle_config::Cluster;
 use rekindle_os::advice;

@@ -7,8 +7,8 @@
 //! without a confirmed fingerprint, only the location is pinned: if the archive disappears, a plain
 //! snapshot is not written in its place.
 
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Archive, Location};
 use rekindle_os::directory::Directory;
@@ -236,7 +236,7 @@ fn read_pin_file(path: PathBuf) -> Result<PinFile, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recording::test_context;
+    use crate::runtime::recording::test_context;
     use rekindle_archive::format::header::Moment;
     use rekindle_archive::{EncryptionMode, Identity, Protection, RekeyRequest, Store};
 

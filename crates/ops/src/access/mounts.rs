@@ -1,6 +1,6 @@
 //! The host's mount points.
 
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use std::path::{Path, PathBuf};
 
 /// The list of the file systems that are mounted at boot.

@@ -2,10 +2,10 @@
 //! warning.
 
 use super::agent::is_agent_job;
-use crate::configured;
-use crate::context::Context;
-use crate::error::{Failure, FailureKind};
-use crate::text;
+use crate::runtime::configured;
+use crate::runtime::context::Context;
+use crate::runtime::error::{Failure, FailureKind};
+use crate::runtime::text;
 use rekindle_config::Cluster;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;

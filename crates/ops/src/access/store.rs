@@ -3,9 +3,9 @@
 
 use super::cluster::EnvLookup;
 use super::credentials;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::{LocationRole, OtherStorageOptions, StorageOptions};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::{LocationRole, OtherStorageOptions, StorageOptions};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     CaBundle, Location, ObjectSettings, Provider, Retention, Store, StoreOptions,

@@ -1,7 +1,7 @@
 //! Checks what is behind the given endpoints: a gRPC proxy instead of a member, or data in the v2 store.
 
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_client::{Client, Endpoint, Member};
 use std::time::Duration;
 use tokio::task::JoinSet;

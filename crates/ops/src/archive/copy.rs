@@ -3,16 +3,16 @@
 use super::init::create_store;
 use super::verify::{open_with_point, required_objects};
 use crate::access::key_files::unlock;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::old_versions::ensure_no_deleted_archive;
-use crate::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
-use crate::outcome::Outcome;
-use crate::report::{Field, Report};
-use crate::storage_check::check_for_copy;
-use crate::text;
-use crate::text::group_digits;
-use crate::time::now;
+use crate::access::old_versions::ensure_no_deleted_archive;
+use crate::access::storage_check::check_for_copy;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report};
+use crate::runtime::text;
+use crate::runtime::text::group_digits;
+use crate::runtime::time::now;
 use rekindle_archive::points::Selector;
 use rekindle_archive::{
     Archive, Error, Location, SkippedObject, Store, Traffic, Transfer, TransferSummary,

@@ -3,19 +3,19 @@
 //! The file is written sequentially, then read back and verified before it gets its final name.
 
 use crate::access::spool::free_space;
-use crate::context::Context;
-use crate::error::{Failure, FailureKind, suggest};
-use crate::options::{
-    PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
-};
-use crate::report::{Field, Output, Report};
-use crate::restore::{
+use crate::backup::save::{ensure_replaceable, missing_directories};
+use crate::restore::data_dir::{
     CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump, wal_loss_warnings,
 };
-use crate::save::{ensure_replaceable, missing_directories};
+use crate::runtime::context::Context;
+use crate::runtime::error::{Failure, FailureKind, suggest};
+use crate::runtime::options::{
+    PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
+};
+use crate::runtime::report::{Field, Output, Report};
+use crate::runtime::text::{self, group_digits};
+use crate::runtime::time::format_time;
 use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
-use crate::text::{self, group_digits};
-use crate::time::format_time;
 use rekindle_archive::{Location, UsersSource};
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk, file_digest};
 use rekindle_etcd::digest::Sha256Digest;

@@ -3,14 +3,14 @@
 use super::prune::{undeleted_objects, undeleted_text};
 use crate::access::archive::open_archive;
 use crate::access::key_files::{unlock, with_signing_key};
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
-use crate::outcome::Outcome;
-use crate::report::{Field, Report};
-use crate::text;
-use crate::text::group_digits;
-use crate::time::{format_time, now};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report};
+use crate::runtime::text;
+use crate::runtime::text::group_digits;
+use crate::runtime::time::{format_time, now};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, GRACE_PERIOD_MS, KeySelector,

@@ -1,14 +1,14 @@
 //! `rekindle archive init`: creates an archive in an empty location.
 
 use crate::access::key_files::{NewKeyFile, generate_identity, read_recipients};
-use crate::context::Context;
-use crate::error::Failure;
-use crate::old_versions::ensure_no_deleted_archive;
-use crate::options::StorageOptions;
-use crate::report::Output;
-use crate::storage_check::{check_for_archive, ensure_empty};
-use crate::text;
-use crate::time::now;
+use crate::access::old_versions::ensure_no_deleted_archive;
+use crate::access::storage_check::{check_for_archive, ensure_empty};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::StorageOptions;
+use crate::runtime::report::Output;
+use crate::runtime::text;
+use crate::runtime::time::now;
 use rekindle_archive::{
     Archive, EncryptionMode, Error, Identity, Location, Protection, Recipient, Signer, SigningKey,
     Store,

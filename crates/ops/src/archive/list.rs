@@ -3,14 +3,14 @@
 use super::verify::level_name;
 use crate::access::archive::open_archive_at;
 use crate::access::key_files::{check_fingerprint, unlock};
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::{ReadKeyOptions, StorageOptions};
-use crate::outcome::Outcome;
-use crate::report::{Field, Report};
-use crate::text;
-use crate::text::group_digits;
-use crate::time::format_time;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::{ReadKeyOptions, StorageOptions};
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report};
+use crate::runtime::text;
+use crate::runtime::text::group_digits;
+use crate::runtime::time::format_time;
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{
     Archive, BaseEntry, Dispute, Histories, HistoryEvent, HistoryPoint, HistoryRecord, Listing,
@@ -78,7 +78,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
         context.warn(format!("cannot show the names of restore points: {error}"));
         Vec::new()
     });
-    names.retain(|point| !point.has_expired(crate::time::now()));
+    names.retain(|point| !point.has_expired(crate::runtime::time::now()));
     let names: Vec<_> =
         names.iter().filter_map(|it| Some((it, it.find(&listing.bases)?))).collect();
     log.rows.extend(names.iter().map(|(point, base)| {
@@ -104,7 +104,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
     // With unreadable objects, the failure has this note.
     if (listing.bases.is_empty() || !log.gaps.is_empty())
         && listing.unreadable.is_empty()
-        && let Some(note) = crate::old_versions::note(context, archive.store())
+        && let Some(note) = crate::access::old_versions::note(context, archive.store())
     {
         context.info(format!("note: {note}"));
     }

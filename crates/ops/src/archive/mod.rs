@@ -3,6 +3,7 @@
 pub mod copy;
 pub mod export;
 pub mod forget;
+pub mod import;
 pub mod init;
 pub mod list;
 pub mod probe;
@@ -10,4 +11,5 @@ pub mod prune;
 pub mod rekey;
 pub mod repair;
 pub mod stats;
+pub mod undelete;
 pub mod verify;

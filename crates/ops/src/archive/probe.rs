@@ -1,13 +1,13 @@
 //! `rekindle archive probe`: tests whether a storage location supports the requests that Rekindle
 //! uses.
 
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::StorageOptions;
-use crate::outcome::Outcome;
-use crate::report::{Field, Report};
-use crate::storage_check::{ensure_checks_passed, probe_store};
-use crate::text;
+use crate::access::storage_check::{ensure_checks_passed, probe_store};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::StorageOptions;
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report};
+use crate::runtime::text;
 use rekindle_archive::{Location, Probe, ProbeFinding, StorageMode};
 use serde::Serialize;
 

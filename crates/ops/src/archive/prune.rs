@@ -3,14 +3,14 @@
 
 use crate::access::archive::open_archive;
 use crate::access::key_files::unlock;
-use crate::context::Context;
-use crate::error::suggest;
-use crate::error::{Failure, split_name_file};
-use crate::options::{ReadKeyOptions, StorageOptions};
-use crate::outcome::Outcome;
-use crate::report::{Field, Report};
-use crate::text::{self, group_digits};
-use crate::time::{format_time, now};
+use crate::runtime::context::Context;
+use crate::runtime::error::suggest;
+use crate::runtime::error::{Failure, split_name_file};
+use crate::runtime::options::{ReadKeyOptions, RetentionOptions, StorageOptions};
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report};
+use crate::runtime::text::{self, group_digits};
+use crate::runtime::time::{format_time, now};
 use rekindle_archive::{
     BaseEntry, Error, GRACE_PERIOD_MS, ListedObject, LogRange, PrunePlan, PruneRequest,
     PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
@@ -48,64 +48,6 @@ pub struct PruneOptions {
     /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-}
-
-/// Retention rules for restore points and snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
-#[command(next_help_heading = "Retention rules")]
-pub struct RetentionOptions {
-    /// Keep the change log for this duration (for example, 7d), with the base backup that it needs
-    #[arg(long = "pitr-window", alias = "keep-log", value_name = "DURATION", value_parser = parse_duration)]
-    pub keep_log: Option<Duration>,
-    /// Keep all backups newer than this duration (for example, 36h)
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub keep_within: Option<Duration>,
-    /// Keep the newest backup per hour, for N hours
-    #[arg(long, value_name = "N")]
-    pub keep_hourly: Option<usize>,
-    /// Keep the newest backup per day, for N days
-    #[arg(long, value_name = "N")]
-    pub keep_daily: Option<usize>,
-    /// Keep the newest backup per week, for N weeks
-    #[arg(long, value_name = "N")]
-    pub keep_weekly: Option<usize>,
-    /// Keep the newest backup per month, for N months
-    #[arg(long, value_name = "N")]
-    pub keep_monthly: Option<usize>,
-    /// Keep the N newest backups
-    #[arg(long, value_name = "N")]
-    pub keep_last: Option<usize>,
-    /// Delete backups older than this number of seconds, even if a --keep-* rule selects them
-    #[arg(long, value_name = "SECONDS")]
-    pub ttl: Option<u64>,
-    /// Keep at most N backups of each cluster, even if --keep-* rules select more
-    #[arg(long, value_name = "N")]
-    pub max_backups: Option<usize>,
-}
-
-impl RetentionOptions {
-    /// The policy of these rules. Without any rule, it keeps everything.
-    pub fn policy(&self) -> RetentionPolicy {
-        if *self == Self::default() {
-            return RetentionPolicy {
-                last: usize::MAX,
-                pitr_window: Some(i64::MAX),
-                ..RetentionPolicy::default()
-            };
-        }
-        let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        RetentionPolicy {
-            pitr_window: self.keep_log.map(ms),
-            within: self.keep_within.map(ms),
-            last: self.keep_last.unwrap_or_default(),
-            hourly: self.keep_hourly.unwrap_or_default(),
-            daily: self.keep_daily.unwrap_or_default(),
-            weekly: self.keep_weekly.unwrap_or_default(),
-            monthly: self.keep_monthly.unwrap_or_default(),
-            max_age: self.ttl.map(|seconds| ms(Duration::from_secs(seconds))),
-            max_bases: self.max_backups,
-        }
-    }
 }
 
 /// Plans and executes a prune. The status is an error if the storage refused a deletion.

@@ -6,13 +6,13 @@ use super::copy::{
 use super::verify::{VerifyLevel, level_from_flag};
 use crate::access::archive::open_archive;
 use crate::access::key_files::unlock_with_copy;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
-use crate::outcome::Outcome;
-use crate::report::{Field, Report};
-use crate::text::{self, group_digits};
-use crate::time::now;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report};
+use crate::runtime::text::{self, group_digits};
+use crate::runtime::time::now;
 use rekindle_archive::{
     Archive, ListedObject, Location, Transfer, TransferItem, Verification, VerifyProgress,
     VerifyRequest,

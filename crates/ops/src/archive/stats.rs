@@ -2,15 +2,15 @@
 
 use crate::access::archive::open_archive;
 use crate::access::key_files::unlock;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::error::suggest;
-use crate::options::{ReadKeyOptions, StorageOptions};
-use crate::outcome::Outcome;
-use crate::report::{Field, Report};
-use crate::text;
-use crate::text::group_digits;
-use crate::time::now;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::error::suggest;
+use crate::runtime::options::{ReadKeyOptions, StorageOptions};
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report};
+use crate::runtime::text;
+use crate::runtime::text::group_digits;
+use crate::runtime::time::now;
 use rekindle_archive::format::ObjectKind;
 use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
 use rekindle_os::advice;

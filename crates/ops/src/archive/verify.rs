@@ -2,17 +2,17 @@
 
 use super::list::{LogSummary, summarize_log};
 use crate::access::key_files::unlock;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::error::FailureKind;
-use crate::error::suggest;
-use crate::options::{ReadKeyOptions, StorageOptions};
-use crate::outcome::Outcome;
-use crate::report::{Field, Report, Tone};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::error::FailureKind;
+use crate::runtime::error::suggest;
+use crate::runtime::options::{ReadKeyOptions, StorageOptions};
+use crate::runtime::outcome::Outcome;
+use crate::runtime::report::{Field, Report, Tone};
+use crate::runtime::text::{self, group_digits};
+use crate::runtime::time::{format_time, now};
 use crate::source::point::parse_source;
 use crate::source::resolve_point;
-use crate::text::{self, group_digits};
-use crate::time::{format_time, now};
 use clap::ValueEnum;
 use rekindle_archive::points::{Catalog, ResolvedPoint, Selector};
 use rekindle_archive::{

@@ -4,7 +4,7 @@ use super::host::Host;
 use super::manifest::pod::Pod;
 use super::settings::{SettingSource, Settings};
 use super::static_pod::host_path;
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::flags_from_args;
 use rekindle_os::url::EtcdUrl;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@ use super::host::Host;
 use super::manifest::KUBEADM_PATH;
 use super::model::{LocalEtcd, Supervisor};
 use super::settings::SettingSource;
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_os::command::quote_for_display;
 use rekindle_os::url::EtcdUrl;
 

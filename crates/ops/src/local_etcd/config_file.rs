@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use super::settings::{PathMapper, SettingSource, Settings};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::Flags;
 use rekindle_protocol::exit::Code;
 use serde_json::{Map, Value};

@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use super::procedure::{self, Procedure};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use std::fmt::Display;

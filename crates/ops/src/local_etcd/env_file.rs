@@ -3,7 +3,7 @@
 use super::config_file;
 use super::host::Host;
 use super::settings::{HostPath, SettingSource, Settings, Variables};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::flags_from_args;
 use rekindle_launch::is_name;
 use std::iter::Peekable;

@@ -8,7 +8,7 @@ use super::host::Host;
 use super::model::{ClientSettings, LocalEtcd, Supervisor};
 use super::search::search;
 use super::settings::{HostPath, SettingSource, Settings};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_os::fs::{Durability, write_private_if_changed};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@ use super::host::{run_systemctl, unit_properties};
 use super::manifest::{KUBEADM_PATH, Manifest};
 use super::model::{LocalEtcd, Supervisor};
 use super::select::{from_manifest, read_unit};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::static_pod::held_path;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::directory::Owner;

@@ -1,7 +1,7 @@
 //! Access to this host's files and to systemd. Tests substitute a directory and canned replies.
 
 use super::properties::Properties;
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;

@@ -4,7 +4,7 @@ use super::api_server::ApiServer;
 use super::distribution::{Distribution, GENERIC};
 use super::manifest::Manifest;
 use super::settings::{Mismatch, Setting, SettingSource, Settings, is_unknown};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::Flags;
 use std::path::{Path, PathBuf};
 

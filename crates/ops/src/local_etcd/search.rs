@@ -11,7 +11,7 @@ use super::process::Process;
 use super::settings::{HostPath, SettingSource, Settings};
 use super::unit::{self, Program, Unit};
 use super::{client, config_file, env_file, static_pod};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::static_pod::current_manifest_path;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;

@@ -1,6 +1,6 @@
 //! etcd's settings, each with its source and with what is uncertain about it.
 
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::{Flags, flags_from_env};
 use rekindle_os::url::EtcdUrl;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@ use super::host::Host;
 use super::search::search;
 use super::select::read_on;
 use super::{LocalEtcd, Purpose, Supervisor};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@ use super::properties::{ExecCommand, Properties};
 use super::settings::{HostPath, SettingSource, Variables};
 use super::shell::{Launch, is_command_option, is_proxy, lookup};
 use super::{config_file, env_file};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::{Flags, flags_from_args};
 use rekindle_launch::is_name;
 use rekindle_os::advice;

@@ -2,10 +2,10 @@
 
 use super::point::source_argument;
 use super::staleness::repair_command;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::text::group_digits;
-use crate::time::{format_time, now};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::text::group_digits;
+use crate::runtime::time::{format_time, now};
 use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{
     Archive, BaseEntry, FindingKind, PointResult as RestorePoint, Verdict, Verification,

@@ -1,9 +1,9 @@
 //! Chooses the users, roles and passwords of a restore point, so that a restore does not bring back
 //! access that was revoked.
 
-use crate::context::Context;
-use crate::error::{Failure, FailureKind, suggest};
-use crate::time::format_time;
+use crate::runtime::context::Context;
+use crate::runtime::error::{Failure, FailureKind, suggest};
+use crate::runtime::time::format_time;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;

@@ -2,8 +2,8 @@
 
 use super::point::{point_text, source_argument};
 use super::resolution::refuse_with_candidates;
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_archive::points::{Catalog, Position, ResolvedPoint, Selector};
 
 /// Compares a restore point with the base backups of its timeline.

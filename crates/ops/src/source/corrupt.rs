@@ -1,7 +1,7 @@
 //! The failures for a corrupt or lost database.
 
 use super::{STDIN_PATH, Source, SourceKind};
-use crate::error::{Failure, FailureKind};
+use crate::runtime::error::{Failure, FailureKind};
 use rekindle_bolt::salvage::Pages;
 use rekindle_etcd::{Backend, Error};
 use rekindle_os::advice;

@@ -2,9 +2,9 @@
 
 use super::AuthPolicy;
 use super::resolution::refuse_with_candidates;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::time::format_time;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::time::format_time;
 use rekindle_archive::format::base::Base;
 use rekindle_archive::points::{Catalog, Position, Selector};
 use rekindle_archive::{BaseEntry, Dispute, Error, StoreErrorKind, Tail, UsersSource};

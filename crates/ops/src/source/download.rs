@@ -6,8 +6,8 @@
 
 use super::SourceOptions;
 use crate::access::spool::Spool;
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_archive::{Location, ObjectReader, Traffic};
 use rekindle_datadir::FileSource;
 use rekindle_os::directory::Directory;

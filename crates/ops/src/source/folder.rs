@@ -1,11 +1,11 @@
 //! The backup folders of kOps, OpenShift, kubespray and k0s, on disk or in object storage.
 
 use super::{AuthPolicy, find_database};
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::StorageOptions;
-use crate::snapshots::{NewestSnapshot, SnapshotList, Storage, Unpack};
-use crate::time::now;
+use crate::access::snapshots::{NewestSnapshot, SnapshotList, Storage, Unpack};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::StorageOptions;
+use crate::runtime::time::now;
 use rekindle_archive::Location;
 use rekindle_archive::format::header::Moment;
 use rekindle_datadir::FileSource;
@@ -196,7 +196,7 @@ fn list_directory(path: &Path, depth: usize) -> Result<BTreeSet<String>, Failure
 mod tests {
     use super::*;
     use crate::fixtures::snapshot;
-    use crate::recording::test_context;
+    use crate::runtime::recording::test_context;
     use rekindle_protocol::exit::Code;
 
     #[test]

@@ -1,6 +1,6 @@
 //! Tells the silence of an idle capture from the end of a change log.
 
-use crate::time::format_time;
+use crate::runtime::time::format_time;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{BaseEntry, Error, IDLE_HEARTBEAT_INTERVAL};

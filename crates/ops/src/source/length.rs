@@ -1,7 +1,7 @@
 //! Explains a file that is shorter or longer than the database and the SHA-256 in it.
 
 use super::{Source, SourceKind};
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_bolt::{Db, ReadAt};
 use rekindle_datadir::SnapshotDigest;
 use rekindle_etcd::digest::DIGEST_BYTES;

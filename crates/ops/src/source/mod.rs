@@ -1,13 +1,13 @@
 //! The input of a command: a snapshot, a db file, a stopped member's data directory, or a restore
 //! point in an archive.
 
-use crate::context::{Context, OpenedSource};
-use crate::error::{Failure, FailureKind, suggest};
-use crate::old_versions::explain_snapshot;
-use crate::options::{PointOptions, ReadKeyOptions, StorageOptions};
-use crate::snapshots::SnapshotHistory;
-use crate::time::{format_time, now};
-use crate::ui::STANDARD_STREAM;
+use crate::access::old_versions::explain_snapshot;
+use crate::access::snapshots::SnapshotHistory;
+use crate::runtime::context::{Context, OpenedSource};
+use crate::runtime::error::{Failure, FailureKind, suggest};
+use crate::runtime::options::{PointOptions, ReadKeyOptions, StorageOptions};
+use crate::runtime::time::{format_time, now};
+use crate::runtime::ui::STANDARD_STREAM;
 use alternatives::{remedy_before_corruption, suggest_intact_point};
 use bundle::{ExtractedDatabase, Strictness, Unpacker};
 use download::fetch;
@@ -34,8 +34,10 @@ use tempfile::TempDir;
 
 mod alternatives;
 mod archive;
+pub mod at_rest;
 mod auth;
 mod bundle;
+pub mod completion;
 mod conflicts;
 mod corrupt;
 mod disputes;
@@ -45,6 +47,7 @@ pub mod foreign;
 mod idle;
 mod length;
 pub mod point;
+pub mod point_names;
 mod replay;
 mod resolution;
 mod staleness;

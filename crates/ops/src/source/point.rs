@@ -2,11 +2,11 @@
 
 use super::split_entry;
 use crate::access::archive::{open_archive_at, try_open_archive, try_open_archive_or_snapshot};
-use crate::context::Context;
-use crate::error::Failure;
-use crate::options::{MomentOptions, PointOptions, StorageOptions};
-use crate::text::group_digits;
-use crate::time::{assumed_zone, format_time, is_time_of_day, now, parse_in};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::{MomentOptions, PointOptions, StorageOptions};
+use crate::runtime::text::group_digits;
+use crate::runtime::time::{assumed_zone, format_time, is_time_of_day, now, parse_in};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use rekindle_archive::Archive;
@@ -210,7 +210,7 @@ pub fn parse_source(
     text: &str,
     store: &StorageOptions,
 ) -> Result<Option<(Archive, Selector)>, Failure> {
-    if text == crate::ui::STANDARD_STREAM || split_entry(text).1.is_some() {
+    if text == crate::runtime::ui::STANDARD_STREAM || split_entry(text).1.is_some() {
         return Ok(None);
     }
     let is_url = text.contains("://");
@@ -250,7 +250,9 @@ fn select_in(context: &Context, archive: &Archive, point: &str) -> Result<Select
         );
     }
     match parse_selector(point, now()) {
-        Err(_) if looks_like_name(point) => crate::point_names::select(context, archive, point),
+        Err(_) if looks_like_name(point) => {
+            crate::source::point_names::select(context, archive, point)
+        }
         parsed => parsed,
     }
 }

@@ -3,8 +3,8 @@
 use super::download::unnamed_file;
 use super::{Source, SourceBytes, SourceKind};
 use crate::access::spool::Spool;
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_datadir::{FileSource, SnapshotDigest};
 use rekindle_etcd::Facts;
 use rekindle_etcd::digest::Sha256Digest;

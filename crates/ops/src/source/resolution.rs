@@ -1,10 +1,10 @@
 //! Turns the answers of [`rekindle_archive::points`] into notes and failures.
 
 use super::point::{explain_time, point_text, source_argument};
-use crate::context::Context;
-use crate::error::{Failure, FailureKind};
-use crate::text::group_digits;
-use crate::time::{format_time, now};
+use crate::runtime::context::Context;
+use crate::runtime::error::{Failure, FailureKind};
+use crate::runtime::text::group_digits;
+use crate::runtime::time::{format_time, now};
 use rekindle_archive::points::{
     Ambiguity, AmbiguityCause, Catalog, Choice, ClusterSpan, Note, Outcome, Position, Reason,
     Resolution, ResolvedPoint, Selector, resolve,

@@ -3,9 +3,9 @@
 use super::AuthPolicy;
 use super::point::source_argument;
 use super::resolution::ambiguity_failure;
-use crate::context::Context;
-use crate::error::{Failure, FailureKind};
-use crate::time::{format_time, now};
+use crate::runtime::context::Context;
+use crate::runtime::error::{Failure, FailureKind};
+use crate::runtime::time::{format_time, now};
 use rekindle_archive::points::{Catalog, Position, Selector, longer_timeline};
 use rekindle_archive::{Archive, BaseEntry};
 use rekindle_etcd::Revision;

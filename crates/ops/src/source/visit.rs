@@ -1,7 +1,7 @@
 //! Reads all records of a source.
 
 use super::Source;
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_bolt::{Pair, Scan};
 use rekindle_etcd::{Records, RecordsError, schema};
 

@@ -1,6 +1,6 @@
 //! Reads a stopped member's write-ahead log, and finds its raft snapshots.
 
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use rekindle_etcd::raft::Entry;
 use rekindle_etcd::replay::Wal;
 use rekindle_etcd::wal::{Ending, Record, SegmentEnd, SegmentName, WalCorruption, read_segments};

@@ -4,9 +4,9 @@ use super::local_state::auto_recovery;
 use crate::advice::{Topic, advise_unobserved};
 use crate::member::MemberOptions;
 use crate::remedy::{Action, Remedy};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::{Failure, FailureKind};
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::advice::Advice;
 
 pub(super) fn advise(context: &Context, remedy: &Remedy) -> Advice {

@@ -3,7 +3,7 @@
 use super::Participant;
 use crate::plan::auto_recovery::{Epoch, LeaderCheck};
 use rekindle_client::{Client, Error, Member, Role, Status};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 use tokio::task::JoinSet;

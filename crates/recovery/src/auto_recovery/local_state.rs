@@ -2,8 +2,8 @@
 
 use crate::remedy::Action;
 use rekindle_config::{AutoRecovery, Cluster};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::directory::Directory;

@@ -20,7 +20,7 @@ use crate::plan::auto_recovery::{
 use rekindle_config::AutoRecoveryHost;
 use rekindle_etcd::Revision;
 use rekindle_etcd::restore::bump_above;
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use crate::acceptance::{accept, failure_remedy, serving_voters};
 use crate::health::{ObservedCluster, observe};
 use crate::plan::auto_recovery::Epoch;
 use crate::remedy::{Action, Remedy};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::auto_recovery::Phase;
 use rekindle_protocol::exit::Code;
 use std::time::Duration;

@@ -11,8 +11,8 @@ use super::messages::{BeginRecord, ClusterOrigin, origin_only, unknown_cluster};
 use crate::member::{LocalMember, data_dir};
 use crate::plan::auto_recovery::{OwnState, RestoreMark, may_start};
 use crate::remedy::{Action, do_not_intervene};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::fs::File;
 

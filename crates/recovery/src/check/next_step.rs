@@ -16,8 +16,8 @@ use crate::plan::decide::{
 use crate::remedy::{Action, Host, Remedy};
 use rekindle_client::Client;
 use rekindle_datadir::{RealDisk, fence_at};
-use rekindle_ops::context::Context;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;

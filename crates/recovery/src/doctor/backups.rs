@@ -13,9 +13,9 @@ use rekindle_config::risks::{HostInfo, RiskKind, SetupRisk, find_risks, other_re
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::ReadKeyOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ReadKeyOptions;
 use rekindle_ops::source::{ArchivePoint, AuthPolicy, ambiguity_failure};
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
@@ -101,7 +101,7 @@ fn risk_finding(risk: SetupRisk) -> Finding {
 fn old_versions_note(context: &Context, archive: &rekindle_config::Archive) -> Option<String> {
     let location = rekindle_archive::Location::parse(&archive.place).ok()?;
     let store = rekindle_ops::access::store::open_configured(&archive.store, &location).ok()?;
-    rekindle_ops::old_versions::note(context, &store)
+    rekindle_ops::access::old_versions::note(context, &store)
 }
 
 fn inspect_archive(
@@ -123,7 +123,8 @@ fn inspect_archive(
         None => opened,
     };
     let catalog = Catalog::read(&opened)?.with_evidence(context.evidence());
-    let Some(current) = CurrentBackups::of(&catalog, live, rekindle_ops::time::now())? else {
+    let Some(current) = CurrentBackups::of(&catalog, live, rekindle_ops::runtime::time::now())?
+    else {
         return Ok(facts);
     };
     let dated = |revision: Revision, time: Moment| {

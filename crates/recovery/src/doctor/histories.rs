@@ -8,8 +8,8 @@ use rekindle_client::{Client, EtcdFault, Keys, Member, Range};
 use rekindle_etcd::{Backend, KeyValue, RecordKey, Records};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::options::ReadKeyOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::options::ReadKeyOptions;
 use rekindle_ops::source::{ArchivePoint, AuthPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 

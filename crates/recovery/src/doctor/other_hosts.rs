@@ -4,7 +4,7 @@ use super::DoctorOptions;
 use crate::advice::flags::PeerList;
 use crate::engine::probe_hosts;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
-use rekindle_ops::context::Context;
+use rekindle_ops::runtime::context::Context;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use crate::health::Severity;
 use crate::health_report::{finding_highlights, finding_sign, finding_text, member_prefix};
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::LocalEtcd;
-use rekindle_ops::report::{Field, Report, Tone};
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::report::{Field, Report, Tone};
 use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;

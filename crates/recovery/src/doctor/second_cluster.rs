@@ -9,7 +9,7 @@ use crate::plan::members::share_url;
 use crate::remedy::{Action, Host};
 use rekindle_client::{Client, MemberList, Timeouts, members_at_peer_url};
 use rekindle_ops::access::discovery::cached_members;
-use rekindle_ops::context::Context;
+use rekindle_ops::runtime::context::Context;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinSet;

@@ -9,8 +9,8 @@ use crate::remedy::input;
 use rekindle_datadir::Place;
 use rekindle_etcd::salvage::recover_frame;
 use rekindle_etcd::{Backend, BoltError, BoltReason, Error, KeyCount, RaftIndex};
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::resolve_directories;
+use rekindle_ops::restore::data_dir::resolve_directories;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::source::Source;
 
 /// Completes `member`, which names only a data directory, with the member's name and peer URLs.

@@ -4,7 +4,7 @@ use super::RecoverOptions;
 use crate::advice::flags::flag;
 use crate::plan::recover::Voter;
 use crate::remedy::{Action, input};
-use rekindle_ops::arguments::ToArgs;
+use rekindle_ops::access::arguments::ToArgs;
 use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::suggestion::{Argument, Suggestion};
 use std::time::Duration;

@@ -24,9 +24,9 @@ pub use options::{
 };
 use plan::{NoPlan, Outcome, Plan, PlanReport, Refusal};
 pub(crate) use real::{RealWorld, probe_hosts, recall, with_other_members};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::report::{Field, Report};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::report::{Field, Report};
 use serde::Serialize;
 use survey::Survey;
 use world::World;

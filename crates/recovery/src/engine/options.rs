@@ -4,10 +4,10 @@ use crate::member::MemberOptions;
 use clap::Args;
 use rekindle_archive::UsersSource;
 use rekindle_config::parse_duration;
-use rekindle_ops::arguments::{Arguments, Audience};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{
+use rekindle_ops::access::arguments::{Arguments, Audience};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{
     ConnectOptions, PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
 };
 use std::path::PathBuf;

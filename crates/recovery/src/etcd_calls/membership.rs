@@ -3,7 +3,7 @@
 use super::Change;
 use crate::acceptance::clear_alarm_of_discarded;
 use rekindle_client::{Client, EtcdFault, MemberInfo, Role};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::time::Duration;
 use tokio::time::timeout;

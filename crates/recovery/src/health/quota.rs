@@ -1,9 +1,9 @@
 //! Takes the quota from this host's etcd settings if the members do not report it.
 
 use super::observe::ObservedCluster;
-use rekindle_ops::context::Context;
 use rekindle_ops::local_etcd::{self, LocalEtcd};
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::options::ConnectOptions;
 
 impl ObservedCluster {
     /// Gives members with an unknown quota that of this host's etcd, if it is one of the members.

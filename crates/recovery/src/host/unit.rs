@@ -5,7 +5,7 @@ use rekindle_ops::local_etcd::programs::{
     HARMLESS, LAUNCHERS, PROXY_COMMANDS, RUNTIMES, SHELLS, file_name,
 };
 use rekindle_ops::local_etcd::properties::{ExecCommand, Properties};
-use rekindle_ops::restore::real_path;
+use rekindle_ops::restore::data_dir::real_path;
 use rekindle_os::exec::is_executable;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

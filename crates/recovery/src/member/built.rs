@@ -14,12 +14,12 @@ use rekindle_datadir::{Disk, Fence, Fenced, FileSource, NewFile, RealDisk, assem
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::wal::SEGMENT_BYTES;
 use rekindle_etcd::{Backend, InitialCluster};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::{Failure, FailureKind};
-use rekindle_ops::restore::quota::parse_setting;
-use rekindle_ops::restore::{BuiltDatabase, leave_note};
+use rekindle_ops::restore::data_dir::quota::parse_setting;
+use rekindle_ops::restore::data_dir::{BuiltDatabase, leave_note};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
+use rekindle_ops::runtime::text::format_bytes;
 use rekindle_ops::source::find_database;
-use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -9,7 +9,7 @@ use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::replay::Replay;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
 use rekindle_etcd::{Backend, Changed, KeyCount, RaftIndex, Revision, kind_of};
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::source::{Source, SourceKind, WalFault, find_database, read_wal};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@ use rekindle_archive::ancestry::{RecordSample, has_restored_revisions};
 use rekindle_archive::points::MemberEvidence;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, RecordKey, Revision, schema};
-use rekindle_ops::restore::distinct_voters;
+use rekindle_ops::restore::data_dir::distinct_voters;
 use rekindle_ops::source::find_database;
 use std::path::Path;
 

@@ -9,13 +9,15 @@ use crate::etcd_calls;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
 use rekindle_config::parse_duration;
 use rekindle_etcd::Revision;
+use rekindle_ops::access::arguments::{Arguments, ToArgs};
 use rekindle_ops::access::cluster;
-use rekindle_ops::arguments::{Arguments, ToArgs};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::journal::Journals;
-use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions, check_source};
+use rekindle_ops::restore::data_dir::{
+    RestoreOptions, RevisionOptions, SafetyCheckOptions, check_source,
+};
+use rekindle_ops::restore::journal::Journals;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::ffi::OsString;

@@ -5,9 +5,9 @@ use super::{LocalMember, MemberIdentity, Obstacle, REPLACE_FENCE_PREFIX};
 use crate::host::{ServiceManager, StartSettings};
 use crate::plan::auto_recovery;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::error::Failure;
-use rekindle_ops::time::filename_timestamp;
+use rekindle_ops::runtime::calls::CallRunner;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::time::filename_timestamp;
 use rekindle_protocol::exit::Code;
 use std::time::{Duration, Instant};
 

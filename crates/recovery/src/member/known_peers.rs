@@ -2,9 +2,9 @@
 
 use super::{LocalMember, data_dir, recorded_peers};
 use crate::host::{ServiceManager, current_manifest_path};
-use rekindle_ops::context::Context;
 use rekindle_ops::local_etcd::manifest::KUBEADM_PATH;
 use rekindle_ops::local_etcd::{self, Selector};
+use rekindle_ops::runtime::context::Context;
 use std::path::{Path, PathBuf};
 
 /// The peer URLs of present and former members: one list from etcd's settings, and one from each of

@@ -43,14 +43,14 @@ pub use wal_replay::ReplayedDatabase;
 use crate::host::{Flags, HostError, ServiceManager};
 use clap::Args;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
-use rekindle_ops::arguments::{Arguments, ToArgs};
-use rekindle_ops::error::Failure;
+use rekindle_ops::access::arguments::{Arguments, ToArgs};
 use rekindle_ops::local_etcd::hold::release_units;
 use rekindle_ops::local_etcd::manifest::USE_COMMANDS_REMEDY;
 use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, read_unit};
-use rekindle_ops::restore::peer_urls::are_same_peers;
-use rekindle_ops::restore::{is_same_path, real_path};
+use rekindle_ops::restore::data_dir::peer_urls::are_same_peers;
+use rekindle_ops::restore::data_dir::{is_same_path, real_path};
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
@@ -157,7 +157,7 @@ impl LocalMember {
 
     /// The member's quota in bytes, if its manifest or unit sets one.
     pub fn quota(&self) -> Option<u64> {
-        rekindle_ops::restore::quota::parse_setting(
+        rekindle_ops::restore::data_dir::quota::parse_setting(
             self.cluster_wide_flags()?.get("quota-backend-bytes")?,
         )
     }

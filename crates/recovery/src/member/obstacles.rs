@@ -4,10 +4,10 @@ use super::LocalMember;
 use crate::host::{KubeletState, ServiceManager, StartSettings, is_missing, kubelet_state};
 use crate::remedy::Action;
 use rekindle_datadir::{Error, Fence, RealDisk};
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::hold::{hold_commands, lacks_data};
 use rekindle_ops::local_etcd::manifest::{Manifest, stray_etcd_manifests, stray_manifests};
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
@@ -180,8 +180,8 @@ mod tests {
     use super::*;
     use crate::member::MemberOptions;
     use crate::test_host::TestHost;
-    use rekindle_ops::options::ConnectOptions;
-    use rekindle_ops::recording::{Answer, RecordingUi};
+    use rekindle_ops::runtime::options::ConnectOptions;
+    use rekindle_ops::runtime::recording::{Answer, RecordingUi};
 
     #[test]
     fn a_missing_certificate_blocks_if_etcd_needs_it_from_the_host() {

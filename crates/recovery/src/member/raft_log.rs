@@ -2,7 +2,7 @@
 
 use crate::member::Corruption;
 use rekindle_etcd::RaftIndex;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::source::{WalSummary, newest_valid_snapshot, read_wal};
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 
 use super::steps::{StagedSummary, remove_marker, write_marker};
 use rekindle_datadir::Fence;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;

@@ -4,11 +4,11 @@
 use super::{LocalMember, MemberOptions};
 use crate::host::ServiceManager;
 use crate::remedy::{Action, input};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{self, LocalEtcd, Purpose, Selector, Supervisor};
-use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::restore::{real_path, resolve_directories};
+use rekindle_ops::restore::data_dir::{real_path, resolve_directories};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use std::path::PathBuf;

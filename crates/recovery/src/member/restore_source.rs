@@ -1,7 +1,7 @@
 //! Restore options that make every member read the same point of the same archive.
 
 use rekindle_archive::format::TimelineId;
-use rekindle_ops::options::{MomentOptions, PointOptions, StorageOptions};
+use rekindle_ops::runtime::options::{MomentOptions, PointOptions, StorageOptions};
 
 /// Selects a point by revision and timeline. Unlike `latest` or a time, it means the same on every
 /// host.

@@ -4,9 +4,9 @@ use super::LocalMember;
 use super::steps::data_paths;
 use rekindle_datadir::{Fence, RealDisk};
 use rekindle_ops::access::spool::Spool;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::salvage::{SalvageOptions, salvage};
+use rekindle_ops::restore::salvage::{SalvageOptions, salvage};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use std::io::{BufReader, Write};
 
 /// Size of the buffer, and so of a frame.

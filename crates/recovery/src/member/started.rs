@@ -11,12 +11,12 @@ use crate::host::{
 use rekindle_client::{AtPeerUrl, Timeouts, TlsFiles, at_peer_url};
 use rekindle_etcd::InitialCluster;
 use rekindle_etcd::raft::Metadata;
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::manifest::Manifest;
 use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, Selector, selected};
+use rekindle_ops::runtime::calls::CallRunner;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 //! must not overtake it.
 
 use super::LocalMember;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::host_lock::HostLock;
 use rekindle_protocol::exit::Code;
 use std::hash::{DefaultHasher, Hash, Hasher};

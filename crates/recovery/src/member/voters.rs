@@ -2,8 +2,8 @@
 
 use crate::plan::recover::Voter;
 use rekindle_etcd::{Member, Revision, Roster};
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{distinct_voters, rosters};
+use rekindle_ops::restore::data_dir::{distinct_voters, rosters};
+use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::source::Source;
 
 /// The sets of voters that are consistent with one database's membership records.

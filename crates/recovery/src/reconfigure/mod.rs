@@ -23,14 +23,14 @@ use rekindle_config::parse_duration;
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::InitialCluster;
 use rekindle_ops::access::cluster::connect;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
-use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::restore::peer_urls::is_same_peer;
-use rekindle_ops::restore::{
+use rekindle_ops::restore::data_dir::peer_urls::is_same_peer;
+use rekindle_ops::restore::data_dir::{
     RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, restore,
 };
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_os::directory::Owner;
 use rekindle_os::fs::{Durability, write_atomic_as};
 use rekindle_protocol::exit::Code;
@@ -326,7 +326,7 @@ fn restore_member(
     let Some(point) = point else {
         return Err(Failure::usage("no archive was given to restore from"));
     };
-    rekindle_ops::storage_check::ensure_can_coordinate(point.archive.store())?;
+    rekindle_ops::access::storage_check::ensure_can_coordinate(point.archive.store())?;
     let restore_options = RestoreOptions {
         source: Some(point.archive.store().location().into()),
         point: exact_point(point.revision, point.timeline),

@@ -1,6 +1,6 @@
 use super::{ClusterAnswer, ListedMember, ReconfigureOptions, listed_peer_urls, reconfigure};
 use crate::test_host::TestHost;
-use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
+use rekindle_ops::runtime::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_protocol::exit::Code;
 use std::time::Duration;
 

@@ -12,10 +12,10 @@ pub use crate::engine::{
 };
 use crate::engine::{Goal, Intent, RealWorld, recall};
 use crate::remedy::do_not_intervene;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::time;
-use rekindle_ops::ui::STANDARD_STREAM;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::time;
+use rekindle_ops::runtime::ui::STANDARD_STREAM;
 
 /// Inspects the hosts and the backup, prints a plan, and recovers the cluster after confirmation. With
 /// `prints_report`, nothing is printed to standard output.

@@ -2,9 +2,9 @@
 
 use crate::engine::{Backup, RecoverOptions};
 use rekindle_etcd::InitialCluster;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{RestoreOptions, restore};
+use rekindle_ops::restore::data_dir::{RestoreOptions, restore};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_os::text::escape_controls;
 use std::fmt::Write;

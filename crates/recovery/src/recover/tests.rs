@@ -1,10 +1,10 @@
 use super::{DataOptions, HostOptions, OfflineOptions, RecoverOptions};
 use crate::member::data_dir;
 use crate::test_host::{TestHost, released};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::SpoolOptions;
-use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::SpoolOptions;
+use rekindle_ops::runtime::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};

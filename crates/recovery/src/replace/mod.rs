@@ -7,9 +7,9 @@ use crate::engine::{Goal, Intent, RealWorld, RecoverOptions, RecoveryReport};
 use crate::member::MemberOptions;
 use clap::Args;
 use rekindle_config::parse_duration;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use std::time::Duration;
 
 /// The inputs of [`replace`].

@@ -1,7 +1,7 @@
 use super::{ReplaceOptions, replace};
 use crate::test_host::TestHost;
-use rekindle_ops::error::Failure;
-use rekindle_ops::recording::{Answer, RecordingUi};
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::recording::{Answer, RecordingUi};
 use rekindle_protocol::exit::Code;
 
 /// Runs a replacement that must fail before it asks or changes anything.

@@ -28,14 +28,14 @@ use rekindle_ops::access::archive::{
 };
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::procedure::{self, Procedure};
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
-use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use rekindle_ops::runtime::text::group_digits;
+use rekindle_ops::runtime::time::format_time;
 use rekindle_ops::source::{ambiguity_failure, split_entry};
-use rekindle_ops::text::group_digits;
-use rekindle_ops::time::format_time;
 use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Argument;
@@ -157,7 +157,8 @@ impl<'a> RunbookArchive<'a> {
         let unlocked = opened.is_encrypted().then(|| unlock(context, opened.clone(), &keys).ok());
         let archive = unlocked.flatten().unwrap_or_else(|| opened.clone());
         let catalog = Catalog::read(&archive).ok()?;
-        let current = CurrentBackups::of(&catalog, None, rekindle_ops::time::now()).ok()??;
+        let current =
+            CurrentBackups::of(&catalog, None, rekindle_ops::runtime::time::now()).ok()??;
         Some(ambiguity_failure(context, archive.store().location(), &current.ambiguity?).message)
     }
 

@@ -3,9 +3,9 @@
 use super::{Executable, RunbookFacts, RunbookOptions, runbook};
 use rekindle_archive::{Archive, Store};
 use rekindle_client::{MemberInfo, Role};
-use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
-use rekindle_ops::time::now;
+use rekindle_ops::runtime::options::ConnectOptions;
+use rekindle_ops::runtime::recording::{Answer, RecordingUi, UiEvent};
+use rekindle_ops::runtime::time::now;
 use rekindle_protocol::exit::Code;
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Turns advice for the command line into advice that an EtcdRestore can follow.
 
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_protocol::diagnostics::PointCandidate;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{

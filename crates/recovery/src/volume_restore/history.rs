@@ -4,9 +4,9 @@ use super::restore_options;
 use rekindle_archive::HistoryEvent;
 use rekindle_archive::points::{Decision, DecisionSource, MemberEvidence};
 use rekindle_etcd::ClusterId;
-use rekindle_ops::context::Context;
-use rekindle_ops::history_records::{record, record_at};
-use rekindle_ops::restore::RestoreOptions;
+use rekindle_ops::restore::data_dir::RestoreOptions;
+use rekindle_ops::restore::history_records::{record, record_at};
+use rekindle_ops::runtime::context::Context;
 use rekindle_protocol::restore_job::Request;
 
 /// The data on one member's volume during a restore.

@@ -2,9 +2,9 @@
 
 use super::USER_REMEDY;
 use rekindle_ops::access::cluster::env_var;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::Preview;
+use rekindle_ops::restore::data_dir::Preview;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::restore_job::Request;
 
 const ROOT: &str = "root";

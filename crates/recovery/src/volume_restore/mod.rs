@@ -15,10 +15,12 @@ use rekindle_archive::UsersSource;
 use rekindle_client::Client;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_ops::access::cluster::connect;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ConnectOptions, SpoolOptions};
-use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions};
+use rekindle_ops::restore::data_dir::{
+    RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions,
+};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{ConnectOptions, SpoolOptions};
 use rekindle_protocol::restore_job::{EmptyStart, Outcome, Request, Task};
 use std::path::Path;
 use std::time::Duration;

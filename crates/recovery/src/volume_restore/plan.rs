@@ -9,12 +9,12 @@ use jiff::tz::TimeZone;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_client::Member;
 use rekindle_etcd::{Boots, Revision, Version};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{Preview, preview};
-use rekindle_ops::snapshots::newest_snapshot;
+use rekindle_ops::access::snapshots::newest_snapshot;
+use rekindle_ops::restore::data_dir::{Preview, preview};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::text::group_digits;
 use rekindle_ops::source::point::absolute_point;
-use rekindle_ops::text::group_digits;
 use rekindle_protocol::restore_job::{Backup, ClusterState, EmptyStart, Outcome, Request};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -195,7 +195,7 @@ fn loss_warnings(found: &Preview, live_revision: Option<i64>) -> Vec<String> {
     let mut warnings: Vec<_> = lost.collect();
     let revision = found.facts.revision().get();
     let archived = found.archive_revision.map_or(revision, Revision::get);
-    let time = found.time.map(rekindle_ops::time::format_time);
+    let time = found.time.map(rekindle_ops::runtime::time::format_time);
     let since = time.unwrap_or_else(|| "the backup was taken".to_owned());
     match live_revision {
         Some(live) if live > archived => warnings.push(format!(

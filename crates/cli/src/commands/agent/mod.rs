@@ -20,12 +20,12 @@ use rekindle_archive::Archive;
 use rekindle_config::{Config, parse_duration};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_pin::KeyPin;
-use rekindle_ops::configured;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::error::suggest;
-use rekindle_ops::init::DEFAULT_CONFIG_PATH;
-use rekindle_ops::preflight::{self, is_agent_running};
+use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
+use rekindle_ops::backup::preflight::{self, is_agent_running};
+use rekindle_ops::runtime::configured;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::suggest;
 use rekindle_os::advice;
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_os::command::ShellCommand;
@@ -114,7 +114,7 @@ pub(crate) struct BackupNowArgs {
     #[arg(long)]
     pub wait: bool,
     #[command(flatten)]
-    pub naming: rekindle_ops::point_names::NameOptions,
+    pub naming: rekindle_ops::source::point_names::NameOptions,
     /// Maximum time to wait with --wait
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub timeout: Duration,
@@ -378,7 +378,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
         load_config: load,
         config_path: file.clone(),
         open_archive: open,
-        parse_certificates: rekindle_ops::host_files::certificates_in_file,
+        parse_certificates: rekindle_ops::backup::host_files::certificates_in_file,
         program,
         host: host.clone(),
         log: Arc::clone(&log),

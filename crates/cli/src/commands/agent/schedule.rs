@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 use rekindle_agent::jobs::{Job, jobs_of};
 use rekindle_config::{Cluster, Config};
-use rekindle_ops::drill::find_etcd;
-use rekindle_ops::error::Failure;
-use rekindle_ops::preflight::format_columns;
+use rekindle_ops::backup::preflight::format_columns;
+use rekindle_ops::restore::drill::find_etcd;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::pause::Pause;
 use std::path::Path;

@@ -13,12 +13,14 @@ use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery;
 use rekindle_ops::access::spool::Spool;
 use rekindle_ops::access::topology;
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::capture::{self, ArchiveConnector, OpenedArchives};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{CaptureKeyOptions, ConnectOptions, SpoolOptions, StorageOptions};
-use rekindle_ops::time::now;
+use rekindle_ops::backup::capture::{self, ArchiveConnector, OpenedArchives};
+use rekindle_ops::runtime::calls::CallRunner;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{
+    CaptureKeyOptions, ConnectOptions, SpoolOptions, StorageOptions,
+};
+use rekindle_ops::runtime::time::now;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::SIGUSR1;

@@ -12,8 +12,8 @@ use rekindle_capture::{
 };
 use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
-use rekindle_ops::text::{self, group_digits};
-use rekindle_ops::time::format_time;
+use rekindle_ops::runtime::text::{self, group_digits};
+use rekindle_ops::runtime::time::format_time;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::capture::{ActivityLine, ArchiveLine, CaptureLine, FirstDeleteLine};
 use std::collections::BTreeMap;

@@ -3,9 +3,9 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::host_files::{self, SaveFilesOptions};
+use rekindle_ops::backup::host_files::{self, SaveFilesOptions};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 /// Save this host's certificates, manifests and configuration files to an encrypted archive
 ///

@@ -8,8 +8,8 @@ use rekindle_agent::log::{Level, LogLine};
 use rekindle_operator::nodes::{
     EXPORT_DIR, HOST_PATHS_FIELD, HOST_ROOT, NARROW_ROOT, NARROW_SUFFICES,
 };
-use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::restore_job::OUTCOME_PATH;
 use signal_hook::consts::SIGTERM;
 use std::path::Path;

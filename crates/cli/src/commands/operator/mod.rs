@@ -17,8 +17,8 @@ use rekindle_k8s::to_yaml;
 use rekindle_operator::controller::{Dashboard, Lease, run_controller};
 use rekindle_operator::manifests::{manifests, monitoring, restore_rights};
 use rekindle_operator::settings::{Settings, Volume};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -297,7 +297,7 @@ async fn kube_client(kubeconfig: Option<&Path>) -> Result<Client, Failure> {
         }
         None => Config::infer().await.map_err(|error| unusable(&error))?,
     };
-    rekindle_ops::kubernetes::client(config).map_err(|error| unusable(&error))
+    rekindle_ops::access::kubernetes::client(config).map_err(|error| unusable(&error))
 }
 
 #[cfg(test)]

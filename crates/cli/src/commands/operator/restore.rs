@@ -14,14 +14,14 @@ use rekindle_operator::resources::{
     EtcdRestore, EtcdRestoreSpec, RestorePhase, RestorePlan, RestorePoint, RestoreSource,
     RestoreStatus, StatefulSetRef,
 };
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{MomentOptions, PointOptions};
+use rekindle_ops::runtime::calls::CallRunner;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{MomentOptions, PointOptions};
+use rekindle_ops::runtime::time::now;
 use rekindle_ops::source::point::{
     absolute_point, parse_selector, point_text, selector_from_options,
 };
-use rekindle_ops::time::now;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;

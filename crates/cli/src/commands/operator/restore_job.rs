@@ -5,8 +5,8 @@ use crate::logging;
 use clap::Args as ClapArgs;
 use rekindle_operator::agent_config::CONFIG_DIR;
 use rekindle_operator::workloads::SECRET_MOUNT_PATH;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::panics::{self, Panicked};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
@@ -128,7 +128,7 @@ fn texts(outcome: &mut Outcome) -> &mut [String] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_ops::recording::{Answer, RecordingUi};
+    use rekindle_ops::runtime::recording::{Answer, RecordingUi};
     use rekindle_protocol::restore_job::{Backup, ClusterState};
 
     /// The volume of an optional Secret that does not exist is an empty directory.

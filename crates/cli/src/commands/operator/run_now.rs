@@ -11,8 +11,8 @@ use rekindle_config::parse_duration;
 use rekindle_operator::resources::{
     EtcdBackup, EtcdBackupConfiguration, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunStatus,
 };
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::calls::CallRunner;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;

@@ -55,7 +55,7 @@ fn recovered_after_empty_start(members: usize) -> (Scene, String) {
     assert_eq!(cluster_id(&scene), old);
     scene.fill(100, 102);
     scene.save();
-    let while_empty = rekindle_ops::time::format_time(rekindle_ops::time::now());
+    let while_empty = rekindle_ops::runtime::time::format_time(rekindle_ops::runtime::time::now());
     done(recover(&scene, &[&scene.path("archive@9"), ANYWAY]));
     scene.fill(8, 9);
     scene.save();

@@ -229,7 +229,10 @@ fn the_old_cluster_is_the_latest_after_a_rollback() {
     write_and_save(&jobs, 1);
 
     jobs.request.backup = None;
-    for point in ["latest".to_owned(), rekindle_ops::time::format_time(rekindle_ops::time::now())] {
+    for point in [
+        "latest".to_owned(),
+        rekindle_ops::runtime::time::format_time(rekindle_ops::runtime::time::now()),
+    ] {
         jobs.request.point = point;
         assert_eq!(plan(&jobs).revision, 4);
     }

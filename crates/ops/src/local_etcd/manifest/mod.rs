@@ -12,7 +12,7 @@ mod stray;
 
 pub use stray::{stray_etcd_manifests, stray_manifests};
 
-use crate::error::Failure;
+use crate::runtime::error::Failure;
 use pod::{EtcdContainer, Pod, has_reference};
 use rekindle_config::etcd_flags::{Flags, StartSettings, env_var_name};
 use rekindle_config::static_pod::{current_manifest_path, patch};

@@ -4,8 +4,8 @@
 //! certificate paths, so that monitoring and backups continue through the other members.
 
 use super::Manifest;
-use crate::context::Context;
-use crate::error::Failure;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
 use std::path::Path;

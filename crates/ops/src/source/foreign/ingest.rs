@@ -2,12 +2,12 @@
 
 use super::objects::{fetch_full_snapshot, stream_changes};
 use crate::access::spool::Spool;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::error::suggest;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::error::suggest;
+use crate::runtime::text::group_digits;
+use crate::runtime::time::now;
 use crate::source::{Source, SourceKind};
-use crate::text::group_digits;
-use crate::time::now;
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::format::segment::LeaseGrant;

@@ -5,10 +5,10 @@ pub mod objects;
 
 use super::point::explain_time;
 use crate::access::spool::Spool;
-use crate::context::Context;
-use crate::error::Failure;
-use crate::text::group_digits;
-use crate::time::{format_time, now};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::text::group_digits;
+use crate::runtime::time::{format_time, now};
 use ingest::{ImportedSet, Importer};
 use objects::BrctlBackups;
 use rekindle_archive::format::header::Moment;

@@ -1,11 +1,11 @@
 //! Finds, downloads, decompresses and decrypts other tools' backups.
 
 use crate::access::spool::{Spool, free_space};
-use crate::context::Context;
-use crate::error::{Failure, FailureKind};
-use crate::options::StorageOptions;
+use crate::runtime::context::Context;
+use crate::runtime::error::{Failure, FailureKind};
+use crate::runtime::options::StorageOptions;
+use crate::runtime::text;
 use crate::source::download::unnamed_file;
-use crate::text;
 use rekindle_archive::{Location, ObjectReader, Store};
 use rekindle_datadir::FileSource;
 use rekindle_import::{

@@ -7,7 +7,7 @@ use crate::engine::survey::{Relay, look_step};
 use crate::engine::world::HostChange;
 use crate::etcd_calls::{Change, MemberView};
 use crate::member::{HostStep, MemberIdentity};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::time::Duration;

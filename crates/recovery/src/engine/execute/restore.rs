@@ -12,8 +12,8 @@ use crate::member::{
 };
 use rekindle_etcd::Revision;
 use rekindle_etcd::restore::bump_above;
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::RestoreOptions;
+use rekindle_ops::restore::data_dir::RestoreOptions;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;

@@ -12,7 +12,7 @@ use crate::member::data_dir::DataDirState;
 use crate::member::{REPLACE_FENCE_PREFIX, StateAfterUndo};
 use crate::plan::recover::Voter;
 use crate::remedy::Action;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 
 impl Planner<'_> {

@@ -26,7 +26,7 @@ pub use json::{Outcome, PlanReport};
 pub(super) use lead::Lead;
 pub(super) use outcome::{Expected, Match};
 pub(super) use refusal::{Objection, Refusal, still_down};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 #[cfg(test)]
 pub(crate) use rules::{DISABLED_RULE, rule_names};
 use std::ops::Deref;

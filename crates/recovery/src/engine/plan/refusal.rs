@@ -8,7 +8,7 @@ use crate::member::HostReport;
 use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
 use crate::plan::recover::Voter;
 use crate::remedy::{Action, Remedy};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};

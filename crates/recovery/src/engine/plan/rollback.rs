@@ -6,7 +6,7 @@ use crate::etcd_calls::MemberView;
 use crate::member::StateAfterUndo;
 use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use crate::engine::backup::Backup;
 use crate::engine::goal::Statement;
 use crate::engine::survey::{Answer, Question};
 use crate::plan::recover::{NoSource, RecoverySource, choose_source};
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 

@@ -8,7 +8,7 @@ use crate::engine::survey::Question;
 use crate::member::StateAfterUndo;
 use crate::plan::recover::{NoSource, RecoverySource, choose_source, startable_hosts};
 use crate::remedy::{Action, input};
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;

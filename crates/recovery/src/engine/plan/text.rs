@@ -7,7 +7,7 @@ use crate::member::data_dir::DataDirState;
 use crate::member::{HostReport, NewerKeyCounts, Obstacle, StateAfterUndo};
 use crate::plan::recover::{Voter, is_older_than_backup};
 use rekindle_etcd::restore::DEFAULT_BUMP;
-use rekindle_ops::text::{format_bytes, group_digits};
+use rekindle_ops::runtime::text::{format_bytes, group_digits};
 use rekindle_os::text::escape_controls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -6,7 +6,7 @@ use crate::engine::goal::Statement;
 use crate::engine::survey::SurveyedHost;
 use crate::member::ReplayReport;
 use crate::plan::recover::MemberData;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use std::path::PathBuf;
 
 /// WAL entries that the source's database lacks.

@@ -8,17 +8,17 @@ use crate::member::{ReplayReport, VotersAt, evidence};
 use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, MemberEvidence, Selector};
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_ops::access::archive::open_configured;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::PointOptions;
-use rekindle_ops::restore::{
+use rekindle_ops::restore::data_dir::{
     KeepHistory, Original, RestoreOptions, is_kubernetes, later_changes, max_database_size,
 };
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::PointOptions;
+use rekindle_ops::runtime::time::{format_time, now};
 use rekindle_ops::source::point::{parse_source, selector_from_options};
 use rekindle_ops::source::{
     ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
 };
-use rekindle_ops::time::{format_time, now};
 use rekindle_os::exec::find_in_path;
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -110,7 +110,7 @@ impl Backup {
             (max_database_size(&backend), is_kubernetes(&source, &backend).ok());
         let original = options.copy.then(|| Original::of(&source)).transpose()?;
         let voters = if options.copy { Vec::new() } else { VotersAt::from_source(&source)? };
-        if let Some(warning) = rekindle_ops::at_rest::restore_warning(context, &source) {
+        if let Some(warning) = rekindle_ops::source::at_rest::restore_warning(context, &source) {
             context.warn(warning);
         }
         let name = path.display().to_string();

@@ -3,9 +3,9 @@
 use super::transport::Transport;
 use crate::member::HostStep;
 use crate::member::built::Sender;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{RestoreOptions, build_for_transfer};
+use rekindle_ops::restore::data_dir::{RestoreOptions, build_for_transfer};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::io::{self, BufWriter, IntoInnerError, PipeWriter, Write};
 use std::sync::Arc;

@@ -32,12 +32,14 @@ pub(crate) use record::recall;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_client::Client;
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::history_records;
-use rekindle_ops::options::PointOptions;
-use rekindle_ops::restore::{RestoreOptions, check_source, check_transfer, write_for_transfer};
+use rekindle_ops::restore::data_dir::{
+    RestoreOptions, check_source, check_transfer, write_for_transfer,
+};
+use rekindle_ops::restore::history_records;
+use rekindle_ops::runtime::calls::CallRunner;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::PointOptions;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::{LOCAL_HOST, is_loopback};
@@ -387,7 +389,7 @@ impl World for RealWorld {
     }
 
     fn now(&self) -> Moment {
-        rekindle_ops::time::now()
+        rekindle_ops::runtime::time::now()
     }
 
     fn elapsed(&self) -> Duration {

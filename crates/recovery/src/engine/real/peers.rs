@@ -8,8 +8,8 @@ use crate::member::known_peers::{apiserver_endpoints, data_directories};
 use crate::member::{LocalMember, data_dir, recorded_peers};
 use rekindle_client::{Client, Endpoint, MemberList, Timeouts, members_at_peer_url};
 use rekindle_datadir::{RealDisk, fence_at};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 
 use rekindle_os::url::EtcdUrl;
 use rekindle_protocol::exit::Code;

@@ -4,10 +4,10 @@
 
 use crate::engine::{Goal, RecoverOptions};
 use clap::{Args, Command, FromArgMatches};
-use rekindle_ops::arguments::ToArgs;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::init::DEFAULT_CONFIG_PATH;
+use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::directory::Owner;
 use rekindle_os::fs::{Durability, read_bounded, write_atomic_as};
 use rekindle_protocol::exit::Code;

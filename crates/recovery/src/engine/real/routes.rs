@@ -7,10 +7,10 @@ use crate::host::ServiceManager;
 use crate::member::{HostReport, HostStep, LocalMember, MemberOptions};
 use crate::plan::recover::Voter;
 use rekindle_client::Credentials;
-use rekindle_ops::arguments::{Audience, ToArgs};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::access::arguments::{Audience, ToArgs};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::{LOCAL_HOST, MemberHost, destinations};
 use rekindle_protocol::exit::Code;
@@ -289,7 +289,7 @@ fn is_openssh(program: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_ops::recording::{Answer, RecordingUi};
+    use rekindle_ops::runtime::recording::{Answer, RecordingUi};
 
     fn programs(remote_command: &str) -> Vec<String> {
         let hosts = HostOptions { remote_command: remote_command.into(), ..HostOptions::default() };

@@ -7,10 +7,10 @@ use crate::member::framing::{HEARTBEAT, copy_frames, parse_reply};
 use crate::member::{HostReport, HostStep};
 use crate::prompts::{self, PromptWatch, WatchedOutput};
 use rekindle_client::Credentials;
+use rekindle_ops::access::arguments::{Audience, ToArgs};
 use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
-use rekindle_ops::arguments::{Audience, ToArgs};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
@@ -397,7 +397,7 @@ fn remote_program(command: &str) -> ShellCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_ops::recording::{Answer, RecordingUi};
+    use rekindle_ops::runtime::recording::{Answer, RecordingUi};
 
     fn over_ssh(ssh: &[&str], command: &str) -> Transport {
         let ssh = ssh.iter().map(ToString::to_string).collect();

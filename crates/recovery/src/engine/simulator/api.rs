@@ -7,7 +7,7 @@ use super::model::Model;
 use crate::etcd_calls::{ClusterView, Query, Reply};
 use crate::health::{EndpointProbe, ObservedCluster, ObservedMember};
 use rekindle_client::{Header, Identity, Status};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::time::Duration;

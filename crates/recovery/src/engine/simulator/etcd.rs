@@ -7,7 +7,7 @@
 use super::model::{History, Model};
 use crate::etcd_calls::Change;
 use crate::plan::members::is_quorum;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 

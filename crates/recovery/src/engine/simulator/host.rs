@@ -13,7 +13,7 @@ use crate::member::{
 };
 use crate::plan::recover::Voter;
 use rekindle_archive::points::MemberEvidence;
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::EmptyStart;
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::member::{HostReport, MemberDataReport, REPLACE_FENCE_PREFIX};
 use crate::plan::members::{is_quorum, share_url};
 use crate::plan::recover::{MemberData, Voter};
 use rekindle_archive::points::MemberEvidence;
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use rekindle_os::hosts::LOCAL_HOST;
 use std::collections::BTreeSet;

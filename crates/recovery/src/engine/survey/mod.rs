@@ -19,7 +19,7 @@ use crate::remedy::Action;
 pub(super) use collect::{Relay, look_step};
 pub(super) use questions::{Answer, Question};
 use rekindle_archive::format::header::Moment;
-use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use std::ops::Deref;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::engine::goal::Goal;
 use crate::engine::world::{Fetch, World, for_each};
 use crate::etcd_calls::{Query, Reply};
 use crate::member::{HostStep, StepRestore, evidence};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 
 /// A fact that the planner needs. A number is the index of a host.

@@ -8,7 +8,7 @@ use crate::engine::survey::Question;
 use crate::etcd_calls::{MemberView, Query};
 use crate::health::inconsistency_remedy;
 use crate::plan::members::is_quorum;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let cluster = &planner.survey.cluster;

@@ -9,7 +9,7 @@ use crate::member::Obstacle;
 use crate::plan::members::{is_quorum, quorum};
 use crate::plan::recover::Voter;
 use crate::remedy::Action;
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::command::{Input, quote_for_display};
 use rekindle_protocol::suggestion::Suggestion;

@@ -8,8 +8,8 @@ use crate::member::data_dir::DataDirState;
 use crate::plan::members::share_url;
 use crate::remedy::Action;
 
-use rekindle_ops::error::Failure;
-use rekindle_ops::restore::Original;
+use rekindle_ops::restore::data_dir::Original;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 

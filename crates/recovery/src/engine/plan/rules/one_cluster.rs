@@ -7,7 +7,7 @@ use crate::engine::survey::{Question, SurveyedHost};
 use crate::member::{MemberDataReport, StateAfterUndo, VoterSets, VotersAt};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::{Voter, startable_hosts};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use std::collections::BTreeSet;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {

@@ -12,7 +12,7 @@ use crate::plan::auto_recovery;
 use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
 use crate::remedy::{Action, do_not_intervene};
-use rekindle_ops::error::Failure;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 

@@ -1,0 +1,106 @@
+//! Checks that a storage location can hold a new archive.
+
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::time::now;
+use rekindle_archive::{Archive, Error, Probe, ProbeFinding, StorageMode, Store, StoreCapability};
+
+/// Fails unless the location is empty. Call it before probing, which writes test objects.
+pub fn ensure_empty(store: &Store) -> Result<(), Failure> {
+    let location = store.location().to_owned();
+    match Archive::open(store.clone()) {
+        Ok(_) => Err(Error::ArchiveExists { place: location }.into()),
+        Err(Error::NoArchive { .. }) if Archive::can_init(store)? => Ok(()),
+        Err(Error::NoArchive { .. }) => Err(Error::NotEmpty { place: location }.into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Tests the storage's behaviour, with object names that are unique to this process.
+pub fn probe_store(store: &Store) -> Result<Probe, Failure> {
+    Ok(Probe::run_with_snapshots(store, &unique_name())?)
+}
+
+fn unique_name() -> String {
+    format!("{}-{}", std::process::id(), now().0)
+}
+
+/// Refuses an empty destination that lacks conditional writes, unless it is in single-writer mode.
+pub fn check_for_copy(store: &Store) -> Result<(), Failure> {
+    // The copy itself reports other problems, and needs no permission to write test objects.
+    if store.is_single_writer() || ensure_empty(store).is_err() {
+        return Ok(());
+    }
+    match Probe::run_create_if_absent(store, &unique_name()) {
+        Ok(finding) => ensure_checks_passed(store, &[finding]),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Refuses to coordinate an automatic recovery through a single-writer archive.
+pub fn ensure_can_coordinate(store: &Store) -> Result<(), Failure> {
+    if !store.is_single_writer() {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "cannot use {} to coordinate automatic recovery: it is a single-writer archive",
+        store.location()
+    ))
+    .remedy(
+        "recover manually with `rekindle recover`, or use an archive on storage that supports \
+         conditional writes",
+    ))
+}
+
+/// Refuses a store that cannot hold an archive. Warns if it cannot hold plain snapshots.
+pub fn check_for_archive(context: &Context, store: &Store) -> Result<(), Failure> {
+    let mode = match store.is_single_writer() {
+        true => StorageMode::SingleWriterArchive,
+        false => StorageMode::Archive,
+    };
+    let (required, mut for_snapshots): (Vec<_>, Vec<_>) =
+        probe_store(store)?.findings.into_iter().partition(|it| mode.requires(it.capability));
+    for_snapshots.retain(|finding| finding.capability.is_for_snapshots());
+    ensure_checks_passed(store, &required)?;
+    if let Err(failure) = ensure_checks_passed(store, &for_snapshots) {
+        context.warn(failure.message);
+    }
+    Ok(())
+}
+
+/// Refuses a store that failed any of these checks.
+pub fn ensure_checks_passed(store: &Store, findings: &[ProbeFinding]) -> Result<(), Failure> {
+    let problems: Vec<_> = findings
+        .iter()
+        .filter_map(|finding| Some((finding.capability, finding.error.as_deref()?)))
+        .map(|(wanted, fault)| format!("\n  {}: {fault}", wanted.name()))
+        .collect();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let mut failed = findings.iter().filter(|finding| finding.error.is_some());
+    let mut required = failed.clone().map(|it| it.capability).filter(|it| !it.is_for_snapshots());
+    if (required.next(), required.next()) == (Some(StoreCapability::CreateIfAbsent), None) {
+        let (location, problems) = (store.location(), problems.concat());
+        return Err(Failure::refused(format!(
+            "conditional writes are not supported at {location}, so it can hold an archive only in \
+             single-writer mode:{problems}"
+        ))
+        .remedy(
+            "if only one host will write to the archive, add --single-writer to `rekindle init`, \
+             `rekindle archive init` or `rekindle archive copy`. Otherwise keep plain snapshots here \
+             with `rekindle save`, or use other storage",
+        ));
+    }
+    let needs = match failed.all(|finding| finding.capability.is_for_snapshots()) {
+        true => {
+            "is suitable for an archive, but not for snapshot files: some storage checks failed"
+        }
+        false => "is not suitable for an archive: required storage checks failed",
+    };
+    let message = format!("{} {needs}:{}", store.location(), problems.concat());
+    Err(Failure::refused(message).remedy(
+        "grant read, write, list and delete permissions. If the checks still fail, upgrade the \
+         storage server, or use other object storage or a directory",
+    ))
+}

@@ -1,0 +1,4 @@
+//! Workflows that query and maintain a running cluster.
+
+pub mod defragment;
+pub mod etcdctl;

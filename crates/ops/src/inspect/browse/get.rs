@@ -1,0 +1,466 @@
+//! `rekindle get`: prints values, raw or decoded as Kubernetes objects.
+
+use super::halt::{Halt, ignore_early_stop};
+use super::history;
+use super::lines::LineWriter;
+use super::list::ListWriter;
+use super::objects::{self, KubernetesOptions, ResourceArg};
+use super::open::{BrowseOptions, BrowseSource};
+use super::render::base64;
+use super::selector::SelectorOptions;
+use super::suggest::SourceCommands;
+use super::typed_key::TypedKey;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::StorageOptions;
+use crate::runtime::report::Format;
+use crate::runtime::text::format_bytes;
+use clap::ValueEnum;
+use rekindle_browse::{
+    Content, Entry, KeyFilter, Keyspace, Secrets, Selection, StoredValue, Target, printable,
+    printable_json, printable_text,
+};
+use rekindle_k8s::{Decoder, Object, ObjectKey};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_protocol::exit::Code;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// The options of `rekindle get`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct GetOptions {
+    /// Source to read: a snapshot file or URL, a db file, a stopped member's data directory,
+    /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
+    pub source: PathBuf,
+    /// Keys, or Kubernetes objects as RESOURCE/NAME..., RESOURCE NAME... or RESOURCE[,RESOURCE...]
+    #[arg(value_name = "KEY_OR_OBJECT")]
+    pub what: Vec<OsString>,
+    /// Output format for values [default: YAML for one object, a table for several objects, raw
+    /// bytes for other values]
+    #[arg(short = 'o', value_enum, value_name = "FORMAT", conflicts_with = "format")]
+    pub form: Option<ValueFormat>,
+    /// The Kubernetes objects to select.
+    #[command(flatten)]
+    pub filter: SelectorOptions,
+    /// How Kubernetes objects are decoded.
+    #[command(flatten)]
+    pub kubernetes: KubernetesOptions,
+    /// Object storage settings.
+    #[command(flatten)]
+    pub store: StorageOptions,
+    /// How the source is opened.
+    #[command(flatten)]
+    pub access: BrowseOptions,
+}
+
+/// Output format for values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ValueFormat {
+    /// YAML, as printed by `kubectl get -o yaml`.
+    Yaml,
+    /// JSON, as printed by `kubectl get -o json`.
+    Json,
+    /// Object names only.
+    Name,
+    /// The exact bytes stored in etcd.
+    Raw,
+}
+
+/// Prints the selected keys or objects. `format` is the value of `-w`, if the flag was given.
+pub fn run(
+    context: &Context,
+    options: &GetOptions,
+    format: Option<Format>,
+    lines: &mut LineWriter,
+) -> Result<(), Failure> {
+    let access = &options.access;
+    access.check_connect_flags(&[&options.source])?;
+    let commands = SourceCommands {
+        source: options.source.clone(),
+        store: options.store.clone(),
+        kubernetes: options.kubernetes.clone(),
+        context: context.clone(),
+    };
+    if options.what.is_empty() && !options.filter.is_set() {
+        return Err(Failure::usage("no key or object was specified").remedy(advice!(
+            "pass a key, or objects such as `deploy/web -n shop`; ",
+            commands.list_keys(),
+            " lists the available keys"
+        )));
+    }
+    let kubernetes = &options.kubernetes;
+    let source = access.open(context, &options.source, &options.store)?;
+    let get = GetCommand {
+        filter: options.filter.clone(),
+        source: &source,
+        decoder: kubernetes.decoder(&source)?,
+        secrets: kubernetes.secrets(),
+        options,
+        format,
+        commands,
+    };
+    ignore_early_stop(get.run(lines))
+}
+
+/// Maximum bytes of values held in memory at once.
+const MAX_VALUE_BYTES: u64 = 32 << 20;
+
+/// Entries by key.
+type Entries = BTreeMap<Box<[u8]>, Entry>;
+
+struct GetCommand<'a> {
+    options: &'a GetOptions,
+    format: Option<Format>,
+    commands: SourceCommands,
+    filter: SelectorOptions,
+    source: &'a BrowseSource,
+    decoder: Decoder,
+    secrets: Secrets,
+}
+
+/// A selected key with its decoded object.
+struct SelectedObject {
+    key: Box<[u8]>,
+    entry: Entry,
+    object_key: ObjectKey,
+    object: Option<Object>,
+}
+
+impl GetCommand<'_> {
+    /// Treats arguments in kubectl's syntax as objects. Other arguments, and those that match no
+    /// object, are treated as keys.
+    fn run(&self, lines: &mut LineWriter) -> Result<(), Halt> {
+        let filter = &self.filter;
+        let typed = objects::parse_resource_args(&self.options.what);
+        let are_keys = typed.is_none() && !self.options.what.is_empty();
+        if are_keys && filter.is_set() {
+            let what = "an etcd key cannot be combined with flags that select Kubernetes objects";
+            return Err(Failure::usage(what).remedy("remove -n, -A, -l and --kind").into());
+        }
+        let mut names = typed.unwrap_or_default();
+        names.extend(filter.kinds()?);
+        let built_in: Vec<_> = rekindle_k8s::Resource::built_in().collect();
+        let is_built_in =
+            !names.is_empty() && objects::resolve_targets(&names, &built_in).is_some();
+        if (filter.is_set() || is_built_in) && self.print_objects(&names, lines)? {
+            return Ok(());
+        }
+        if !filter.is_set() {
+            if self.print_keys(lines)? {
+                return Ok(());
+            }
+            if !names.is_empty() && !is_built_in && self.print_objects(&names, lines)? {
+                return Ok(());
+            }
+        }
+        let what: Vec<_> =
+            self.options.what.iter().map(|key| TypedKey::new(key).printable()).collect();
+        let what = match (&what[..], &filter.namespace) {
+            ([], _) => "no matching objects found".to_owned(),
+            (what, Some(namespace)) => {
+                format!("{} not found in namespace {namespace}", what.join(", "))
+            }
+            (what, None) => format!("{} not found", what.join(", ")),
+        };
+        Err(Failure::new(Code::NotFound, what).remedy(self.not_found_remedy()).into())
+    }
+
+    /// Returns the advice for a key or object that was not found.
+    fn not_found_remedy(&self) -> Advice {
+        let deleted = match &self.options.what[..] {
+            [typed] => {
+                let namespace = self.filter.namespace.as_deref();
+                history::deletion_remedy(
+                    typed,
+                    namespace,
+                    self.source,
+                    (&self.decoder, &self.commands),
+                )
+            }
+            _ => None,
+        };
+        deleted.unwrap_or_else(|| {
+            advice!(
+                "list the keys with ",
+                self.commands.list_keys(),
+                "; use -n for another namespace, or -A for all namespaces"
+            )
+        })
+    }
+
+    /// Prints the values of the given keys. Returns false if none of them exists.
+    fn print_keys(&self, lines: &mut LineWriter) -> Result<bool, Halt> {
+        let resolve =
+            |key: &OsString| TypedKey::new(key).resolve(&[self.source], KeyFilter::single);
+        let typed: BTreeSet<_> = self.options.what.iter().map(resolve).collect::<Result<_, _>>()?;
+        let found = self.read_values(KeyFilter::Keys(typed.clone()))?;
+        if found.is_empty() {
+            return Ok(false);
+        }
+        for (key, entry) in &found {
+            self.print_value(lines, key, entry)?;
+        }
+        lines.flush()?;
+        match typed.iter().find(|key| !found.contains_key(key.as_slice())) {
+            None => Ok(true),
+            Some(key) => {
+                Err(Failure::new(Code::NotFound, format!("key {} not found", printable(key)))
+                    .into())
+            }
+        }
+    }
+
+    fn read_values(&self, key_filter: KeyFilter) -> Result<Entries, Halt> {
+        self.read(Keyspace::with_values(key_filter.clone()), &key_filter)
+    }
+
+    fn read(&self, mut keyspace: Keyspace, key_filter: &KeyFilter) -> Result<Entries, Halt> {
+        self.source.for_each(key_filter, &mut |key, kv| {
+            keyspace.add(key, kv);
+            Ok(())
+        })?;
+        Ok(keyspace.finish())
+    }
+
+    fn print_value(&self, lines: &mut LineWriter, key: &[u8], entry: &Entry) -> Result<(), Halt> {
+        let value = entry.value.as_deref().unwrap_or_default();
+        let stored = StoredValue { key, value, mod_revision: entry.mod_revision };
+        let shown = printable(key);
+        let refused = |remedy: &str| {
+            objects::unreadable_value_error(&stored, &self.decoder, &shown).remedy(remedy)
+        };
+        let format = self.format.unwrap_or_default();
+        if format != Format::Table || self.options.form == Some(ValueFormat::Raw) {
+            if self.secrets == Secrets::Hidden && stored.may_be_secret(&self.decoder) {
+                return Err(refused("add --show-secrets to print the value anyway").into());
+            }
+            return match format {
+                Format::Table => lines.write(value),
+                Format::Simple if lines.is_terminal() => {
+                    lines.write_line(&format!("{shown}\n{}", printable_text(value)))
+                }
+                format => lines.write(&format_as_etcdctl(format, key, entry, value)),
+            };
+        }
+        match (stored.content(&self.decoder, self.secrets), self.options.form) {
+            (Content::Object(object), form) => {
+                warn_if_incomplete(&self.commands.context, &object, &shown);
+                let text = match form {
+                    Some(ValueFormat::Json) => object.to_json(),
+                    Some(ValueFormat::Name) => shown + "\n",
+
+                    _ => object.to_yaml(),
+                };
+                lines.write(self.escape_object(text, lines).as_bytes())
+            }
+            (_, Some(ValueFormat::Name)) => lines.write_line(&shown),
+            (Content::Hidden, _) => {
+                Err(refused("add --show-secrets to print the raw bytes").into())
+            }
+            (Content::Bytes, Some(_)) => Err(refused("use -o raw to print the raw bytes").into()),
+            (Content::Bytes, None) if lines.is_terminal() => {
+                lines.write_line(&printable_text(value))
+            }
+            (Content::Bytes, None) => lines.write(value),
+        }
+    }
+
+    /// Escapes an object's YAML or JSON, if it goes to a terminal.
+    fn escape_object(&self, text: String, lines: &LineWriter) -> String {
+        match self.options.form {
+            _ if !lines.is_terminal() => text,
+            Some(ValueFormat::Json) => printable_json(&text),
+            _ => printable_text(text.as_bytes()),
+        }
+    }
+
+    /// Prints the selected objects. Returns false if there are none.
+    fn print_objects(&self, names: &[ResourceArg], lines: &mut LineWriter) -> Result<bool, Halt> {
+        let targets = match names {
+            [] => Vec::new(),
+            names => match objects::resolve_targets_with_crds(names, self.source, &self.decoder)? {
+                Some(targets) => targets,
+                None => return Ok(false),
+            },
+        };
+        let is_one =
+            matches!(&targets[..], [Target { name: Some(_), .. }]) && !self.filter.all_namespaces;
+        let selection = self.filter.selection(targets, &self.decoder)?;
+        let mut layout = match self.options.form {
+            Some(ValueFormat::Name) => ListLayout::Names,
+            None if !is_one && self.format.is_none() => ListLayout::Table(Vec::new()),
+            Some(form @ (ValueFormat::Yaml | ValueFormat::Json)) if !is_one => {
+                ListLayout::List(ListWriter::new(form == ValueFormat::Json))
+            }
+            _ => ListLayout::Values,
+        };
+        let mut is_any = false;
+        self.for_each_object(&selection, |found| {
+            is_any = true;
+            match &mut layout {
+                ListLayout::Names => lines.write_line(&found.name()),
+                ListLayout::Values => self.print_value(lines, &found.key, &found.entry),
+                ListLayout::List(list) => {
+                    let item = list.format_item(self.decoded_object(found)?);
+                    lines.write(self.escape_object(item, lines).as_bytes())
+                }
+                ListLayout::Table(rows) => {
+                    rows.push(found.row());
+                    Ok(())
+                }
+            }
+        })?;
+        match layout {
+            ListLayout::Table(rows) if is_any => print_table(&rows, lines)?,
+            ListLayout::List(list) if is_any => lines.write(list.end().as_bytes())?,
+            _ => {}
+        }
+        lines.flush()?;
+        Ok(is_any)
+    }
+
+    /// Calls `show` for each selected object in key order. To bound memory, it reads the source
+    /// again for each page of values.
+    fn for_each_object(
+        &self,
+        selection: &Selection,
+        mut show: impl FnMut(SelectedObject) -> Result<(), Halt>,
+    ) -> Result<(), Halt> {
+        let key_filter = selection.key_filter();
+        let some = Keyspace::with_values_up_to(MAX_VALUE_BYTES, key_filter.clone());
+        let mut remaining = self.read(some, &key_filter)?;
+        while !remaining.is_empty() {
+            let page = take_page(&mut remaining);
+            let without = page.iter().filter(|(_, entry)| entry.value.is_none());
+            let without: BTreeSet<_> = without.map(|(key, _)| key.to_vec()).collect();
+            let mut read = match without.is_empty() {
+                true => BTreeMap::new(),
+                false => self.read_values(KeyFilter::Keys(without))?,
+            };
+            for (key, entry) in page {
+                let Some(named) = selection.match_key(&key) else { continue };
+                let entry = read.remove(&key).unwrap_or(entry);
+                let value = entry.value.as_deref().unwrap_or_default();
+                let object = self.decoder.decode(&key, value, entry.mod_revision).ok();
+                if selection.matches_labels(object.as_ref()) {
+                    show(SelectedObject { key, entry, object_key: named, object })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the decoded object, masked if secrets are hidden. Fails if it cannot be decoded.
+    fn decoded_object(&self, found: SelectedObject) -> Result<Object, Halt> {
+        let SelectedObject { key, entry, object, .. } = found;
+        let Some(object) = object else {
+            let value = entry.value.as_deref().unwrap_or_default();
+            let stored = StoredValue { key: &key, value, mod_revision: entry.mod_revision };
+            return Err(
+                objects::unreadable_value_error(&stored, &self.decoder, &printable(&key)).into()
+            );
+        };
+        warn_if_incomplete(&self.commands.context, &object, &printable(&key));
+        Ok(match self.secrets {
+            Secrets::Shown => object,
+            Secrets::Hidden => object.masked(),
+        })
+    }
+}
+
+/// Output layout for a list of objects.
+enum ListLayout {
+    Names,
+    Table(Vec<ObjectRow>),
+    List(ListWriter),
+    Values,
+}
+
+/// Removes and returns the first entries whose values fit in memory together, and always at least
+/// one.
+fn take_page(remaining: &mut Entries) -> Entries {
+    let mut bytes = 0;
+    let second_page = remaining.iter().find(|(_, entry)| {
+        let is_first = bytes == 0;
+        bytes += entry.bytes;
+        bytes > MAX_VALUE_BYTES && !is_first
+    });
+    let rest = second_page.map(|(key, _)| key.clone()).map(|key| remaining.split_off(&key));
+    std::mem::replace(remaining, rest.unwrap_or_default())
+}
+
+impl SelectedObject {
+    fn row(&self) -> ObjectRow {
+        let namespace = self.object_key.namespace.as_deref().unwrap_or("-");
+        ObjectRow {
+            namespace: printable(namespace.as_bytes()),
+            revision: self.entry.mod_revision,
+            bytes: self.entry.bytes,
+            name: self.name(),
+        }
+    }
+
+    /// Formats the name as `kubectl get -o name` does.
+    fn name(&self) -> String {
+        let kind = self.object.as_ref().map(|object| object.kind.to_lowercase());
+        let kind = kind.unwrap_or_else(|| self.object_key.resource.clone());
+        let group =
+            self.object_key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+        printable(format!("{kind}{group}/{}", self.object_key.name).as_bytes())
+    }
+}
+
+fn warn_if_incomplete(context: &Context, object: &Object, shown: &str) {
+    if !object.is_whole {
+        context.warn(format!(
+            "{shown} has fields that this version of rekindle cannot decode; use -o raw \
+             to print the complete value"
+        ));
+    }
+}
+
+/// One row of the object table.
+struct ObjectRow {
+    namespace: String,
+    revision: i64,
+    bytes: u64,
+    name: String,
+}
+
+fn print_table(rows: &[ObjectRow], lines: &mut LineWriter) -> Result<(), Halt> {
+    let width = rows.iter().map(|row| row.namespace.chars().count()).max().unwrap_or(0).max(9);
+    lines.write_line(&format!(
+        "{:<width$}  {:>12} {:>7}  OBJECT",
+        "NAMESPACE", "REVISION", "SIZE"
+    ))?;
+    for ObjectRow { namespace, revision, bytes: size, name } in rows {
+        let size = format_bytes(*size);
+        lines.write_line(&format!("{namespace:<width$}  {revision:>12} {size:>7}  {name}"))?;
+    }
+    Ok(())
+}
+
+/// Formats a key and its value as etcdctl does.
+fn format_as_etcdctl(format: Format, key: &[u8], entry: &Entry, value: &[u8]) -> Vec<u8> {
+    let Entry { create_revision, mod_revision, version, lease, .. } = entry;
+    match format {
+        Format::Json => {
+            let kv = json!({
+                "key": base64(key), "create_revision": create_revision, "mod_revision": mod_revision,
+                "version": version, "value": base64(value), "lease": lease,
+            });
+            format!("{}\n", json!({"kvs": [kv], "count": 1})).into_bytes()
+        }
+        Format::Fields => format!(
+            "\"Key\" : \"{}\"\n\"CreateRevision\" : {create_revision}\n\"ModRevision\" : {mod_revision}\n\
+             \"Version\" : {version}\n\"Value\" : \"{}\"\n\"Lease\" : {lease}\n",
+            printable(key),
+            printable(value)
+        )
+        .into_bytes(),
+        _ => [printable(key).as_bytes(), b"\n", value, b"\n"].concat(),
+    }
+}

@@ -1,0 +1,166 @@
+//! Reads a running cluster as a source, in pages at a single revision.
+
+use super::halt::Halt;
+use super::open::RecordVisitor;
+use crate::access::cluster::{connect, explain};
+use crate::runtime::calls::CallRunner;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::ConnectOptions;
+use rekindle_archive::ancestry::has_restored_revisions;
+use rekindle_browse::KeyFilter;
+use rekindle_client::{Client, Error, EtcdFault, Keys, Member, Range, Txn};
+use rekindle_etcd::{ClusterId, KeyValue, RecordKey, Revision};
+use rekindle_protocol::exit::Code;
+use std::cell::Cell;
+use std::time::Duration;
+
+/// Number of keys in the first page, followed by the bounds for later pages.
+const FIRST_PAGE_KEYS: i64 = 200;
+const MIN_PAGE_KEYS: i64 = 8;
+const MAX_PAGE_KEYS: i64 = 5000;
+/// Target page size in bytes. etcd builds each response in memory before sending it.
+const PAGE_BYTES: i64 = 2 << 20;
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A running cluster that is read at one revision.
+pub struct LiveCluster {
+    calls: CallRunner,
+    client: Client,
+    /// The revision being read. It is 0 until the first page if the user may read only some keys,
+    /// and so cannot query the revision.
+    revision: Cell<i64>,
+}
+
+impl LiveCluster {
+    /// Connects and reads the revision at which all later reads are made.
+    pub fn connect(context: &Context, options: &ConnectOptions) -> Result<Self, Failure> {
+        let client = connect(context, options)?.client;
+        let calls = context.calls()?;
+        let client =
+            calls.wait(crate::access::discovery::single_cluster_client(context, client))?;
+        let response =
+            calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
+        let revision = match response {
+            Err(Error::Etcd { fault: EtcdFault::PermissionDenied, .. }) => 0,
+            response => response.map_err(explain)?,
+        };
+        Ok(Self { calls, client, revision: Cell::new(revision) })
+    }
+
+    /// The revision at which the keys are read.
+    pub fn revision(&self) -> Revision {
+        Revision::new(self.revision.get()).unwrap_or_default()
+    }
+
+    /// Makes later reads see the current revision.
+    pub(crate) fn refresh(&self) {
+        self.revision.set(0);
+    }
+
+    /// The first endpoint, for messages.
+    pub(crate) fn endpoint(&self) -> String {
+        self.client
+            .members()
+            .first()
+            .map(|member| member.endpoint().to_string())
+            .unwrap_or_default()
+    }
+
+    /// Runs a transaction. Returns its revision, or `None` if its comparisons did not hold.
+    pub(crate) fn commit(&self, txn: Txn) -> Result<Option<i64>, Failure> {
+        let result = self.calls.wait(async { self.client.txn(txn).await.map_err(explain) })?;
+        Ok(result.succeeded.then_some(result.header.revision))
+    }
+
+    /// The cluster's ID and current revision. It needs only the permission to read `prefix`.
+    pub(crate) fn position(&self, prefix: &[u8]) -> Result<(ClusterId, Revision), Failure> {
+        let range = Range::new(Keys::prefix(prefix.to_vec())).limit(1);
+        let page = self.calls.wait(async { self.client.range(range).await.map_err(explain) })?;
+        Ok((
+            ClusterId(page.header.cluster_id),
+            Revision::new(page.header.revision).unwrap_or_default(),
+        ))
+    }
+
+    /// Whether the cluster's counters prove that it was restored from a backup.
+    pub(crate) fn was_restored(&self) -> bool {
+        let shows_it = |member: &Member| {
+            let status = self.calls.wait(async { member.status().await.map_err(explain) });
+            status.is_ok_and(|it| has_restored_revisions(it.header.revision, it.raft_index, 0))
+        };
+        self.client.members().iter().any(shows_it)
+    }
+
+    /// Calls `work` with the ID of a new lease, and then revokes the lease. If this process dies, the
+    /// lease expires after `ttl`.
+    pub(crate) fn with_lease<T>(
+        &self,
+        ttl: Duration,
+        work: impl FnOnce(i64) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let grant = self.client.lease_grant(0, ttl.as_secs().cast_signed());
+        let lease = self.calls.wait(async { grant.await.map_err(explain) })?.id;
+        let result = work(lease);
+        self.calls.clean_up(REVOKE_TIMEOUT, self.client.lease_revoke(lease));
+        result
+    }
+
+    /// Visits every key that matches the filter.
+    pub fn for_each(
+        &self,
+        key_filter: &KeyFilter,
+        visit: &mut RecordVisitor<'_>,
+    ) -> Result<(), Halt> {
+        match key_filter {
+            KeyFilter::Prefixes(prefixes) => {
+                let keys = prefixes.iter().map(|prefix| Keys::prefix(prefix.clone()));
+                keys.into_iter().try_for_each(|keys| self.read_pages(keys, visit))
+            }
+            KeyFilter::Keys(keys) => {
+                keys.iter().try_for_each(|key| self.read_pages(Keys::one(key.clone()), visit))
+            }
+        }
+    }
+
+    fn read_pages(&self, mut keys: Keys, visit: &mut RecordVisitor<'_>) -> Result<(), Halt> {
+        let mut limit = FIRST_PAGE_KEYS;
+        loop {
+            let range = Range::new(keys.clone()).at_revision(self.revision.get()).limit(limit);
+            let page = self
+                .calls
+                .wait(async { self.client.range(range).await.map_err(explain_read_error) })?;
+            if self.revision.get() == 0 {
+                self.revision.set(page.header.revision);
+            }
+            let mut bytes = 0;
+            for kv in &page.kvs {
+                bytes += i64::try_from(kv.key.len() + kv.value.len()).unwrap_or(i64::MAX);
+                let revision = Revision::new(kv.mod_revision).unwrap_or_default();
+                let kv = KeyValue {
+                    key: &kv.key,
+                    create_revision: kv.create_revision,
+                    mod_revision: kv.mod_revision,
+                    version: kv.version,
+                    value: &kv.value,
+                    lease: kv.lease,
+                };
+                visit(RecordKey::first_of(revision), &kv)?;
+            }
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+            keys = keys.after(&last.key);
+            limit = (limit.saturating_mul(PAGE_BYTES) / bytes.max(1))
+                .clamp(MIN_PAGE_KEYS, MAX_PAGE_KEYS);
+        }
+    }
+}
+
+fn explain_read_error(error: Error) -> Failure {
+    match &error {
+        Error::Etcd { fault: EtcdFault::Compacted, .. } => {
+            let message = "the read failed because etcd compacted the revision that was being read";
+            Failure::new(Code::Transient, message)
+        }
+        _ => explain(error),
+    }
+}

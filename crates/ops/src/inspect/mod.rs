@@ -1,0 +1,5 @@
+//! Workflows that read a backup or a cluster, and change nothing.
+
+pub mod browse;
+pub mod hashkv;
+pub mod status;

@@ -1,0 +1,105 @@
+//! Finds the highest revision that the cluster is known to have reached. A revision bump must
+//! exceed it.
+
+use super::target::{RestoreSettings, TargetDirectories};
+use crate::runtime::error::Failure;
+use crate::runtime::text::group_digits;
+use crate::source::{Source, SourceKind, find_database};
+use rekindle_datadir::FileSource;
+use rekindle_etcd::restore::{BumpRequest, DEFAULT_BUMP, Plan};
+use rekindle_etcd::{Backend, Facts, Revision};
+use std::fs::DirEntry;
+use std::path::Path;
+
+/// The highest revision in the source, in its archive, and in the data directories being replaced.
+/// An explicit `--highest-revision` takes precedence.
+pub(super) fn known_revision(
+    source: &Source,
+    facts: &Facts,
+    settings: &RestoreSettings,
+) -> Result<Revision, Failure> {
+    if let Some(given) = settings.highest_revision {
+        return Ok(given);
+    }
+    let archived = match &source.kind {
+        SourceKind::Base(base) => base.archive.highest_revision()?,
+        SourceKind::Snapshot(_) | SourceKind::Database | SourceKind::DataDir(_) => {
+            Revision::default()
+        }
+    };
+    let replaced = match &settings.directories {
+        TargetDirectories::One { data_dir, .. } => highest_served_revision(data_dir),
+        TargetDirectories::All(directory) => {
+            let names = settings.initial_cluster.iter().map(|(name, _)| name);
+            names.filter_map(|name| highest_served_revision(&directory.join(name))).max()
+        }
+    };
+    Ok(archived.max(replaced.unwrap_or_default()).max(facts.revision()))
+}
+
+/// The highest revision that clients may have seen from `data_dir`, including its directories that
+/// earlier restores and rollbacks moved aside.
+fn highest_served_revision(data_dir: &Path) -> Option<Revision> {
+    // A restore swaps either the data directory or its `member` subdirectory.
+    let swapped = [data_dir.to_owned(), data_dir.join("member")];
+    let aside = swapped.iter().flat_map(|swapped| {
+        let parent = swapped.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let entries = std::fs::read_dir(parent.unwrap_or(Path::new("."))).ok();
+        let name = swapped.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let prefixes = [".undone-", ".before-"].map(|kind| name.clone() + kind);
+        let entries = entries.into_iter().flatten().flatten();
+        let is_moved_aside = move |entry: &DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            prefixes.iter().any(|prefix| name.starts_with(prefix))
+        };
+        entries.filter(is_moved_aside).map(|entry| entry.path())
+    });
+    aside.chain([data_dir.to_owned()]).filter_map(|directory| served_revision(&directory)).max()
+}
+
+/// The revision of a data directory; `None` if it is missing or corrupt. Also `None` if it was
+/// restored but never started: no client has seen that revision, and the restore must be
+/// repeatable.
+pub(super) fn served_revision(data_dir: &Path) -> Option<Revision> {
+    let file = FileSource::open(&find_database(data_dir).ok()?).ok()?;
+    let facts = Backend::open(file).ok()?.facts().ok()?;
+    // A restored WAL starts with one entry for each member.
+    let initial_entries = facts.members.len() as u64;
+    let was_started = facts.consistent_index.is_none_or(|index| index.0 > initial_entries);
+    was_started.then(|| facts.revision())
+}
+
+/// Refuses an automatic bump above the default if members are restored on separate hosts. All hosts
+/// must use the same bump, but each sees only its own disk, so the user must pass the amount to all
+/// of them.
+pub(super) fn ensure_consistent_bump(
+    plan: &Plan,
+    highest: Revision,
+    settings: &RestoreSettings,
+) -> Result<(), Failure> {
+    let is_alone = match settings.directories {
+        TargetDirectories::One { .. } => plan.cluster.members.len() == 1,
+        TargetDirectories::All(_) => true,
+    };
+    let is_explicit =
+        settings.bump != BumpRequest::IfKubernetes || settings.highest_revision.is_some();
+    match plan.bump {
+        Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_explicit => {
+            let message = format!(
+                "the default revision bump is too small: the archive or a data directory on this \
+                 host already reached revision {highest}. Adding {} to revision {} does not give \
+                 a safely higher revision, so clients that saw the higher revisions would miss \
+                 changes",
+                group_digits(DEFAULT_BUMP),
+                plan.revision
+            );
+            Err(Failure::refused(message).remedy(format!(
+                "restore every host with --bump-revision {} --mark-compacted. If other members \
+                 were already restored from this backup and are running, use the same \
+                 --bump-revision value as for those members",
+                bump.amount
+            )))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,518 @@
+//! `rekindle put-back`: restores objects and keys from a backup into a running cluster.
+//!
+//! The command prints a plan and executes exactly that plan. Objects that changed after planning
+//! are skipped and reported. Nothing is deleted, and an interrupted run can be repeated.
+
+pub(crate) mod api;
+mod execute;
+mod omissions;
+mod period;
+mod raw;
+mod report;
+mod text;
+pub(crate) mod write;
+
+use crate::inspect::browse::halt::ignore_early_stop;
+use crate::inspect::browse::objects::{self, KubernetesOptions};
+use crate::inspect::browse::open::{BrowseOptions, BrowseSource};
+
+use crate::inspect::browse::selector::SelectorOptions;
+use crate::inspect::browse::suggest::SourceCommands;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::StorageOptions;
+use api::KubeClient;
+use clap::{Args, ValueEnum};
+use execute::PlanExecutor;
+use rekindle_browse::{
+    KeyFilter, Keyspace, Namespaces, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Revert,
+    Selection, SkipReason, printable, printable_text, released_claim,
+};
+use rekindle_k8s::{Decoder, Object, ObjectKey, Resource, to_yaml};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_protocol::exit::Code;
+use report::{Item, Report};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::PathBuf;
+use text::plan_text;
+
+/// Settings of [`run`].
+#[derive(Clone, Debug, Args)]
+pub struct PutBackOptions {
+    /// Backup to restore from: a snapshot file or URL, a db file, a stopped member's data
+    /// directory, or ARCHIVE[@POINT]
+    pub source: PathBuf,
+    /// Kubernetes objects as RESOURCE/NAME..., RESOURCE NAME... or RESOURCE[,RESOURCE...]; with
+    /// --as raw, etcd keys are also accepted
+    #[arg(value_name = "OBJECT")]
+    pub what: Vec<OsString>,
+    /// Method used to restore the objects.
+    #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
+    pub way: PutBackMethod,
+    /// Revert only what changed between the restore point and this time, such as 5m. A field or key
+    /// returns only if it has not changed again. With --as api, the default selection is all objects.
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    /// With --until, revert only the fields that this field manager set, such as kubectl-patch.
+    #[arg(long, value_name = "NAME", requires = "until", help_heading = "Kubernetes")]
+    pub manager: Option<String>,
+    /// Print the plan without changing anything.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// Kubeconfig file for the Kubernetes API [default: KUBECONFIG, ~/.kube/config, or
+    /// /etc/kubernetes/admin.conf]
+    #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context to use [default: the current context]
+    #[arg(long, value_name = "NAME", help_heading = "Kubernetes")]
+    pub context: Option<String>,
+    /// With --as raw, treat each given key as a prefix.
+    #[arg(long)]
+    pub prefix: bool,
+    /// Output format of the plan and the result.
+    #[arg(
+        short = 'w',
+        long = "write-out",
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "table",
+        help_heading = "Output"
+    )]
+    pub format: PutBackFormat,
+    /// Further criteria for the objects.
+    #[command(flatten)]
+    pub filter: SelectorOptions,
+    /// How objects are decoded.
+    #[command(flatten)]
+    pub kubernetes: KubernetesOptions,
+    /// Object storage settings.
+    #[command(flatten)]
+    pub store: StorageOptions,
+    /// How the backup and the cluster are opened.
+    #[command(flatten)]
+    pub access: BrowseOptions,
+    /// Escape control characters in printed manifests, as a terminal requires.
+    #[arg(skip)]
+    pub escape_manifests: bool,
+}
+
+impl PutBackOptions {
+    fn prints_json(&self) -> bool {
+        self.format == PutBackFormat::Json
+    }
+
+    /// Advice for objects or keys that the backup lacks.
+    fn list_remedy(&self, context: &Context) -> Advice {
+        let commands = SourceCommands {
+            source: self.source.clone(),
+            store: self.store.clone(),
+            kubernetes: self.kubernetes.clone(),
+            context: context.clone(),
+        };
+        advice!("list the contents of the backup with ", commands.list_keys())
+    }
+}
+
+/// Method used to restore the objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PutBackMethod {
+    /// Write the objects through the Kubernetes API.
+    #[value(alias = "apply")]
+    Api,
+    /// Print the objects as manifests to standard output.
+    Manifest,
+    /// Write directly to etcd, bypassing all Kubernetes validation.
+    Raw,
+}
+
+/// Output format of `put-back`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PutBackFormat {
+    /// Human-readable text.
+    Table,
+    /// One JSON object with names and field paths, but no values.
+    Json,
+}
+
+/// Restores the selected objects or keys. Prints the plan and the name of each restored object.
+pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+    let reverts_objects = options.until.is_some() && options.way == PutBackMethod::Api;
+    if !reverts_objects
+        && (options.manager.is_some()
+            || (options.until.is_some() && options.way == PutBackMethod::Manifest))
+    {
+        return Err(Failure::usage(
+            "--manager requires --as api, and --until requires --as api or --as raw",
+        ));
+    }
+    if options.what.is_empty() && !options.filter.is_set() && !reverts_objects {
+        return Err(Failure::usage("no objects to restore were specified").remedy(
+            "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
+        ));
+    }
+    if options.prints_json() && options.way == PutBackMethod::Manifest {
+        return Err(Failure::usage("-w json cannot be combined with --as manifest")
+            .remedy("remove -w json to print manifests, or use --dry-run -w json for the plan"));
+    }
+    if options.way != PutBackMethod::Raw {
+        options.access.check_connect_flags(&[])?;
+    }
+    let source = options.access.open(context, &options.source, &options.store)?;
+    if source.is_live() {
+        return Err(Failure::usage(
+            "the source of put-back must be a backup, not a running cluster",
+        ));
+    }
+    let end = period::open_end(context, options, &source)?;
+    if options.way == PutBackMethod::Raw {
+        return raw::run(context, options, &source, end.as_ref());
+    }
+    let mut backup = BackupObjects::read(context, options, &source, end.as_ref())?;
+    backup.warn_if_terminating(context);
+    if options.way == PutBackMethod::Manifest && backup.scope == RestoreScope::Durable {
+        backup.objects.extend(std::mem::take(&mut backup.dependencies));
+    }
+    match options.way {
+        PutBackMethod::Manifest => backup.print_manifests(context, options),
+        _ => backup.put_back(context, options),
+    }
+}
+
+/// The selected objects as stored in the backup.
+struct BackupObjects {
+    resources: Vec<Resource>,
+    objects: BTreeMap<ObjectKey, Object>,
+    /// Namespaces and CRDs that the selected objects require.
+    dependencies: BTreeMap<ObjectKey, Object>,
+    /// The volumes that the selected claims were bound to.
+    volumes: BTreeMap<ObjectKey, Object>,
+    scope: RestoreScope,
+    /// With `--until`, the objects at the end of the period.
+    revert: Option<Revert>,
+    /// With `--until`, the changed objects that are skipped whatever the cluster has.
+    left_out: Vec<(ObjectKey, SkipReason)>,
+}
+
+/// Builds the selection from the arguments. Returns `None` if they are not Kubernetes objects.
+fn build_selection(
+    options: &PutBackOptions,
+    source: &BrowseSource,
+    decoder: &Decoder,
+) -> Result<Option<Selection>, Failure> {
+    let mut names = if options.what.is_empty() {
+        Some(Vec::new())
+    } else {
+        objects::parse_resource_args(&options.what)
+    };
+    let kinds = options.filter.kinds()?;
+    names.iter_mut().for_each(|names| names.extend(kinds.iter().cloned()));
+    let targets = match names {
+        None => None,
+        Some(names) if names.is_empty() => Some(Vec::new()),
+        Some(names) => objects::resolve_targets_with_crds(&names, source, decoder)?,
+    };
+    targets.map(|targets| options.filter.selection(targets, decoder)).transpose()
+}
+
+impl BackupObjects {
+    fn read(
+        context: &Context,
+        options: &PutBackOptions,
+        source: &BrowseSource,
+        end: Option<&BrowseSource>,
+    ) -> Result<Self, Failure> {
+        let Some(mut selection) =
+            build_selection(options, source, &options.kubernetes.decoder(source)?)?
+        else {
+            return Err(Failure::new(
+                Code::NotFound,
+                "the arguments do not match any Kubernetes resource type",
+            )
+            .remedy(
+                "select objects as in kubectl, such as `deploy/web -n shop`; to restore etcd \
+                     keys, add --as raw",
+            ));
+        };
+        let mut resources: Vec<Resource> = Resource::built_in().collect();
+        resources.extend(objects::custom_resources(source, &selection.decoder)?);
+        let scope =
+            if selection.targets.is_empty() { RestoreScope::Durable } else { RestoreScope::All };
+        let (objects, dependencies, volumes, revert, left_out) = Default::default();
+        let mut backup =
+            Self { resources, objects, dependencies, volumes, scope, revert, left_out };
+        if let Some(end) = end {
+            if options.what.is_empty() && !options.filter.is_set() {
+                selection.namespaces = Namespaces::All;
+            }
+            backup.read_changed((context, options), [source, end], &selection)?;
+        } else {
+            backup.objects = read_objects(context, source, &selection, &selection.key_filter())?;
+            backup.objects.retain(|_, object| selection.matches_labels(Some(object)));
+            let remedy = options.list_remedy(context);
+            ensure_all_in_backup(&selection, backup.objects.keys(), &remedy)?;
+            if backup.objects.is_empty() {
+                return Err(Failure::new(
+                    Code::NotFound,
+                    "no matching objects found in the backup",
+                )
+                .remedy(format!("{remedy}, or select another namespace with -n")));
+            }
+        }
+        let mut needed = backup.request().prerequisites();
+        needed.extend(backup.request().whole_objects().filter_map(|(_, object)| volume_of(object)));
+        let etcd_key = |key: &ObjectKey| {
+            let mut known = backup.resources.iter();
+            let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
+            Some((resource.key_prefix(selection.decoder.prefix(), None) + &key.name).into_bytes())
+        };
+        let wanted: BTreeSet<Vec<u8>> = needed.iter().filter_map(etcd_key).collect();
+        let everything =
+            Selection { targets: Vec::new(), namespaces: Namespaces::All, ..selection };
+        let found = read_objects(context, source, &everything, &KeyFilter::Keys(wanted))?;
+        (backup.volumes, backup.dependencies) =
+            found.into_iter().partition(|(key, _)| key.resource == VOLUMES);
+        Ok(backup)
+    }
+
+    /// Warns if a namespace was already terminating at the restore point, because some of its
+    /// objects may be missing.
+    fn warn_if_terminating(&self, context: &Context) {
+        for (key, object) in self.objects.iter().chain(&self.dependencies) {
+            let began = object.value.pointer("/metadata/deletionTimestamp").and_then(Value::as_str);
+            if let Some(began) = began.filter(|_| object.kind == "Namespace") {
+                context.warn(format!(
+                    "at this restore point, {} was already being deleted (since {}), so \
+                     some of its objects may be missing; use an earlier restore point to restore \
+                     them",
+                    format_object_key(key),
+                    printable(began.as_bytes())
+                ));
+            }
+        }
+    }
+
+    fn request(&self) -> ObjectRestore<'_> {
+        ObjectRestore {
+            resources: &self.resources,
+            backed_up: self.objects.clone(),
+            scope: self.scope,
+            revert: self.revert.as_ref(),
+        }
+    }
+
+    /// Prints the objects as portable manifests, without cluster-specific fields.
+    fn print_manifests(&self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+        let print = |step: ObjectStep| {
+            if let ObjectAction::Skip(_) = step.action {
+                return Ok(());
+            }
+            if step.object.kind == "Secret" && !options.kubernetes.show_secrets {
+                context.warn(format!(
+                    "skipped {}; add --show-secrets to print Secrets",
+                    format_object_key(&step.key)
+                ));
+                return Ok(());
+            }
+            let mut value = step.object.value;
+            value.as_object_mut().map(|fields| fields.remove("status"));
+            let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
+            metadata.map(|fields| fields.remove("ownerReferences"));
+            let text = format!("---\n{}", to_yaml(&value));
+            context.print_data(&if options.escape_manifests {
+                printable_text(text.as_bytes())
+            } else {
+                text
+            })
+        };
+        let steps = self.request().plan(&BTreeMap::new());
+
+        let item = |step: &ObjectStep| {
+            let omissions = omissions::of_manifest(step, &self.objects[&step.key]);
+            Item::new(format_object_key(&step.key), step.action.clone(), omissions)
+        };
+        let items: Vec<_> = steps.iter().map(item).collect();
+        let checked = ensure_none_skipped(&items);
+        steps.into_iter().try_for_each(print)?;
+        Report { context, options, target: String::new(), items }.show_omissions();
+        checked
+    }
+
+    fn put_back(mut self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+        let api = KubeClient::connect(
+            context,
+            options.kubeconfig.as_deref(),
+            options.context.as_deref(),
+        )?;
+        let mut current = BTreeMap::new();
+        for (key, object) in std::mem::take(&mut self.dependencies) {
+            match api.get(&key, &object.api_version)? {
+                None => _ = self.objects.insert(key, object),
+                Some(live) if live.is_terminating() => {
+                    return Err(Failure::new(
+                        Code::Transient,
+                        format!("{} is still being deleted", format_object_key(&key)),
+                    )
+                    .remedy(
+                        "wait until the deletion has finished, then run the command again; \
+                         finalizers can delay a deletion",
+                    ));
+                }
+                Some(_) => {}
+            }
+        }
+        // A retained volume binds to the new claim only after it has forgotten the old one.
+        for (key, volume) in std::mem::take(&mut self.volumes) {
+            let live = api.get(&key, &volume.api_version)?;
+            let Some((namespace, name)) = live.as_ref().and_then(released_claim) else { continue };
+            let is_its_claim = |claim: &Object| {
+                (claim.namespace(), claim.name()) == (Some(namespace), name)
+                    && volume_of(claim).as_ref() == Some(&key)
+            };
+            if self.objects.values().any(is_its_claim) {
+                self.objects.insert(key, volume);
+            }
+        }
+        let request = self.request();
+        for (key, version) in request.objects_to_fetch() {
+            let found = api.get(&key, &version)?;
+            current.extend(found.map(|object| (key, object)));
+        }
+        let steps = request.plan(&current);
+        let (todo, plan) = plan_text(&steps, &current, &self.left_out);
+        let plan = format!("Plan for {}:\n{plan}", api.server);
+        let item = |step: &ObjectStep| {
+            let (stored, live) = (&self.objects[&step.key], current.get(&step.key));
+            let omissions = omissions::of_step(step, stored, live);
+            let mut item = Item::new(format_object_key(&step.key), step.action.clone(), omissions);
+            item.conflicts = step.conflicts.clone().unwrap_or_default();
+            item
+        };
+        let skipped = |(key, reason): &(ObjectKey, SkipReason)| {
+            Item::new(format_object_key(key), ObjectAction::Skip(*reason), Vec::new())
+        };
+        let items = steps.iter().map(item).chain(self.left_out.iter().map(skipped)).collect();
+        let mut report = Report { context, options, target: api.server.clone(), items };
+        report.show_plan(&plan)?;
+        if options.dry_run {
+            return report.finish(Ok(()));
+        }
+        let mut result = Ok(());
+        if todo > 0 {
+            if !options.yes {
+                result = context.confirm(&format!("Objects that will be written: {todo}."));
+            }
+            let executor = PlanExecutor::new(api, request, current);
+            result = result.and_then(|()| executor.execute(&mut report, &steps, todo));
+        }
+        report.finish(result.and_then(|()| ensure_none_skipped(&report.items)))
+    }
+}
+
+const VOLUMES: &str = "persistentvolumes";
+
+/// The volume that a claim is bound to.
+fn volume_of(claim: &Object) -> Option<ObjectKey> {
+    let name = claim.value.pointer("/spec/volumeName")?.as_str()?.to_owned();
+    let volume = ObjectKey { resource: VOLUMES.to_owned(), group: None, namespace: None, name };
+    (claim.kind == "PersistentVolumeClaim").then_some(volume)
+}
+
+/// Reads the selected objects from `source`. An undecodable object is included as an incomplete
+/// placeholder.
+fn read_objects(
+    context: &Context,
+    source: &BrowseSource,
+    selection: &Selection,
+    wanted: &KeyFilter,
+) -> Result<BTreeMap<ObjectKey, Object>, Failure> {
+    let mut keyspace = Keyspace::with_values(wanted.clone());
+    ignore_early_stop(source.for_each(wanted, &mut |key, kv| {
+        // Selecting a namespace scans all keys, so keep only the matching values in memory.
+        if selection.match_key(kv.key).is_some() {
+            keyspace.add(key, kv);
+        }
+        Ok(())
+    }))?;
+    let mut objects = BTreeMap::new();
+    for (key, entry) in keyspace.finish() {
+        let Some(named) = selection.match_key(&key) else { continue };
+        let value = entry.value.as_deref().unwrap_or_default();
+        let object =
+            selection.decoder.decode(&key, value, entry.mod_revision).unwrap_or_else(|fault| {
+                context.warn(format!("{}: {fault}", printable(&key)));
+                let (api_version, kind) = ("v1".to_owned(), named.resource.clone());
+                Object {
+                    api_version,
+                    kind,
+                    value: json!({"metadata": {"name": named.name}}),
+                    is_whole: false,
+                }
+            });
+        objects.insert(named, object);
+    }
+    Ok(objects)
+}
+
+/// Formats an object's identity as kubectl arguments.
+pub(crate) fn format_object_key(key: &ObjectKey) -> String {
+    let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+    let namespace = key.namespace.as_ref().map(|it| format!(" -n {it}")).unwrap_or_default();
+    printable(format!("{}{group}/{}{namespace}", key.resource, key.name).as_bytes())
+}
+
+/// Checks that every named object is in the backup, so that a typo is not ignored.
+fn ensure_all_in_backup<'a>(
+    selection: &Selection,
+    objects: impl Iterator<Item = &'a ObjectKey>,
+    remedy: &Advice,
+) -> Result<(), Failure> {
+    // Several API groups can have a resource with the same name.
+    let present: BTreeSet<(&str, &str)> =
+        objects.map(|key| (key.resource.as_str(), key.name.as_str())).collect();
+    let named = selection.targets.iter();
+    let named = named.filter_map(|it| Some((it.resource.plural.as_str(), it.name.as_deref()?)));
+    let missing: BTreeSet<String> = named
+        .filter(|it| !present.contains(it))
+        .map(|(resource, name)| printable(format!("{resource}/{name}").as_bytes()))
+        .collect();
+    if present.is_empty() { Ok(()) } else { ensure_none_missing(missing, remedy) }
+}
+
+fn ensure_none_missing(missing: BTreeSet<String>, remedy: &Advice) -> Result<(), Failure> {
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let missing: Vec<String> = missing.into_iter().collect();
+    let what = format!("{} not found in the backup; nothing was restored", missing.join(", "));
+    Err(Failure::new(Code::NotFound, what).remedy(remedy.clone()))
+}
+
+/// Fails if any object was skipped because it is undecodable or still being deleted, so that a
+/// partial restore is not reported as a success.
+fn ensure_none_skipped(items: &[Item]) -> Result<(), Failure> {
+    if items.iter().any(|item| item.action == ObjectAction::Skip(SkipReason::IsTerminating)) {
+        return Err(Failure::new(
+            Code::Transient,
+            "some objects were not restored, because they are still being deleted",
+        )
+        .remedy("run the command again after the deletion has finished"));
+    }
+    let unread =
+        items.iter().filter(|item| item.action == ObjectAction::Skip(SkipReason::Unreadable));
+    match unread.count() {
+        0 => Ok(()),
+        count => {
+            let what = format!("{count} of the objects cannot be decoded and were not restored");
+            Err(Failure::new(Code::BadData, what).remedy(
+                "pass --encryption-config if the objects are encrypted at rest, or use --as raw \
+                 to write their original bytes",
+            ))
+        }
+    }
+}

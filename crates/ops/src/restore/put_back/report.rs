@@ -1,0 +1,178 @@
+//! The plan and result of `put-back`, for each object or key. It holds names, never values.
+
+use super::omissions::Omission;
+use super::{PutBackMethod, PutBackOptions};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::text::name_some;
+use rekindle_browse::{ObjectAction, SkipReason, printable_json};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The state of a planned write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The write has not been confirmed by the server.
+    Planned,
+    Restored,
+    /// Another client changed the object or key after planning.
+    Conflict,
+    Rejected,
+}
+
+/// One object or key of the plan.
+pub(super) struct Item {
+    /// The name, as the text output shows it.
+    pub name: String,
+    pub action: ObjectAction,
+    pub omissions: Vec<Omission>,
+    /// The paths of the fields that a revert leaves as they are.
+    pub conflicts: Vec<String>,
+    /// `None` if nothing is to be written.
+    outcome: Option<Outcome>,
+}
+
+impl Item {
+    pub(super) fn new(name: String, action: ObjectAction, omissions: Vec<Omission>) -> Self {
+        let is_write = !matches!(action, ObjectAction::Unchanged | ObjectAction::Skip(_));
+        Self {
+            name,
+            action,
+            omissions,
+            conflicts: Vec::new(),
+            outcome: is_write.then_some(Outcome::Planned),
+        }
+    }
+
+    fn json(&self) -> Value {
+        let mut json = match &self.action {
+            ObjectAction::Create => json!({"action": "create"}),
+            ObjectAction::Update(changes) => {
+                let fields: Vec<_> = changes.iter().map(|change| &change.path).collect();
+                json!({"action": "update", "fields": fields})
+            }
+            ObjectAction::RestoreManagers => {
+                json!({"action": "update", "fields": ["metadata.managedFields"]})
+            }
+            ObjectAction::Unchanged => json!({"action": "unchanged"}),
+            ObjectAction::Skip(reason) => json!({"action": "skip", "reason": reason_id(*reason)}),
+        };
+        if !self.conflicts.is_empty() {
+            json["conflicts"] = self.conflicts.clone().into();
+        }
+        json["name"] = self.name.as_str().into();
+        json["notRestored"] = self.omissions.iter().map(|omission| omission.id).collect();
+        json["result"] = json!(self.outcome.map(|outcome| match outcome {
+            Outcome::Planned => "planned",
+            Outcome::Restored => "restored",
+            Outcome::Conflict => "conflict",
+            Outcome::Rejected => "rejected",
+        }));
+        json
+    }
+}
+
+fn reason_id(reason: SkipReason) -> &'static str {
+    match reason {
+        SkipReason::Recreated => "recreated",
+        SkipReason::Finished => "finished",
+        SkipReason::Transient => "transient",
+        SkipReason::WasTerminating => "wasTerminating",
+        SkipReason::IsTerminating => "isTerminating",
+        SkipReason::Unreadable => "unreadable",
+        SkipReason::HelmRelease => "helmRelease",
+        SkipReason::Created => "created",
+        SkipReason::Deleted => "deleted",
+        SkipReason::ChangedLater => "changedLater",
+    }
+}
+
+/// Prints a plan, its progress and its result in the selected format.
+pub(super) struct Report<'a> {
+    pub context: &'a Context,
+    pub options: &'a PutBackOptions,
+    /// The API server or etcd endpoint that is written to.
+    pub target: String,
+    pub items: Vec<Item>,
+}
+
+impl Report<'_> {
+    /// Shows the plan, and what it does not restore.
+    pub(super) fn show_plan(&self, plan: &str) -> Result<(), Failure> {
+        if self.options.dry_run && !self.options.prints_json() {
+            self.context.print(plan)?;
+        } else {
+            self.context.show(plan);
+        }
+        self.show_omissions();
+        Ok(())
+    }
+
+    /// Shows what the plan does not restore.
+    pub(super) fn show_omissions(&self) {
+        let line = |(omission, names): (Omission, Vec<&str>)| {
+            format!("  {}: {} ({})\n", omission.name, omission.effect, name_some(&names))
+        };
+        let lines: String = self.omissions(|_| true).into_iter().map(line).collect();
+        if !lines.is_empty() {
+            self.context.show(&format!("Will not be restored:\n{lines}"));
+        }
+    }
+
+    /// The names of the selected items that each omission concerns.
+    fn omissions(&self, is_selected: impl Fn(&Item) -> bool) -> BTreeMap<Omission, Vec<&str>> {
+        let mut names: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for item in self.items.iter().filter(|item| is_selected(item)) {
+            for omission in &item.omissions {
+                names.entry(*omission).or_default().push(&item.name);
+            }
+        }
+        names
+    }
+
+    /// Records the outcome of an item's write. A closed standard output does not stop the restore.
+    pub(super) fn record(&mut self, index: usize, outcome: Outcome) {
+        let item = &mut self.items[index];
+        item.outcome = Some(outcome);
+        if outcome == Outcome::Restored && !self.options.prints_json() {
+            let _ = self.context.print(&format!("{}\n", item.name));
+        }
+    }
+
+    /// Prints the result, also of a run that failed, and returns `result`.
+    pub(super) fn finish(&self, result: Result<(), Failure>) -> Result<(), Failure> {
+        let is_restored = |item: &Item| item.outcome == Some(Outcome::Restored);
+        let lost: Vec<_> = self.omissions(is_restored).keys().map(|it| it.name).collect();
+        if !lost.is_empty() {
+            self.context.info(format!("restored without the original {}", lost.join(", ")));
+        }
+        let is_kept = |item: &&Item| {
+            !item.conflicts.is_empty()
+                || item.action == ObjectAction::Skip(SkipReason::ChangedLater)
+        };
+        let kept: Vec<_> = self.items.iter().filter(is_kept).map(|item| &item.name).collect();
+        if !kept.is_empty() && !self.options.dry_run {
+            self.context.warn(format!(
+                "not fully reverted, because of the conflicts in the plan: {}",
+                name_some(&kept)
+            ));
+        }
+        if !self.options.prints_json() {
+            return result;
+        }
+        let omission = |(Omission { id, name, effect }, names): (Omission, Vec<&str>)| {
+            let count = names.len();
+            json!({"id": id, "name": name, "effect": effect, "count": count})
+        };
+        let json = json!({
+            "method": if self.options.way == PutBackMethod::Raw { "raw" } else { "api" },
+            "target": self.target,
+            "dryRun": self.options.dry_run,
+            "planned": self.items.iter().filter(|item| item.outcome.is_some()).count(),
+            "restored": self.items.iter().filter(|item| is_restored(item)).count(),
+            "items": self.items.iter().map(Item::json).collect::<Value>(),
+            "notRestored": self.omissions(|_| true).into_iter().map(omission).collect::<Value>(),
+        });
+        result.and(self.context.print_data(&format!("{}\n", printable_json(&json.to_string()))))
+    }
+}

@@ -1,0 +1,102 @@
+//! The plan of `put-back` as text.
+
+use super::format_object_key;
+use crate::inspect::browse::render::format_change;
+use crate::runtime::text::{group_digits, name_some};
+use rekindle_browse::{ObjectAction, ObjectStep, SkipReason, field_managers, printable};
+use rekindle_k8s::{Object, ObjectKey};
+use std::collections::BTreeMap;
+
+/// Returns the number of objects to write, and the plan as text.
+pub(super) fn plan_text(
+    steps: &[ObjectStep],
+    current: &BTreeMap<ObjectKey, Object>,
+    left_out: &[(ObjectKey, SkipReason)],
+) -> (usize, String) {
+    let (mut todo, mut same, mut text) = (0, 0, String::new());
+    let mut skipped: BTreeMap<SkipReason, Vec<String>> = BTreeMap::new();
+    for (key, reason) in left_out {
+        skipped.entry(*reason).or_default().push(format_object_key(key));
+    }
+    let mut conflict_lines = String::new();
+    for ObjectStep { key, action: act, conflicts, .. } in steps {
+        let name = format_object_key(key);
+        if let Some(paths) = conflicts.as_ref().filter(|paths| !paths.is_empty()) {
+            conflict_lines += &format!("    {name}: {}\n", printable(paths.join(", ").as_bytes()));
+        }
+        match act {
+            ObjectAction::Create => text += &format!("  create  {name}\n"),
+            ObjectAction::RestoreManagers => {
+                text += &format!("  update  {name}  (only metadata.managedFields differs)\n");
+            }
+            ObjectAction::Update(fields) => {
+                text += &format!("  update  {name}\n");
+                for field in fields {
+                    let by = current.get(key).map(|live| field_managers(live, &field.path));
+                    let by = by.into_iter().flatten().collect::<Vec<_>>().join(", ");
+                    let by = if by.is_empty() { by } else { format!("  (set by {by})") };
+                    text += &format!(
+                        "            {}{}\n",
+                        format_change(field),
+                        printable(by.as_bytes())
+                    );
+                }
+            }
+            ObjectAction::Unchanged => same += 1,
+            ObjectAction::Skip(reason) => skipped.entry(*reason).or_default().push(name),
+        }
+        todo += usize::from(matches!(
+            act,
+            ObjectAction::Create | ObjectAction::RestoreManagers | ObjectAction::Update(_)
+        ));
+    }
+    if same > 0 {
+        text += &format!("  objects that already match the backup: {same}\n");
+    }
+    text += &skipped_text(&skipped);
+    if !conflict_lines.is_empty() {
+        text += "  conflicts: these fields stay, because they were changed again, or their manager is unknown:\n";
+        text += &conflict_lines;
+    }
+    if todo == 0 {
+        text += "nothing to restore\n";
+    }
+    (todo, text)
+}
+
+pub(super) fn skipped_text(left: &BTreeMap<SkipReason, Vec<String>>) -> String {
+    let line = |(reason, names): (&SkipReason, &Vec<String>)| {
+        format!(
+            "  skipped {} ({}): {}\n",
+            group_digits(names.len()),
+            describe_reason(*reason),
+            name_some(names)
+        )
+    };
+    left.iter().map(line).collect()
+}
+
+fn describe_reason(reason: SkipReason) -> &'static str {
+    match reason {
+        SkipReason::Recreated => {
+            "controllers recreate these objects; select them by name to restore them"
+        }
+        SkipReason::Finished => {
+            "these pods or jobs had finished; select them by name to restore them"
+        }
+        SkipReason::Transient => {
+            "events and leases are short-lived; select them by name to restore them"
+        }
+        SkipReason::WasTerminating => "these objects were being deleted at the restore point",
+        SkipReason::IsTerminating => {
+            "these objects are being deleted now; run the command again afterwards"
+        }
+        SkipReason::Unreadable => "these objects cannot be fully decoded",
+        SkipReason::HelmRelease => "Helm changed these releases; revert that with `helm rollback`",
+        SkipReason::Created => "these were created in the period, and put-back deletes nothing",
+        SkipReason::Deleted => {
+            "a deletion has no field manager; restore these with `rekindle undo`"
+        }
+        SkipReason::ChangedLater => "conflict: these were changed again or deleted later",
+    }
+}

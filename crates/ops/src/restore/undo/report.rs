@@ -1,0 +1,355 @@
+//! The state of each key of an incident, the command's status, and its JSON. It holds names, never
+//! values.
+
+use super::UndoOptions;
+use super::search::Found;
+use crate::restore::put_back::{PutBackFormat, format_object_key};
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::text::name_some;
+use crate::runtime::time::format_time;
+use rekindle_archive::format::header::Moment;
+use rekindle_browse::undo::{BurstRole, UndoAction, UndoNote, UndoSkip, UndoStep};
+use rekindle_browse::{printable, printable_json};
+use rekindle_k8s::ObjectKey;
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::exit::Code;
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The state of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Outcome {
+    Planned,
+    Restored,
+    /// Another client wrote the key first.
+    Conflict,
+    /// Kubernetes has deleted the object again.
+    Removed,
+}
+
+/// How a key counts against its incident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Share {
+    /// It was restored, or will be.
+    Returning,
+    /// It exists.
+    Existing,
+    /// A controller, or the holder of its lease, creates it again if it is needed.
+    LeftToController,
+    /// A new object has its name.
+    NameReused,
+    /// It cannot be restored for another reason, or did not stay.
+    Failed,
+    /// It is missing, and is not selected.
+    Outside,
+}
+
+pub(super) struct Item<'a> {
+    pub name: String,
+    /// The step in the plan that was shown.
+    pub step: UndoStep<'a>,
+    pub is_selected: bool,
+    pub outcome: Option<Outcome>,
+    /// Whether the object is gone after the writes, and no controller explains that.
+    is_lost: bool,
+}
+
+impl Item<'_> {
+    pub(super) fn share(&self, is_finished: bool) -> Share {
+        use UndoSkip::{Controller, Lease, NameReused, Pod, Terminating};
+        let is_replaceable = self.step.state().is_replaceable();
+        match (self.outcome, self.step.action) {
+            (Some(Outcome::Restored), _) => Share::Returning,
+            (Some(Outcome::Planned), _) => {
+                if is_finished {
+                    Share::Failed
+                } else {
+                    Share::Returning
+                }
+            }
+            (Some(Outcome::Removed), _) if self.is_lost => Share::Failed,
+            (Some(Outcome::Conflict), _) if !is_replaceable => Share::Failed,
+            (Some(_), _) | (None, UndoAction::Skip(Pod | Controller | Lease)) => {
+                Share::LeftToController
+            }
+            (None, UndoAction::Unchanged) => Share::Existing,
+            (None, UndoAction::Skip(reason)) if is_replaceable && reason != Terminating => {
+                Share::LeftToController
+            }
+            (None, UndoAction::Skip(NameReused)) => Share::NameReused,
+            (None, _) if self.is_selected => Share::Failed,
+            (None, _) => Share::Outside,
+        }
+    }
+
+    fn json(&self) -> Value {
+        let action = match self.step.action {
+            UndoAction::Create => "create",
+            UndoAction::Revive(_) => "replace",
+            UndoAction::Unchanged => "unchanged",
+            UndoAction::Skip(_) => "skip",
+        };
+        let mut json =
+            json!({"key": printable(&self.step.state().key), "name": self.name, "action": action});
+        if let UndoAction::Skip(reason) = self.step.action {
+            json["reason"] = reason_id(reason).into();
+        }
+        if let Some(note) = self.step.note {
+            json["note"] = json!(match note {
+                UndoNote::VolumeData => "volumeData",
+                UndoNote::Uncertain => "uncertain",
+            });
+        }
+        json["result"] = json!(self.outcome);
+        json
+    }
+}
+
+fn reason_id(reason: UndoSkip) -> &'static str {
+    match reason {
+        UndoSkip::Terminating => "terminating",
+        UndoSkip::EncryptionKey => "encryptionKey",
+        UndoSkip::StorageVersion => "storageVersion",
+        UndoSkip::AddressInUse => "addressInUse",
+        UndoSkip::VolumeOrDeviceInUse => "volumeOrDeviceInUse",
+        UndoSkip::MissingParent => "missingParent",
+        UndoSkip::NameReused => "nameReused",
+        UndoSkip::Lease => "lease",
+        UndoSkip::Pod => "pod",
+        UndoSkip::Controller => "controller",
+    }
+}
+
+pub(super) fn display_name(key: &[u8], name: Option<&ObjectKey>) -> String {
+    name.map_or_else(|| printable(key), format_object_key)
+}
+
+pub(super) fn sample<'i, 'a: 'i>(items: impl IntoIterator<Item = &'i Item<'a>>) -> Option<String> {
+    let names: Vec<_> = items.into_iter().map(|item| item.name.as_str()).collect();
+    (!names.is_empty()).then(|| name_some(&names))
+}
+
+pub(super) struct Report<'a> {
+    pub context: &'a Context,
+    pub options: &'a UndoOptions,
+    pub target: String,
+    pub found: &'a Found,
+    items: BTreeMap<&'a [u8], Item<'a>>,
+    /// Whether the writes are over, so that a planned one has not happened.
+    is_finished: bool,
+}
+
+impl<'a> Report<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        options: &'a UndoOptions,
+        target: String,
+        found: &'a Found,
+    ) -> Self {
+        Self { context, options, target, found, items: BTreeMap::new(), is_finished: false }
+    }
+
+    pub(super) fn add(&mut self, steps: &[UndoStep<'a>], is_selected: bool) {
+        for step in steps {
+            let state = step.state();
+            let outcome =
+                step.expected_revision().filter(|_| is_selected).map(|_| Outcome::Planned);
+            let name = display_name(&state.key, state.name.as_ref());
+            self.items.insert(
+                &state.key,
+                Item { name, step: *step, is_selected, outcome, is_lost: false },
+            );
+        }
+    }
+
+    pub(super) fn selected(&self) -> impl Iterator<Item = &Item<'a>> {
+        self.items.values().filter(|item| item.is_selected)
+    }
+
+    pub(super) fn with_share(&self, share: Share) -> impl Iterator<Item = &Item<'a>> {
+        self.items.values().filter(move |item| item.share(self.is_finished) == share)
+    }
+
+    /// The number of keys in the incident.
+    pub(super) fn total(&self) -> usize {
+        self.items.len() + self.found.without_version.len()
+    }
+
+    /// The number of keys that are neither back nor outside the selection.
+    pub(super) fn not_restored(&self) -> usize {
+        let failed = self.with_share(Share::NameReused).chain(self.with_share(Share::Failed));
+        failed.count() + self.found.without_version.len()
+    }
+
+    pub(super) fn planned(&self) -> usize {
+        self.items.values().filter(|item| item.outcome.is_some()).count()
+    }
+
+    fn restored(&self) -> usize {
+        self.items.values().filter(|item| item.outcome == Some(Outcome::Restored)).count()
+    }
+
+    pub(super) fn has_objects(&self) -> bool {
+        self.items.values().any(|item| item.step.state().name.is_some())
+    }
+
+    pub(super) fn record_write(&mut self, key: &[u8], is_written: bool) {
+        if let Some(item) = self.items.get_mut(key) {
+            item.outcome = Some(if is_written { Outcome::Restored } else { Outcome::Conflict });
+        }
+    }
+
+    /// Records what a new plan says about a key after the writes.
+    pub(super) fn record_final_state(&mut self, step: &UndoStep<'_>, is_missing: bool) {
+        let Some(item) = self.items.get_mut(&*step.state().key) else { return };
+        let is_expendable = step.state().is_replaceable() || step.state().has_finished();
+        item.outcome = match (item.outcome, step.action) {
+            (Some(_), UndoAction::Unchanged) => Some(Outcome::Restored),
+            (Some(Outcome::Restored), _) => Some(Outcome::Removed),
+            (Some(_), _) => Some(Outcome::Conflict),
+            (None, _) if is_missing && item.step.action == UndoAction::Unchanged => {
+                Some(Outcome::Removed)
+            }
+            (None, _) => None,
+        };
+        item.is_lost = is_missing || !is_expendable;
+    }
+
+    /// The command that undoes what is outside the selection.
+    pub(super) fn command_for_rest(&self) -> Option<ShellCommand> {
+        let is_terminating = |item: &Item<'_>| {
+            matches!(
+                item.step.action,
+                UndoAction::Revive(_) | UndoAction::Skip(UndoSkip::Terminating)
+            )
+        };
+        self.with_share(Share::Outside).next()?;
+        let (first, last) = self.found.incident.span();
+        let command = ShellCommand::rekindle("undo")
+            .location(self.options.source.display())
+            .flag("--since", format_time(Moment(first)))
+            .flag("--until", format_time(Moment(last)))
+            .arg("--whole-burst")
+            .args(
+                self.with_share(Share::Outside)
+                    .any(is_terminating)
+                    .then_some("--include-terminating"),
+            )
+            .args(self.options.skip_gc_reset.then_some("--skip-gc-reset"));
+        Some(self.options.with_decoding(self.context, command))
+    }
+
+    pub(super) fn needs_flag(&self) -> bool {
+        let is_terminating =
+            |item: &Item<'_>| item.step.action == UndoAction::Skip(UndoSkip::Terminating);
+        !self.options.include_terminating && self.selected().any(is_terminating)
+    }
+
+    fn prints_json(&self) -> bool {
+        self.options.format == PutBackFormat::Json
+    }
+
+    pub(super) fn show_plan(&self) -> Result<(), Failure> {
+        if self.options.dry_run && !self.prints_json() {
+            return self.context.print(&self.plan_text());
+        }
+        self.context.show(&self.plan_text());
+        Ok(())
+    }
+
+    /// Fails unless every selected key exists again, or is not meant to.
+    fn ensure_complete(&self) -> Result<(), Failure> {
+        let failed =
+            |outcome| sample(self.with_share(Share::Failed).filter(|it| it.outcome == outcome));
+        if let Some(names) = failed(Some(Outcome::Removed)) {
+            let message = format!("these were deleted again after they were restored: {names}");
+            return Err(Failure::new(Code::Failed, message).remedy(
+                "stop what deletes them, such as a GitOps tool or an operator, and run the command again",
+            ));
+        }
+        if let Some(names) = failed(Some(Outcome::Conflict)) {
+            let message = format!(
+                "these were not restored, because the cluster changed after the plan was made: {names}"
+            );
+            return Err(
+                Failure::new(Code::Failed, message).remedy("run the command again for a new plan")
+            );
+        }
+        if self.needs_flag() {
+            return Err(Failure::refused("the deletion was not fully undone, because objects are still terminating")
+                .remedy("add --include-terminating, or run the command again when the deletion has finished")
+                .or_again_with(["--include-terminating"], "stop the deletion, and undo it"));
+        }
+        if let Some(names) = failed(None) {
+            return Err(Failure::new(Code::Failed, format!("these were not restored: {names}")).remedy(
+                "see the plan for the reasons. `rekindle put-back` creates such objects through the API \
+                 server, with new UIDs",
+            ));
+        }
+        if self.found.is_under_way {
+            return Err(Failure::new(
+                Code::Failed,
+                "the deletions have not ended, so later ones were not undone",
+            )
+            .remedy("if those belong to this incident, stop what deletes the objects, and run the command again"));
+        }
+        Ok(())
+    }
+
+    /// Prints the result, also of a run that failed, and returns the command's status.
+    pub(super) fn finish(mut self, result: Result<(), Failure>) -> Result<(), Failure> {
+        self.is_finished = !self.options.dry_run;
+        let restored = self.restored();
+        if self.prints_json() {
+            self.context.print_data(&format!("{}\n", printable_json(&self.json().to_string())))?;
+        } else if restored > 0 || (self.is_finished && self.planned() > 0 && result.is_ok()) {
+            self.context.print(&self.result_text())?;
+        }
+        if restored > 0 && self.has_objects() {
+            self.context.info(
+                "If a GitOps tool deleted the objects, it may delete them again. Correct its source or pause it.",
+            );
+        }
+        if self.options.dry_run { result } else { result.and_then(|()| self.ensure_complete()) }
+    }
+
+    fn json(&self) -> Value {
+        let time = |at: i64| format_time(Moment(at));
+        let bursts = self.found.incident.bursts.iter().filter(|it| it.role != BurstRole::Later);
+        let deletions = bursts.map(|burst| {
+            let is_selected = burst.role == BurstRole::Selected;
+            let (since, until) = (time(burst.first), time(burst.last));
+            json!({"since": since, "until": until, "description": burst.description, "selected": is_selected})
+        });
+        let count = |share| self.with_share(share).count();
+        let (first, last) = self.found.incident.span();
+        let without_version =
+            self.found.without_version.iter().map(|deletion| printable(&deletion.key));
+        let incident = json!({
+            "since": time(first),
+            "until": time(last),
+            "total": self.total(),
+            "returning": count(Share::Returning),
+            "existing": count(Share::Existing),
+            "leftToControllers": count(Share::LeftToController),
+            "notRestored": self.not_restored(),
+            "outsideSelection": count(Share::Outside),
+            "withoutVersion": without_version.collect::<Value>(),
+            "command": self.command_for_rest().map(|command| command.words()),
+        });
+        let others = self.items.values().filter(|item| !item.is_selected);
+        json!({
+            "target": self.target,
+            "dryRun": self.options.dry_run,
+            "deletions": deletions.collect::<Value>(),
+            "planned": self.planned(),
+            "restored": self.restored(),
+            "items": self.selected().map(Item::json).collect::<Value>(),
+            "incident": incident,
+            "otherItems": others.map(Item::json).collect::<Value>(),
+        })
+    }
+}

@@ -1,0 +1,313 @@
+//! Finds the selected deletions in an archive, and reads the deleted values.
+
+use super::{UndoOptions, archive_point};
+use crate::inspect::browse::halt::ignore_early_stop;
+use crate::inspect::browse::history::{HistoryReport, format_gap};
+use crate::inspect::browse::objects;
+use crate::inspect::browse::open::BrowseSource;
+use crate::inspect::browse::typed_key::TypedKey;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::time::format_time;
+use crate::source::ArchivePoint;
+use rekindle_archive::WriteTime;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Catalog;
+use rekindle_browse::undo::{
+    DeletedKey, Deletion, DeletionLog, Incident, KeyState, Period, REACH_MS, VersionLog,
+    containers_of, is_container,
+};
+use rekindle_browse::{KeyFilter, Keyspace, Target};
+use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_k8s::{Decoder, ObjectKey, Resource};
+use rekindle_protocol::exit::Code;
+use std::collections::{BTreeSet, HashSet};
+use std::path::Path;
+
+/// The period that is searched first if `--since` is not given, in milliseconds.
+const RECENT_MS: i64 = 86_400_000;
+
+/// The key of the namespace that identifies a Kubernetes cluster, below its prefix.
+pub(super) const SYSTEM_NAMESPACE: &str = "/namespaces/kube-system";
+
+/// What the archive has about an incident.
+pub(super) struct Found {
+    pub incident: Incident,
+    /// The selected keys, and those that were deleted with them.
+    pub keys: Vec<DeletedKey>,
+    /// The other keys of the incident.
+    pub rest: Vec<DeletedKey>,
+    /// The deletions for which the archive has no earlier version.
+    pub without_version: Vec<Deletion>,
+    /// The last known version of every namespace and CRD.
+    pub containers: Vec<KeyState>,
+    pub history: HistoryReport,
+    /// Whether the burst was meant to be undone as a whole, but has not ended.
+    pub is_under_way: bool,
+}
+
+impl Found {
+    /// The built-in and the custom resources.
+    pub(super) fn resources(&self) -> Vec<Resource> {
+        let custom = self.containers.iter().filter_map(|it| it.facts.as_ref()?.defines.clone());
+        Resource::built_in().chain(custom).collect()
+    }
+}
+
+pub(super) struct Search<'a> {
+    context: &'a Context,
+    options: &'a UndoOptions,
+    source: &'a BrowseSource,
+    point: &'a ArchivePoint,
+    decoder: &'a Decoder,
+    history: HistoryReport,
+    /// Every deletion in the period that was searched, in revision order.
+    deletions: Vec<Deletion>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        options: &'a UndoOptions,
+        source: &'a BrowseSource,
+        decoder: &'a Decoder,
+    ) -> Result<Self, Failure> {
+        let point = archive_point(source)?;
+        let history = HistoryReport::of_point(point, &Catalog::read(&point.archive)?)?;
+        Ok(Self { context, options, source, point, decoder, history, deletions: Vec::new() })
+    }
+
+    /// Visits the wanted records from `from` on. A corrupt object fails the search, because an older
+    /// version of a key would take the place of a missing one.
+    fn scan(
+        &self,
+        from: Revision,
+        is_wanted: impl Fn(&[u8]) -> bool,
+        visit: impl FnMut(RecordKey, &KeyValue<'_>, WriteTime),
+    ) -> Result<(), Failure> {
+        let scan =
+            || self.point.archive.scan_versions(&self.history.timelines, from, is_wanted, visit);
+        let errors = self.context.with_traffic("reading the change log", scan)?;
+        errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn read_deletions(&self, from: Revision) -> Result<Vec<Deletion>, Failure> {
+        let (mut log, mut deletions) = (DeletionLog::default(), Vec::new());
+        self.scan(
+            from,
+            |_| true,
+            |record, kv, when| {
+                let (WriteTime::Observed(at) | WriteTime::Estimated(at) | WriteTime::NotAfter(at)) =
+                    when;
+                let is_undated = matches!(when, WriteTime::NotAfter(_));
+                let found = log.add(self.decoder, (record, kv), at.0);
+                deletions.extend(found.map(|deletion| Deletion { is_undated, ..deletion }));
+            },
+        )?;
+        deletions.sort_by_key(|deletion| deletion.revision);
+        Ok(deletions)
+    }
+
+    /// The key prefixes of the other Kubernetes clusters that share this etcd and have deletions.
+    fn other_clusters(&self, deletions: &[Deletion]) -> Result<KeyFilter, Failure> {
+        let unknown = deletions.iter().filter(|deletion| deletion.name.is_none());
+        let prefixes =
+            unknown.flat_map(|it| str::from_utf8(&it.key)).flat_map(Decoder::possible_prefixes);
+        let prefixes = prefixes.filter(|prefix| *prefix != self.decoder.prefix());
+        let keys: BTreeSet<_> =
+            prefixes.map(|it| [it, SYSTEM_NAMESPACE].concat().into_bytes()).collect();
+        let (is_empty, keys) = (keys.is_empty(), KeyFilter::Keys(keys));
+        let mut found = Keyspace::keys_only(keys.clone());
+        if !is_empty {
+            ignore_early_stop(self.source.for_each(&keys, &mut |record, kv| {
+                found.add(record, kv);
+                Ok(())
+            }))?;
+        }
+        let with_slash = |key: Box<[u8]>| key[..=key.len() - SYSTEM_NAMESPACE.len()].to_vec();
+        Ok(KeyFilter::Prefixes(found.finish().into_keys().map(with_slash).collect()))
+    }
+
+    /// Finds the bursts that have deletions which the options select.
+    pub(super) fn select(&mut self, period: Period) -> Result<Incident, Failure> {
+        let targets = self.targets()?;
+        let is_named = !targets.is_empty() && targets.iter().all(|target| target.name.is_some());
+        let recent = period.until.min(self.point.time().0).saturating_sub(RECENT_MS);
+        let recent = period.since.map_or(recent, |since| since.saturating_sub(REACH_MS));
+        let recent = self.history.revision_before(Moment(recent));
+        let older =
+            (period.since.is_none() && recent > Revision::default()).then(Revision::default);
+        for from in [recent].into_iter().chain(older) {
+            let mut all = self.read_deletions(from)?;
+            let others = self.other_clusters(&all)?;
+            let matches = |deletion: &Deletion| self.matches(&targets, deletion);
+            let is_asked_for = |it: &Deletion| self.options.prefix.is_some() && matches(it);
+            all.retain(|it| it.name.is_some() || !others.matches(&it.key) || is_asked_for(it));
+            // A type that the user names is meant, even if its deletions are routine.
+            for deletion in all.iter_mut().filter(|it| !targets.is_empty() && matches(it)) {
+                deletion.is_routine = false;
+            }
+            let incident = Incident::find(&all, matches, period, is_named);
+            if !incident.selected.is_empty() {
+                if is_named {
+                    ensure_each_found_once(&targets, &incident.selected)?;
+                }
+                self.deletions = all;
+                return Ok(incident);
+            }
+        }
+        let mut message = format!(
+            "no matching deletion found in the archive, which ends at revision {} ({})",
+            self.point.revision(),
+            format_time(self.point.time())
+        );
+        self.history.gaps.iter().for_each(|gap| message += &format!("; {}", format_gap(gap)));
+        Err(Failure::new(Code::NotFound, message).remedy(
+            "check the selection and the times. Pods and Jobs that were deleted alone must be named. If continuous backup was \
+             not running, use `rekindle put-back` with an earlier restore point",
+        ))
+    }
+
+    /// The resources and names in the arguments.
+    fn targets(&self) -> Result<Vec<Target>, Failure> {
+        if self.options.what.is_empty() {
+            return Ok(Vec::new());
+        }
+        let resolve =
+            |names: Vec<_>| objects::resolve_targets_in_history(&names, self.source, self.decoder);
+        let targets = objects::parse_resource_args(&self.options.what).map(resolve).transpose()?;
+        targets.flatten().ok_or_else(|| {
+            Failure::new(Code::NotFound, "the arguments do not match any Kubernetes resource type")
+                .remedy("select objects as in kubectl, such as `deploy/web -n shop`; for etcd keys, use --prefix")
+        })
+    }
+
+    fn matches(&self, targets: &[Target], deletion: &Deletion) -> bool {
+        if let Some(prefix) = &self.options.prefix {
+            return TypedKey::new(prefix).is_prefix_of(&deletion.key);
+        }
+        let Some(name) = &deletion.name else { return !self.options.has_selection() };
+        let is_in_namespace = match (&self.options.namespace, &name.namespace) {
+            (None, _) => true,
+            (Some(wanted), Some(own)) => wanted == own,
+            (Some(wanted), None) => {
+                !targets.is_empty() || (name.resource == "namespaces" && name.name == *wanted)
+            }
+        };
+        is_in_namespace && (targets.is_empty() || targets.iter().any(|target| target.matches(name)))
+    }
+
+    /// Reads the versions from before the deletions, also of the keys that were deleted with them.
+    pub(super) fn read_deleted(self, incident: Incident) -> Result<Found, Failure> {
+        let whole: Vec<_> = incident.selected.iter().chain(&incident.others).collect();
+        let first = whole.iter().map(|deletion| deletion.revision).min().unwrap_or_default();
+        let mut versions = self.read_versions(&whole, first)?;
+        // An object may have been terminating since before the period that was searched.
+        let unknown = whole.iter().filter(|deletion| !versions.has_version_before(deletion));
+        let unknown: HashSet<&[u8]> = unknown.map(|deletion| &*deletion.key).collect();
+        if !unknown.is_empty() {
+            self.point.archive.scan_versions(
+                &self.history.timelines,
+                Revision::default(),
+                |key| unknown.contains(key),
+                |record, kv, _| versions.add(record, kv),
+            )?;
+        }
+        let start = whole.iter().map(|deletion| versions.start_of(deletion)).min();
+        if let Some(start) = start.filter(|start| *start < first) {
+            versions = self.read_versions(&whole, start)?;
+        }
+        let is_container_key =
+            |key: &[u8]| self.decoder.key(key).as_ref().is_some_and(is_container);
+        let containers = versions.newest(is_container_key).collect();
+        let keys = versions.deleted_with(&incident.selected);
+        let mut known: HashSet<_> = keys.iter().map(|key| key.state.key.clone()).collect();
+        let is_new = |deletion: &&Deletion| !known.contains(&deletion.key);
+        let mut rest = Vec::new();
+        if incident.others.iter().any(|deletion| is_new(&deletion)) {
+            rest = versions.deleted_with(whole.iter().copied());
+            rest.retain(|key| known.insert(key.state.key.clone()));
+        }
+        let is_lost = |it: &&Deletion| !it.is_routine && !known.contains(&it.key);
+        let without_version = whole.into_iter().filter(is_lost).cloned().collect();
+        let history = self.history;
+        Ok(Found {
+            incident,
+            keys,
+            rest,
+            without_version,
+            containers,
+            history,
+            is_under_way: false,
+        })
+    }
+
+    /// Reads the state just before `floor`, and the later versions, of every key that may belong to
+    /// the deletions of an incident.
+    fn read_versions(
+        &self,
+        whole: &[&Deletion],
+        floor: Revision,
+    ) -> Result<VersionLog<'a>, Failure> {
+        let last = whole.iter().map(|deletion| deletion.at).max().unwrap_or_default();
+        let cascade = self.deletions.iter().filter(|deletion| deletion.name.is_some());
+        let cascade = cascade.filter(|it| it.revision >= floor && it.at <= last + REACH_MS);
+        let keys: HashSet<&[u8]> =
+            cascade.chain(whole.iter().copied()).map(|it| &*it.key).collect();
+        let containers: BTreeSet<&ObjectKey> =
+            whole.iter().flat_map(|it| &it.name).filter(|name| is_container(name)).collect();
+        let is_wanted = |key: &[u8]| {
+            keys.contains(key)
+                || self.decoder.key(key).is_some_and(|name| {
+                    is_container(&name) || containers_of(&name).any(|it| containers.contains(&it))
+                })
+        };
+        let (mut versions, mut from) = (VersionLog::new(self.decoder, floor), Revision::default());
+        let before = Revision::new(floor.get() - 1).and_then(|it| self.history.source_at(it));
+        if let Some(before) = before {
+            let UndoOptions { access, store, .. } = self.options;
+            let source = access.open(self.context, Path::new(&before), store)?;
+            ignore_early_stop(source.for_each_version(&mut |record, kv| {
+                if is_wanted(kv.key) {
+                    versions.add(record, kv);
+                }
+                Ok(())
+            }))?;
+            from = source.revision()?;
+        }
+        for gap in self.history.gaps.iter().filter(|gap| gap.last >= from) {
+            self.context
+                .warn(format!("deletions or later versions may be missing: {}", format_gap(gap)));
+        }
+        self.scan(from, is_wanted, |record, kv, _| versions.add(record, kv))?;
+        Ok(versions)
+    }
+}
+
+/// Checks that each name matches exactly one deleted object, so that a typo is not ignored.
+fn ensure_each_found_once(targets: &[Target], deletions: &[Deletion]) -> Result<(), Failure> {
+    for Target { resource, name } in targets {
+        let Some(wanted) = name else { continue };
+        // Several API groups can have a resource with the same name.
+        let is_it = |name: &&ObjectKey| name.name == *wanted && name.resource == resource.plural;
+        let names = deletions.iter().flat_map(|it| &it.name).filter(is_it);
+        let wanted = format!("{}/{wanted}", resource.plural);
+        let namespaces: BTreeSet<_> = names.clone().flat_map(|name| &name.namespace).collect();
+        if names.count() == 0 {
+            let message =
+                format!("no deletion of {wanted} found in the archive; nothing was restored");
+            return Err(
+                Failure::new(Code::NotFound, message).remedy("check the name, or add --since")
+            );
+        }
+        if namespaces.len() > 1 {
+            let list = namespaces.into_iter().cloned().collect::<Vec<_>>().join(", ");
+            let list = rekindle_browse::printable(list.as_bytes());
+            return Err(Failure::usage(format!(
+                "{wanted} was deleted in several namespaces: {list}"
+            ))
+            .remedy("select one with -n"));
+        }
+    }
+    Ok(())
+}

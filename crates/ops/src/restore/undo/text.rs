@@ -1,0 +1,223 @@
+//! The plan and the result of `undo` as text. Both count against the whole incident.
+
+use super::report::{Item, Report, Share, display_name, sample};
+use crate::runtime::text::{group_digits, name_some};
+use crate::runtime::time::format_time;
+use rekindle_archive::format::header::Moment;
+use rekindle_browse::printable;
+use rekindle_browse::undo::{BurstRole, UndoAction, UndoNote, UndoSkip, is_container};
+use rekindle_etcd::Revision;
+use rekindle_k8s::Decoder;
+use rekindle_os::command::ShellCommand;
+use std::collections::BTreeMap;
+
+const CLAIMS: &str = "persistentvolumeclaims";
+/// Maximum number of claims and Secrets with reused names that get a line each.
+const REUSED_SHOWN_MAX: usize = 30;
+
+fn describe_skip(reason: UndoSkip) -> &'static str {
+    match reason {
+        UndoSkip::Terminating => {
+            "they, or their namespace, CRD or owner, are still terminating or uninstalled"
+        }
+        UndoSkip::EncryptionKey => {
+            "the API server may be unable to decrypt them. Pass its present file with \
+             --encryption-config, or restore them with put-back. With KMS, no existing object uses their key"
+        }
+        UndoSkip::StorageVersion => "the cluster no longer uses their API version",
+        UndoSkip::AddressInUse => "another object has their IP address, node port or pod CIDR",
+        UndoSkip::VolumeOrDeviceInUse => "another object has their volume or device",
+        UndoSkip::MissingParent => {
+            "their namespace, CRD or owner is missing or was replaced, so Kubernetes would delete them"
+        }
+        UndoSkip::NameReused => "Kubernetes has created them again",
+        UndoSkip::Lease => "they had a lease, and would never expire",
+        UndoSkip::Pod => "controllers start these pods again",
+        UndoSkip::Controller => "controllers create them again from the present state",
+    }
+}
+
+fn describe_note(note: UndoNote) -> &'static str {
+    match note {
+        UndoNote::VolumeData => {
+            "the data of these volumes was probably deleted, and is not restored"
+        }
+        UndoNote::Uncertain => {
+            "these objects cannot be decrypted, so their last version may already be terminating. If \
+             Helm then shows a release as uninstalling, use `helm rollback` with its revision"
+        }
+    }
+}
+
+/// The number of items of each resource. Keys of other applications count as `keys`.
+fn count_kinds<'i, 'a: 'i>(items: impl Iterator<Item = &'i Item<'a>>) -> BTreeMap<String, usize> {
+    let mut kinds = BTreeMap::new();
+    for item in items {
+        let resource = item.step.state().name.as_ref().map_or("keys", |name| &name.resource);
+        *kinds.entry(printable(resource.as_bytes())).or_default() += 1;
+    }
+    kinds
+}
+
+impl Report<'_> {
+    pub(super) fn plan_text(&self) -> String {
+        let reused =
+            self.reused_lines("These will NOT be restored, because their names are in use again:");
+        reused + &self.burst_lines() + &self.step_lines() + &self.total_lines(false)
+    }
+
+    pub(super) fn result_text(&self) -> String {
+        self.reused_lines("These are NOT back, because their names are in use again:")
+            + &self.total_lines(true)
+    }
+
+    /// Lists claims and Secrets first, because their new versions lack the old data.
+    fn reused_lines(&self, title: &str) -> String {
+        let rank = |item: &&Item<'_>| {
+            [CLAIMS, "secrets"].iter().position(|it| item.step.state().is_resource(it))
+        };
+        let mut reused: Vec<_> = self.with_share(Share::NameReused).collect();
+        if reused.is_empty() {
+            return String::new();
+        }
+        reused.sort_by_key(|item| rank(item).unwrap_or(usize::MAX));
+        let urgent = reused.iter().take(REUSED_SHOWN_MAX).take_while(|item| rank(item).is_some());
+        let (urgent, others) = reused.split_at(urgent.count());
+        let mut text = format!("{title}\n");
+        for item in urgent {
+            let volume = item.step.state().allocations().first().map(|it| printable(it.as_bytes()));
+            let volume = volume.map(|name| format!(" (the deleted claim had the volume {name})"));
+            text += &format!("  {}{}\n", item.name, volume.unwrap_or_default());
+        }
+        text.extend(sample(others.iter().copied()).map(|names| format!("  {names}\n")));
+        let command = reused.iter().find_map(|item| self.put_back_command(item));
+        text.extend(command.map(|it| {
+            format!("To give one its old contents, use put-back, for example:\n  {it}\n")
+        }));
+        text
+    }
+
+    /// A command that overwrites the new object with the contents of the deleted one.
+    fn put_back_command(&self, item: &Item<'_>) -> Option<ShellCommand> {
+        let (state, began) = (item.step.state(), item.step.deleted.began);
+        let point = self.found.history.source_at(Revision::new(began.get() - 1)?)?;
+        let command = self
+            .options
+            .with_decoding(self.context, ShellCommand::rekindle("put-back").location(point));
+        let name = state.name.as_ref()?;
+        // A claim cannot change its volume, a namespace has no contents of its own, and Helm keeps
+        // its own history.
+        if state.facts.is_none()
+            || state.is_resource(CLAIMS)
+            || is_container(name)
+            || Decoder::is_helm_release(&state.key)
+        {
+            return None;
+        }
+        let group = name.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+        let object = format!("{}{group}/{}", name.resource, name.name);
+        Some(command.arg(object).optional_flag("--namespace", name.namespace.as_ref()))
+    }
+
+    fn burst_lines(&self) -> String {
+        let bursts = &self.found.incident.bursts;
+        let mut text = "Deletions (* is selected):\n".to_owned();
+        for burst in bursts {
+            let mark = if burst.role == BurstRole::Selected { '*' } else { ' ' };
+            text +=
+                &format!("{mark} {}  {}\n", format_time(Moment(burst.first)), burst.description);
+        }
+        if let Some(earlier) = bursts.iter().rfind(|burst| burst.role == BurstRole::Earlier) {
+            text += &format!(
+                "To undo an earlier one, select its objects, or add its time: --until {}\n",
+                format_time(Moment(earlier.last))
+            );
+        }
+        if bursts.iter().any(|burst| burst.role == BurstRole::Later) {
+            text += "To undo the later ones too, remove --until.\n";
+        }
+        text
+    }
+
+    fn step_lines(&self) -> String {
+        let mut text = format!("Plan for {}:\n", self.target);
+        if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
+            text += "  first make the garbage collector forget the deleted owners, with a temporary Lease \
+                     in kube-system (10 to 40 s)\n";
+        }
+        let with =
+            |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));
+        let kinds = count_kinds(with(|action| *action == UndoAction::Create));
+        let width = kinds.values().map(|count| group_digits(count).len()).max().unwrap_or_default();
+        for (kind, count) in kinds {
+            text += &format!("  create  {:>width$} {kind}\n", group_digits(count));
+        }
+        if let Some(names) = sample(with(|action| matches!(action, UndoAction::Revive(_)))) {
+            text += &format!("  replace these terminating objects: {names}\n");
+        }
+        let mut skipped: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for item in self.selected().filter(|item| item.share(false) != Share::NameReused) {
+            if let UndoAction::Skip(reason) = item.step.action {
+                skipped.entry(describe_skip(reason)).or_default().push(item.name.clone());
+            }
+        }
+        for deletion in &self.found.without_version {
+            let names =
+                skipped.entry("the archive has no version from before their deletion").or_default();
+            names.push(display_name(&deletion.key, deletion.name.as_ref()));
+        }
+        for (why, names) in skipped {
+            text += &format!(
+                "  skip {}, because {why}:\n    {}\n",
+                group_digits(names.len()),
+                name_some(&names)
+            );
+        }
+        for note in [UndoNote::VolumeData, UndoNote::Uncertain] {
+            if let Some(names) = sample(self.selected().filter(|it| it.step.note == Some(note))) {
+                text += &format!("  warning: {}:\n    {names}\n", describe_note(note));
+            }
+        }
+        if self.planned() == 0 {
+            text += "  nothing to restore\n";
+        }
+        if self.needs_flag() {
+            text += "To stop the deletion of terminating objects, add --include-terminating.\n";
+        }
+        text
+    }
+
+    fn total_lines(&self, is_result: bool) -> String {
+        let count = |share| self.with_share(share).count();
+        let (verb, failed) = if is_result {
+            ("Restored", "not restored")
+        } else {
+            ("Will restore", "cannot be restored")
+        };
+        let unit = if self.has_objects() { "objects" } else { "keys" };
+        let (returning, total) =
+            (group_digits(count(Share::Returning)), group_digits(self.total()));
+        let mut text = format!("{verb} {returning} of {total} {unit}.\n");
+        for (count, label) in [
+            (count(Share::Existing), "already present"),
+            (count(Share::LeftToController), "left to controllers or clients"),
+            (self.not_restored(), failed),
+        ] {
+            text.extend((count > 0).then(|| format!("  {} {label}\n", group_digits(count))));
+        }
+        if let Some(command) = self.command_for_rest() {
+            let outside = || self.with_share(Share::Outside);
+            let kinds = count_kinds(outside()).into_iter();
+            let kinds: Vec<_> =
+                kinds.map(|(kind, count)| format!("{} {kind}", group_digits(count))).collect();
+            text += &format!(
+                "  {} outside the selection, deleted in the same burst and still missing ({}):\n    {}\n\
+                 To restore those too, run:\n  {command}\n",
+                group_digits(outside().count()),
+                kinds.join(", "),
+                sample(outside()).unwrap_or_default(),
+            );
+        }
+        text
+    }
+}

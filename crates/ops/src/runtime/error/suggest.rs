@@ -1,0 +1,95 @@
+//! The commands that many failures suggest.
+//!
+//! Code that fails rarely knows which archive or backup the user named, so these commands have an
+//! [`Input`] in its place. [`crate::source::completion`] supplies it, and adds the user's access flags.
+
+use rekindle_os::command::{Input, ShellCommand};
+use rekindle_protocol::suggestion::Suggestion;
+
+const NEW_ARCHIVE: Input =
+    Input::new("NEW_ARCHIVE", "an empty directory or prefix for the archive");
+const NEW_SNAPSHOT: Input = Input::new("NEW_FILE", "the path of the snapshot file to write");
+/// A public key in a suggested command.
+pub const PUBLIC_KEY: Input = Input::new("KEY", "a public key");
+
+fn on_archive(subcommand: &'static str) -> ShellCommand {
+    ShellCommand::rekindle(subcommand).input(Input::ARCHIVE)
+}
+
+/// `rekindle archive list`.
+#[must_use]
+pub fn list_points() -> Suggestion {
+    on_archive("archive list").purpose("list the restore points")
+}
+
+/// `rekindle archive verify`.
+#[must_use]
+pub fn verify_archive() -> Suggestion {
+    on_archive("archive verify").purpose("find the corrupt and missing objects")
+}
+
+/// `rekindle archive verify --level proven`.
+#[must_use]
+pub fn prove_archive() -> Suggestion {
+    on_archive("archive verify")
+        .args(["--level", "proven"])
+        .purpose("compare the backups with the hashes that etcd reported")
+}
+
+/// `rekindle archive repair`.
+#[must_use]
+pub fn repair_archive() -> Suggestion {
+    on_archive("archive repair")
+        .input_flag("--from", Input::COPY)
+        .purpose("repair the archive from a copy")
+}
+
+/// `rekindle archive init`, for another archive than the one in use.
+#[must_use]
+pub fn create_archive() -> Suggestion {
+    ShellCommand::rekindle("archive init")
+        .input(NEW_ARCHIVE)
+        .input_flag("--recipient", PUBLIC_KEY)
+        .purpose("create an encrypted archive")
+}
+
+/// `rekindle save ARCHIVE --full`.
+#[must_use]
+pub fn save_base_backup() -> Suggestion {
+    on_archive("save").arg("--full").purpose("take a base backup that needs no earlier object")
+}
+
+/// `rekindle save NEW_FILE`.
+#[must_use]
+pub fn save_snapshot() -> Suggestion {
+    ShellCommand::rekindle("save").input(NEW_SNAPSHOT).purpose("take a snapshot")
+}
+
+/// `rekindle save NEW_FILE --allow-no-quorum`.
+#[must_use]
+pub fn save_without_quorum() -> Suggestion {
+    ShellCommand::rekindle("save")
+        .input(NEW_SNAPSHOT)
+        .arg("--allow-no-quorum")
+        .purpose("save the data of one member")
+}
+
+/// `rekindle status`.
+#[must_use]
+pub fn inspect_backup() -> Suggestion {
+    ShellCommand::rekindle("status")
+        .input(Input::BACKUP)
+        .purpose("show the contents and the problems of the backup")
+}
+
+/// `rekindle check`.
+#[must_use]
+pub fn check_cluster() -> Suggestion {
+    ShellCommand::rekindle("check").purpose("show the state of each member")
+}
+
+/// `rekindle replace`.
+#[must_use]
+pub fn replace_member() -> Suggestion {
+    ShellCommand::rekindle("replace").purpose("rebuild this host's member from the other members")
+}
