@@ -8,7 +8,6 @@ pub use rekindle_os::text::{format_bytes as bytes, group_digits};
 ///
 /// A past event can be stamped by a clock that is slightly ahead, so a time less than 100 s in the
 /// future reads as "just now". A larger difference is shown, because it reveals a wrong clock.
-#[must_use]
 pub fn format_age(at: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(at).as_secs();
     match seconds {
@@ -19,7 +18,6 @@ pub fn format_age(at: Timestamp, now: Timestamp) -> String {
 }
 
 /// Formats a duration in seconds, minutes, hours or days, depending on its size.
-#[must_use]
 pub(crate) fn format_duration(seconds: u64) -> String {
     match seconds {
         0..100 => format!("{seconds} s"),
@@ -30,7 +28,6 @@ pub(crate) fn format_duration(seconds: u64) -> String {
 }
 
 /// Formats the duration of a run, with tenths of a second below 100 s.
-#[must_use]
 pub(crate) fn format_elapsed(time: SignedDuration) -> String {
     let seconds = time.as_secs_f64().max(0.0);
     if seconds < 100.0 {
@@ -41,19 +38,16 @@ pub(crate) fn format_elapsed(time: SignedDuration) -> String {
 }
 
 /// Formats a time in UTC, with second precision.
-#[must_use]
 pub fn format_utc(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
 /// Formats a time as RFC 3339 with second precision, for commands and URLs.
-#[must_use]
 pub(crate) fn format_rfc3339(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// Joins arguments into a command line, with shell quoting if needed.
-#[must_use]
 pub fn command_line<T: AsRef<str>>(args: &[T]) -> String {
     args.iter().map(|word| shell_quote(word.as_ref())).collect::<Vec<_>>().join(" ")
 }

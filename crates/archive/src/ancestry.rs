@@ -25,7 +25,6 @@ pub struct RecordSample(BTreeMap<i64, u32>);
 
 impl RecordSample {
     /// Samples a database, as far as it can be read.
-    #[must_use]
     pub fn of_database<S: ReadAt>(backend: &Backend<S>) -> Self {
         let mut sample = Self::default();
         // `None` ends the scan when the sample is complete.
@@ -80,7 +79,6 @@ impl RecordSample {
 ///
 /// `member_entries` is the number of members plus the number of those that have client URLs. The
 /// first leader's empty entry makes up for revision 1, which no entry creates.
-#[must_use]
 pub fn has_restored_revisions(revision: i64, raft_index: u64, member_entries: u64) -> bool {
     let is_known = revision > Revision::FIRST.get() && raft_index > 0;
     is_known && raft_index < revision.unsigned_abs().saturating_add(member_entries)

@@ -330,25 +330,21 @@ impl<'a> Transfer<'a> {
     }
 
     /// The objects that will be transferred.
-    #[must_use]
     pub fn items(&self) -> &[TransferItem] {
         &self.items
     }
 
     /// The objects that will be skipped, with the reasons.
-    #[must_use]
     pub fn skipped(&self) -> &[SkippedObject] {
         &self.skipped
     }
 
     /// The path or URL that objects are written to.
-    #[must_use]
     pub fn destination(&self) -> &str {
         self.to.location()
     }
 
     /// The approximate number of bytes to transfer.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.items.iter().map(|item| item.bytes).sum()
     }

@@ -386,7 +386,6 @@ pub enum Error {
 
 impl Error {
     /// The full path or URL of the object that the error is about, if any.
-    #[must_use]
     pub fn object(&self) -> Option<&str> {
         match self {
             Self::Store(StoreError { object, .. })

@@ -36,7 +36,6 @@ pub struct Histories {
 
 impl Histories {
     /// The newest timeline of a timeline's history. Its ID identifies the history to users.
-    #[must_use]
     pub fn newest_of(&self, timeline: TimelineId) -> TimelineId {
         let next = |earlier: &TimelineId| {
             let found = self.links.iter().find(|(_, link)| link.previous == *earlier);
@@ -46,7 +45,6 @@ impl Histories {
     }
 
     /// All timelines of a timeline's history, oldest first.
-    #[must_use]
     pub fn timelines_of(&self, timeline: TimelineId) -> Vec<TimelineId> {
         let mut chain: Vec<_> = self.back_from(self.newest_of(timeline)).collect();
         chain.reverse();
@@ -59,13 +57,11 @@ impl Histories {
     }
 
     /// The link to the timeline that `timeline` continues. `None` if it starts a history.
-    #[must_use]
     pub fn link(&self, timeline: TimelineId) -> Option<&TimelineLink> {
         self.links.get(&timeline)
     }
 
     /// Whether two timelines belong to one history, and all links between them are confirmed.
-    #[must_use]
     pub fn is_confirmed(&self, one: TimelineId, other: TimelineId) -> bool {
         let previous = |later: &TimelineId| {
             self.link(*later).filter(|link| link.is_confirmed).map(|link| link.previous)
@@ -76,7 +72,6 @@ impl Histories {
 
     /// The revisions between linked timelines that etcd compacted before they were archived. Each
     /// range names the later timeline.
-    #[must_use]
     pub fn gaps(&self) -> Vec<LogRange> {
         let gap = |(timeline, link): (&TimelineId, &TimelineLink)| {
             let first = link.previous_end.later(1)?;

@@ -34,7 +34,6 @@ pub(crate) const KEYS: &str = "keys";
 pub(crate) const TIMELINES: &str = "timelines";
 
 /// Whether an archive stores objects in or below this folder, which is relative to its root.
-#[must_use]
 pub fn is_archive_folder(folder: &str) -> bool {
     let parts: Vec<_> = folder.split('/').collect();
     match parts[..] {
@@ -156,7 +155,6 @@ impl Epoch {
     pub const NONE: Self = Self(0);
 
     /// The following epoch, or `None` on overflow.
-    #[must_use]
     pub fn next(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)
     }

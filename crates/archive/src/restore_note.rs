@@ -69,7 +69,6 @@ impl RestoreNote {
     }
 
     /// The newest valid note about a cluster in these spools.
-    #[must_use]
     pub fn find(spools: &[PathBuf], cluster: ClusterId) -> Option<Self> {
         let read = |spool: &PathBuf| {
             from_json::<NoteFile>("", &read_small(path(spool, cluster)).ok()?).ok()

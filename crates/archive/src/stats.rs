@@ -57,19 +57,16 @@ pub struct AgeUsage {
 
 impl Stats {
     /// The total stored size in bytes.
-    #[must_use]
     pub fn stored(&self) -> u64 {
         self.kinds.iter().map(|kind| kind.stored).sum()
     }
 
     /// The uncompressed size of the records in packs and segments, in bytes.
-    #[must_use]
     pub fn logical(&self) -> u64 {
         self.kinds.iter().map(|kind| kind.logical).sum()
     }
 
     /// The estimated stored bytes of records that no base backup contains any more.
-    #[must_use]
     pub fn dead(&self) -> u64 {
         self.kinds.iter().map(|kind| kind.dead).sum()
     }

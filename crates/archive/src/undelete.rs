@@ -123,19 +123,16 @@ pub struct UndeleteSummary {
 
 impl UndeletePlan {
     /// Whether there is nothing to undo.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 
     /// The total size of the objects to restore, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.changes.iter().fold(0, |sum, change| sum.saturating_add(change.bytes))
     }
 
     /// The changes grouped by time, oldest first.
-    #[must_use]
     pub fn groups(&self) -> Vec<ChangeGroup> {
         let mut changes: Vec<_> = self.changes.iter().collect();
         changes.sort_by_key(|change| change.at);

@@ -24,7 +24,6 @@ impl Layout {
     /// `page_size` must be a power of two from 1 KiB to 16 MiB. A leaf is filled up to
     /// `leaf_bytes`, using overflow pages. `leaf_bytes` must be a multiple of the page size, and at
     /// most 1 MiB or one page, whichever is larger.
-    #[must_use]
     pub fn new(page_size: usize, leaf_bytes: usize) -> Option<Self> {
         let possible = format::PAGE_SIZE_MIN..=format::PAGE_SIZE_MAX;
         let is_valid = page_size.is_power_of_two()
@@ -36,7 +35,6 @@ impl Layout {
     }
 
     /// The page size, in bytes.
-    #[must_use]
     pub fn page_size(&self) -> usize {
         self.page_size
     }

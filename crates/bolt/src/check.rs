@@ -94,7 +94,6 @@ pub struct Report {
 
 impl Report {
     /// Whether the check found no problem.
-    #[must_use]
     pub fn is_sound(&self) -> bool {
         self.findings_total == 0
     }
@@ -113,19 +112,16 @@ pub struct Usage {
 
 impl Usage {
     /// Logical size of the file in bytes.
-    #[must_use]
     pub fn total_bytes(&self) -> u64 {
         self.total.saturating_mul(self.page_size)
     }
 
     /// The size of the pages in use, in bytes.
-    #[must_use]
     pub fn in_use_bytes(&self) -> u64 {
         self.in_use.saturating_mul(self.page_size)
     }
 
     /// The size of the free pages, in bytes. Defragmentation reclaims at least this much.
-    #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.total.saturating_sub(self.in_use).saturating_mul(self.page_size)
     }

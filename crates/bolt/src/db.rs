@@ -53,32 +53,27 @@ impl<S: ReadAt> Db<S> {
     }
 
     /// The newest valid meta page.
-    #[must_use]
     pub fn meta(&self) -> &Meta {
         &self.meta
     }
 
     /// The page size, in bytes.
-    #[must_use]
     pub fn page_size(&self) -> usize {
         self.meta.page_size
     }
 
     /// Logical size in bytes: all pages below the high-water mark. The file may be longer.
-    #[must_use]
     pub fn size(&self) -> u64 {
         self.meta.high_water.0.saturating_mul(self.meta.page_size as u64)
     }
 
     /// Corruption that did not prevent opening the file: one invalid meta page, or a file that is
     /// shorter than its high-water mark. Empty for an intact file.
-    #[must_use]
     pub fn damage(&self) -> &[Damage] {
         &self.damage
     }
 
     /// The source that the file is read from.
-    #[must_use]
     pub fn source(&self) -> &S {
         &self.source
     }
@@ -93,7 +88,6 @@ impl<S: ReadAt> Db<S> {
     }
 
     /// The root bucket, whose pairs are the top-level buckets.
-    #[must_use]
     pub fn root(&self) -> Bucket {
         Bucket { root: Root::Page(self.meta.root), sequence: 0 }
     }
@@ -153,7 +147,6 @@ pub(crate) enum Root {
 
 impl Bucket {
     /// The bucket that `pair` of `leaf` refers to; `None` if the pair is a plain value.
-    #[must_use]
     pub fn of(pair: &Pair<'_>, leaf: &Leaf<'_>) -> Option<Self> {
         if !pair.is_bucket {
             return None;
@@ -168,7 +161,6 @@ impl Bucket {
     }
 
     /// The bucket's sequence number.
-    #[must_use]
     pub fn sequence(&self) -> u64 {
         self.sequence
     }

@@ -219,7 +219,6 @@ pub const NESTING_MAX: usize = 8;
 pub const PAGE_BYTES_MAX: u64 = 512 << 20;
 
 /// The 64-bit FNV-1a hash, which is the checksum of a meta page.
-#[must_use]
 pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

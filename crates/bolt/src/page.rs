@@ -272,19 +272,16 @@ impl<'a> Leaf<'a> {
     }
 
     /// Number of pairs.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.count
     }
 
     /// Whether the leaf has no pairs. Only the root page of an empty bucket may be empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// The leaf's first page. For an inline bucket, the page that contains the bucket.
-    #[must_use]
     pub fn page(&self) -> PageId {
         self.place.page
     }
@@ -300,7 +297,6 @@ impl<'a> Leaf<'a> {
     }
 
     /// Pair `index` in key order.
-    #[must_use]
     pub fn get(&self, index: usize) -> Option<Pair<'a>> {
         if index >= self.count {
             return None;

@@ -50,7 +50,6 @@ pub enum BucketRoot<'a> {
 
 impl Bucket {
     /// Locates the bucket's content; `None` if it is inline and corrupt.
-    #[must_use]
     pub fn locate(&self) -> Option<BucketRoot<'_>> {
         match &self.root {
             Root::Page(page) => Some(BucketRoot::Page(*page)),
@@ -89,19 +88,16 @@ impl<S: ReadAt> Pages<S> {
     }
 
     /// The valid meta pages, newest first.
-    #[must_use]
     pub fn metas(&self) -> &[Meta] {
         &self.metas
     }
 
     /// Size of a page, in bytes.
-    #[must_use]
     pub fn page_size(&self) -> usize {
         self.page_size
     }
 
     /// Number of whole pages in the file.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.source.size() / self.page_size as u64
     }

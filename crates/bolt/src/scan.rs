@@ -55,20 +55,17 @@ struct FoundLeaf {
 
 impl<'a, S: ReadAt> Scan<'a, S> {
     /// Starts a scan of all leaves of `bucket`.
-    #[must_use]
     pub fn new(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
         Self::with(db, bucket, Target::First, PageSet::for_pages(db.pages()))
     }
 
     /// Starts a scan at the leaf that would contain `key`. That leaf's first pairs may sort before
     /// `key`.
-    #[must_use]
     pub fn starting_at(db: &'a Db<S>, bucket: &'a Bucket, key: &'a [u8]) -> Self {
         Self::with(db, bucket, Target::Key(key), PageSet::for_pages(db.pages()))
     }
 
     /// Starts a scan at the last leaf of `bucket`.
-    #[must_use]
     pub(crate) fn at_last_leaf(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
         Self::with(db, bucket, Target::Last, PageSet::for_pages(db.pages()))
     }

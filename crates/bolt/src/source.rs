@@ -58,7 +58,6 @@ pub struct Piece {
 
 impl Piece {
     /// The total length of `pieces`, in bytes.
-    #[must_use]
     pub fn sum(pieces: &[Self]) -> usize {
         pieces.iter().map(|piece| piece.len).sum()
     }

@@ -35,7 +35,6 @@ pub struct Comparison {
 
 impl Comparison {
     /// Starts a comparison of the keys in `wanted`.
-    #[must_use]
     pub fn new(seed: DigestSeed, wanted: KeyFilter) -> Self {
         Self {
             seed,
@@ -60,7 +59,6 @@ impl Comparison {
     }
 
     /// Ends the first pass, and returns the digests of the keys that differ.
-    #[must_use]
     pub fn finish(self) -> DifferingKeys {
         let (before, after) = (self.before.finish(), self.after.finish());
         let mut rows = Vec::new();
@@ -175,7 +173,6 @@ impl DigestRow {
 
 impl DifferingKeys {
     /// Whether no key differs, in which case the second pass can be skipped.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -209,7 +206,6 @@ impl DifferingKeys {
     }
 
     /// Ends the second pass, and returns the differences sorted by key.
-    #[must_use]
     pub fn finish(self) -> Differences {
         let Self { names, rows } = self;
         let mut differences = Differences::with_names(names);

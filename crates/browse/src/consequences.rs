@@ -71,14 +71,12 @@ fn is_notable((change, name, _): &ChangedObject) -> bool {
 }
 
 /// Whether an undo of the deletions would repair most of what has changed.
-#[must_use]
 pub fn is_mostly_deleted(changes: &[ChangedObject]) -> bool {
     let notable = || changes.iter().filter(|change| is_notable(change));
     notable().filter(|(change, ..)| *change == LaterChange::Deleted).count() * 2 > notable().count()
 }
 
 /// One line for each kind of consequence, the most serious first.
-#[must_use]
 pub fn describe_consequences(changes: &[ChangedObject]) -> Vec<String> {
     let mut named: BTreeMap<_, Vec<String>> = BTreeMap::new();
     let mut counted: BTreeMap<_, BTreeMap<String, usize>> = BTreeMap::new();

@@ -27,7 +27,6 @@ pub struct KeyMetadata {
 
 impl KeyMetadata {
     /// Extracts the metadata from a put record.
-    #[must_use]
     pub fn from_kv(kv: &KeyValue<'_>) -> Self {
         let bytes = u32::try_from(kv.value.len()).unwrap_or(u32::MAX);
         Self { mod_revision: kv.mod_revision, bytes }
@@ -131,13 +130,11 @@ impl Differences {
     }
 
     /// Whether there are no differences.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// Returns the totals of all differences.
-    #[must_use]
     pub fn total(&self) -> DiffTotals {
         let mut total = DiffTotals::default();
         self.iter().for_each(|it| total.add(&it));
@@ -181,7 +178,6 @@ pub struct RevisionDiff {
 
 impl RevisionDiff {
     /// Starts collecting the changes after revision `after`.
-    #[must_use]
     pub fn since(after: Revision, wanted: KeyFilter) -> Self {
         Self { filter: wanted, after, keys: BTreeMap::new() }
     }
@@ -202,7 +198,6 @@ impl RevisionDiff {
     }
 
     /// Returns the collected differences.
-    #[must_use]
     pub fn finish(self) -> Differences {
         let mut differences = Differences::default();
         for (key, (was_there, after)) in self.keys {

@@ -28,7 +28,6 @@ pub struct KeyGrouper {
 
 impl KeyGrouper {
     /// Creates a grouping that uses `decoder` to recognise Kubernetes keys.
-    #[must_use]
     pub fn new(decoder: Decoder) -> Self {
         Self { decoder, cache: BTreeMap::new() }
     }

@@ -22,7 +22,6 @@ pub struct KeyHistory {
 
 impl KeyHistory {
     /// Starts collecting the versions of `key`.
-    #[must_use]
     pub fn new(key: &[u8]) -> Self {
         Self { key: key.to_vec(), versions: BTreeMap::new() }
     }
@@ -36,7 +35,6 @@ impl KeyHistory {
     }
 
     /// Returns the versions, oldest first.
-    #[must_use]
     pub fn finish(self) -> Vec<KeyVersion> {
         self.versions
             .into_iter()

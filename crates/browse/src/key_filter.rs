@@ -13,19 +13,16 @@ pub enum KeyFilter {
 
 impl KeyFilter {
     /// Selects all keys that start with `prefix`. An empty prefix selects every key.
-    #[must_use]
     pub fn prefix(prefix: &[u8]) -> Self {
         Self::Prefixes(vec![prefix.to_vec()])
     }
 
     /// Selects a single key.
-    #[must_use]
     pub fn single(key: &[u8]) -> Self {
         Self::Keys(BTreeSet::from([key.to_vec()]))
     }
 
     /// Whether `key` is selected.
-    #[must_use]
     pub fn matches(&self, key: &[u8]) -> bool {
         match self {
             Self::Prefixes(prefixes) => prefixes.iter().any(|prefix| key.starts_with(prefix)),

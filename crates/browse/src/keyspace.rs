@@ -23,7 +23,6 @@ pub struct Entry {
 
 impl Entry {
     /// Creates an entry from a put record.
-    #[must_use]
     pub fn new(kv: &KeyValue<'_>, with_value: bool) -> Self {
         Self {
             create_revision: kv.create_revision,
@@ -48,19 +47,16 @@ pub struct Keyspace {
 
 impl Keyspace {
     /// Collects the keys in `wanted` without their values.
-    #[must_use]
     pub fn keys_only(wanted: KeyFilter) -> Self {
         Self::with_values_up_to(0, wanted)
     }
 
     /// Collects the keys in `wanted` with all their values.
-    #[must_use]
     pub fn with_values(wanted: KeyFilter) -> Self {
         Self::with_values_up_to(u64::MAX, wanted)
     }
 
     /// Collects the keys in `wanted`, keeping values up to a total of `bytes`.
-    #[must_use]
     pub fn with_values_up_to(bytes: u64, wanted: KeyFilter) -> Self {
         Self { filter: wanted, value_budget: bytes, keys: BTreeMap::new() }
     }
@@ -90,7 +86,6 @@ impl Keyspace {
     }
 
     /// Returns the keys that exist after the last record.
-    #[must_use]
     pub fn finish(self) -> BTreeMap<Box<[u8]>, Entry> {
         self.keys
     }

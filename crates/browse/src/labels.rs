@@ -57,13 +57,11 @@ impl LabelSelector {
     }
 
     /// Whether the labels of `object` match the selector.
-    #[must_use]
     pub fn matches(&self, object: &Object) -> bool {
         self.0.iter().all(|requirement| requirement.matches(object.label(&requirement.name)))
     }
 
     /// Whether the selector has no requirements, and so matches every object.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

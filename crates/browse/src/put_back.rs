@@ -131,7 +131,6 @@ const OWNER_DEPTH_MAX: usize = 8;
 impl ObjectRestore<'_> {
     /// Returns the namespaces and CustomResourceDefinitions that the objects require and that are
     /// not selected.
-    #[must_use]
     pub fn prerequisites(&self) -> BTreeSet<ObjectKey> {
         let needed = self.whole_objects().flat_map(|(key, _)| containers_of(key));
         needed.filter(|key| !self.backed_up.contains_key(key)).collect()
@@ -146,7 +145,6 @@ impl ObjectRestore<'_> {
 
     /// Returns the objects whose current state the plan depends on, each with the API version to
     /// request.
-    #[must_use]
     pub fn objects_to_fetch(&self) -> BTreeMap<ObjectKey, String> {
         let mut requests = BTreeMap::new();
         for (_, object) in self.whole_objects() {
@@ -172,7 +170,6 @@ impl ObjectRestore<'_> {
 
     /// Returns the steps in execution order. `now` holds the objects that the cluster currently
     /// has.
-    #[must_use]
     pub fn plan(&self, now: &BTreeMap<ObjectKey, Object>) -> Vec<ObjectStep> {
         let left = |object: &Object| skip_reason(object, self.scope);
         let will_be = |key: &ObjectKey| {
@@ -215,7 +212,6 @@ impl ObjectRestore<'_> {
     }
 
     /// Plans the revert of an object's fields. `None` if the object is restored as a whole.
-    #[must_use]
     pub fn revert_step(&self, key: &ObjectKey, live: Option<&Object>) -> Option<ObjectStep> {
         let (revert, before) = (self.revert?, self.backed_up.get(key)?);
         let after = revert.changed.get(key)?.as_ref()?;
@@ -280,7 +276,6 @@ impl ObjectRestore<'_> {
     /// Returns the step's object with the current UIDs of its owners, because a recreated owner has
     /// a new UID. References to missing owners are removed, or the garbage collector would delete
     /// the object.
-    #[must_use]
     pub fn with_owner_uids(&self, step: &ObjectStep, uids: &BTreeMap<ObjectKey, String>) -> Value {
         let mut value = step.object.value.clone();
         let references =
@@ -302,7 +297,6 @@ impl ObjectRestore<'_> {
 
     /// Builds a JSON merge patch from `live` to the step's object. The patch fails if `live` has
     /// changed in the meantime.
-    #[must_use]
     pub fn patch(
         &self,
         step: &ObjectStep,
@@ -337,7 +331,6 @@ fn with_preconditions(mut patch: Value, live: &Object) -> Value {
 
 /// Builds a patch that restores the object's original field managers. Returns `None` if they are
 /// unknown.
-#[must_use]
 pub fn managers_patch(step: &ObjectStep, live: &Object) -> Option<Value> {
     let managers = if step.conflicts.is_some() {
         managers::hand_back(live, &step.merged_managers)?
@@ -364,7 +357,6 @@ fn merge_patch(from: &Value, to: &Value) -> Value {
 
 /// Returns `object` as a client would submit it, without the fields that the API server and
 /// controllers set.
-#[must_use]
 pub fn without_server_fields(object: &Object) -> Object {
     let mut object = object.clone();
     if let Some(metadata) = object.value.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -392,7 +384,6 @@ fn comparable(live: &Object) -> Object {
 }
 
 /// The namespace and name of the deleted claim that a released volume is still reserved for.
-#[must_use]
 pub fn released_claim(volume: &Object) -> Option<(&str, &str)> {
     let text = |pointer: &str| volume.value.pointer(pointer)?.as_str();
     let is_released = volume.kind == "PersistentVolume" && text("/status/phase")? == "Released";

@@ -25,7 +25,6 @@ pub struct Target {
 
 impl Target {
     /// Whether an object has this type and, if the target has one, this name.
-    #[must_use]
     pub fn matches(&self, object: &ObjectKey) -> bool {
         self.resource.plural == object.resource
             && self.resource.group == object.group
@@ -49,7 +48,6 @@ pub struct Selection {
 
 impl Selection {
     /// Returns the keys that must be read to evaluate the selection.
-    #[must_use]
     pub fn key_filter(&self) -> KeyFilter {
         let prefix = self.decoder.prefix();
         if self.targets.is_empty() {
@@ -77,7 +75,6 @@ impl Selection {
 
     /// Returns the object identity in `key`, if its resource, namespace and name match the
     /// selection.
-    #[must_use]
     pub fn match_key(&self, key: &[u8]) -> Option<ObjectKey> {
         let object = self.decoder.key(key)?;
         let in_namespace = match (&self.namespaces, &object.namespace) {
@@ -92,7 +89,6 @@ impl Selection {
 
     /// Whether an object with a matching key also matches the label selector. An undecodable object
     /// (`None`) matches only an empty selector.
-    #[must_use]
     pub fn matches_labels(&self, object: Option<&Object>) -> bool {
         object.map_or(self.labels.is_empty(), |object| self.labels.matches(object))
     }

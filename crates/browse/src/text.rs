@@ -13,13 +13,11 @@ const INVISIBLE_CHARS: [std::ops::RangeInclusive<char>; 7] = [
 
 /// Formats a key on one line. Each byte of an unprintable character becomes `\xNN`, and a backslash
 /// is doubled, so different keys never look the same.
-#[must_use]
 pub fn printable(bytes: &[u8]) -> String {
     escape(bytes, |letter| letter != '\\' && is_visible(letter))
 }
 
 /// The key that [`printable`] formats as `text`. `None` if there is none, or if it is `text` itself.
-#[must_use]
 pub fn unescape_key(text: &[u8]) -> Option<Vec<u8>> {
     let mut key = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -39,13 +37,11 @@ pub fn unescape_key(text: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Formats a multi-line value like [`printable`], but keeps newlines, tabs and backslashes.
-#[must_use]
 pub fn printable_text(bytes: &[u8]) -> String {
     escape(bytes, |letter| matches!(letter, '\n' | '\t') || is_visible(letter))
 }
 
 /// Replaces unprintable characters in JSON text with `\u` escapes, which preserves its meaning.
-#[must_use]
 pub fn printable_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for letter in json.chars() {

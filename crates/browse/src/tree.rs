@@ -56,7 +56,6 @@ pub struct UsageTree {
 
 impl UsageTree {
     /// Creates a tree of the keys that start with `top`, with `depth` levels below it.
-    #[must_use]
     pub fn new(top: &[u8], depth: usize) -> Self {
         let (places, own, living) = (BTreeMap::new(), Vec::new(), HashMap::default());
         Self {
@@ -69,7 +68,6 @@ impl UsageTree {
     }
 
     /// Returns the keys whose records the tree needs.
-    #[must_use]
     pub fn key_filter(&self) -> KeyFilter {
         KeyFilter::prefix(&self.root)
     }
@@ -117,7 +115,6 @@ impl UsageTree {
     }
 
     /// Returns the prefixes in depth-first order, with the largest sibling first.
-    #[must_use]
     pub fn finish(self) -> Vec<PrefixUsage> {
         let mut totals: BTreeMap<(usize, Vec<u8>), SpaceUsage> = BTreeMap::new();
         for (deepest, slot) in &self.prefix_indexes {

@@ -41,7 +41,6 @@ const KUBERNETES_PREFIX: &[u8] = b"k8s";
 
 impl StoredValue<'_> {
     /// Returns the displayable form of the value.
-    #[must_use]
     pub fn content(&self, decoder: &Decoder, secrets: Secrets) -> Content {
         match (self.decode(decoder), secrets) {
             (Some(object), Secrets::Shown) => Content::Object(Box::new(object)),
@@ -52,7 +51,6 @@ impl StoredValue<'_> {
     }
 
     /// Whether the raw bytes could reveal a Secret.
-    #[must_use]
     pub fn may_be_secret(&self, decoder: &Decoder) -> bool {
         let names_secret =
             |key: rekindle_k8s::ObjectKey| key.resource == "secrets" && key.group.is_none();
@@ -72,7 +70,6 @@ impl StoredValue<'_> {
 
     /// Returns the changes from this value to `after`: field by field if both are objects or JSON,
     /// otherwise as one change.
-    #[must_use]
     pub fn changes(&self, after: &Self, decoder: &Decoder, secrets: Secrets) -> Vec<FieldChange> {
         if self.value == after.value {
             return Vec::new();

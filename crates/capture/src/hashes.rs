@@ -45,7 +45,6 @@ const SCAN_NANOS_PER_BYTE: u64 = 5;
 const SCAN_TIME_MIN: Duration = Duration::from_millis(2);
 
 /// Whether a member's etcd version remembers the hashes of its compactions reliably.
-#[must_use]
 pub fn remembers_hashes(status: &Status) -> bool {
     Version::parse(&status.version).is_some_and(|version| version >= REMEMBERS_SINCE)
 }

@@ -98,7 +98,6 @@ impl Client {
     }
 
     /// The same endpoints without their connections, which work only in the runtime that opened them.
-    #[must_use]
     pub fn disconnected(&self) -> Self {
         let member = |member: &Member| {
             let new = self.new_member(member.endpoint().clone());

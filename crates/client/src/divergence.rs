@@ -41,7 +41,6 @@ struct Position {
 
 impl Divergence {
     /// Compares the members. Each item of `answers` has the successive answers of one endpoint.
-    #[must_use]
     pub fn find(answers: &[Vec<Status>]) -> Option<Self> {
         let pairs = answers.iter().flat_map(|series| series.iter().zip(series.iter().skip(1)));
         // A proxy may send each request to another member.
@@ -87,7 +86,6 @@ impl Divergence {
 
     /// A sentence that names the members and their revisions. A member without a `name` is shown
     /// with its ID.
-    #[must_use]
     pub fn describe(&self, name: impl Fn(u64) -> Option<String>) -> String {
         let mut groups = BTreeMap::<Position, BTreeSet<String>>::new();
         for (id, position) in &self.positions {

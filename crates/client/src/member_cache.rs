@@ -39,7 +39,6 @@ impl Membership {
 
     /// The members of `cluster` as listed through `client`. `answered` has the ID of the member
     /// that last answered at each endpoint.
-    #[must_use]
     pub fn new(
         client: &Client,
         cluster: u64,
@@ -50,7 +49,6 @@ impl Membership {
     }
 
     /// The remembered list, if it was obtained through the endpoints that this client was given.
-    #[must_use]
     pub fn remembered_list(&self, client: &Client) -> Option<MemberList> {
         let info = |member: &RememberedMember| MemberInfo {
             id: member.id,
@@ -65,7 +63,6 @@ impl Membership {
     }
 
     /// The member that last answered at each endpoint; empty for another cluster.
-    #[must_use]
     pub fn last_responders(&self, cluster: u64) -> BTreeMap<String, u64> {
         if cluster == self.cluster { self.answered.clone() } else { BTreeMap::new() }
     }

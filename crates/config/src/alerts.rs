@@ -78,7 +78,6 @@ pub enum WebhookFormat {
 
 impl WebhookFormat {
     /// The format as written in the configuration.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Json => "json",

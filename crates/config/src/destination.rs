@@ -103,7 +103,6 @@ pub enum VerifyLevel {
 
 impl VerifyLevel {
     /// The value of `--level` for this level.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Listed => "listed",

@@ -10,7 +10,6 @@ pub type Flags = BTreeMap<String, String>;
 pub type StartSettings = BTreeMap<&'static str, String>;
 
 /// Whether a word names etcd's binary, with or without a version: `etcd`, `etcd3`, `etcd-v3.5.16`.
-#[must_use]
 pub fn is_etcd(word: &str) -> bool {
     let is_version = |rest: &str| rest.chars().all(|c| c.is_ascii_digit() || "-_.v".contains(c));
     let name = Path::new(word).file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -18,7 +17,6 @@ pub fn is_etcd(word: &str) -> bool {
 }
 
 /// Parses the flags of a command line. Other words are ignored.
-#[must_use]
 pub fn flags_from_args<'a>(words: impl IntoIterator<Item = &'a str>) -> Flags {
     let (mut flags, mut words) = (Flags::new(), words.into_iter().peekable());
     while let Some(word) = words.next() {
@@ -33,7 +31,6 @@ pub fn flags_from_args<'a>(words: impl IntoIterator<Item = &'a str>) -> Flags {
 }
 
 /// Converts `ETCD_*` variables to flags: `ETCD_INITIAL_CLUSTER` becomes `initial-cluster`.
-#[must_use]
 pub fn flags_from_env<'a>(variables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Flags {
     let of_variable = |(name, value): (&str, &str)| {
         let name = name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
@@ -43,14 +40,12 @@ pub fn flags_from_env<'a>(variables: impl IntoIterator<Item = (&'a str, &'a str)
 }
 
 /// Whether etcd removes all other members when it starts with these flags.
-#[must_use]
 pub fn forces_new_cluster(flags: &Flags) -> bool {
     let is_true = |value: &String| ["1", "t", "true"].contains(&&*value.to_lowercase());
     flags.get("force-new-cluster").is_some_and(is_true)
 }
 
 /// The environment variable for a flag: `initial-cluster` becomes `ETCD_INITIAL_CLUSTER`.
-#[must_use]
 pub fn env_var_name(flag: &str) -> String {
     format!("ETCD_{}", flag.to_uppercase().replace('-', "_"))
 }

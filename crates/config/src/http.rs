@@ -71,7 +71,6 @@ impl Role {
     pub const ALL: [Self; 3] = [Self::View, Self::SeeSecrets, Self::Operate];
 
     /// The role's name in the configuration.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::View => "view",

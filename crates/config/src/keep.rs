@@ -43,7 +43,6 @@ pub struct Keep {
 
 impl Keep {
     /// The default rules, used if `prune` has none.
-    #[must_use]
     pub(crate) fn usual() -> Self {
         Self {
             log: Some(defaults::days::<7>()),
@@ -55,19 +54,16 @@ impl Keep {
     }
 
     /// Whether no rule is set.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// The age limit in seconds, from `maxAge` or `ttl`.
-    #[must_use]
     pub fn max_age_seconds(&self) -> Option<u64> {
         self.max_age.map(|age| age.0.as_secs()).or(self.ttl)
     }
 
     /// Converts the rules to the archive's retention policy.
-    #[must_use]
     pub fn policy(&self) -> RetentionPolicy {
         let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         RetentionPolicy {

@@ -104,7 +104,6 @@ impl Config {
     }
 
     /// Finds a cluster by name. Without a name, returns the cluster only if there is exactly one.
-    #[must_use]
     pub fn cluster(&self, name: Option<&str>) -> Option<&Cluster> {
         match (name, &self.clusters[..]) {
             (None, [only]) => Some(only),
@@ -114,13 +113,11 @@ impl Config {
     }
 
     /// The directory with this host's state for a cluster.
-    #[must_use]
     pub fn state_dir_of(&self, cluster: &Cluster) -> PathBuf {
         self.state.join("clusters").join(&cluster.name)
     }
 
     /// Whether the file contains a secret literally, instead of a reference to a file or variable.
-    #[must_use]
     pub fn has_secrets(&self) -> bool {
         let headers = self.webhooks.iter().flat_map(|webhook| webhook.headers.values());
         let webhooks = self.webhooks.iter().filter_map(|webhook| match webhook.format {
@@ -147,7 +144,6 @@ impl Config {
     }
 
     /// The keys, certificates and other files that the agent must be able to read.
-    #[must_use]
     pub fn input_files(&self) -> Vec<&Path> {
         let mut files: Vec<&PathBuf> = Vec::new();
         let mut secrets: Vec<&Secret> = Vec::new();
@@ -179,7 +175,6 @@ impl Config {
 
     /// The cluster's spool directory, which holds snapshots in transit, the journal and pinned
     /// archive fingerprints.
-    #[must_use]
     pub fn spool_dir_of(&self, cluster: &Cluster) -> PathBuf {
         self.state_dir_of(cluster).join("spool")
     }

@@ -36,7 +36,6 @@ impl Config {
 
     /// Finds the state directory in a configuration that may be invalid. Falls back to the default
     /// directory.
-    #[must_use]
     pub fn state_dir_from_text(text: &str) -> PathBuf {
         let named = text
             .lines()

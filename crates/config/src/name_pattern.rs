@@ -30,7 +30,6 @@ pub fn fill_pattern(name: &str, now: Timestamp) -> Result<String, String> {
 
 /// The inverse of [`fill_pattern`]: returns a time for which `pattern` expands to exactly `name`.
 /// Returns `None` if there is none, or if the pattern does not determine the day.
-#[must_use]
 pub fn parse_date_from_name(pattern: &str, name: &str) -> Option<Timestamp> {
     let tokens = tokenize(pattern)?;
     Matcher { pattern, name, fields: BTreeMap::new(), steps: 0 }.find(&tokens, name)

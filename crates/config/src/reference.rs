@@ -30,7 +30,6 @@ These earlier names are still accepted. Setting a key under both names is an err
 ";
 
 /// The JSON schema of the configuration file, including the earlier key names.
-#[must_use]
 pub fn schema() -> Value {
     let mut schema = schemars::schema_for!(Config).to_value();
     aliases::add_to_schema(&mut schema);
@@ -38,7 +37,6 @@ pub fn schema() -> Value {
 }
 
 /// The configuration part of `docs/configuration.md`.
-#[must_use]
 pub fn reference() -> String {
     let schema = schema();
     let mut page = INTRODUCTION.to_owned();

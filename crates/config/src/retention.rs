@@ -18,7 +18,6 @@ pub struct EffectiveRetention {
 
 impl Cluster {
     /// The effective retention of each archive and snapshot job.
-    #[must_use]
     pub fn retention(&self) -> Vec<EffectiveRetention> {
         let archives = self.archives.iter().map(|archive| self.archive_retention(archive));
         archives.chain(self.snapshots.iter().map(snapshot_retention)).collect()

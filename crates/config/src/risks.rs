@@ -50,7 +50,6 @@ pub struct HostInfo<'a> {
 }
 
 /// Returns every risk in a cluster's setup.
-#[must_use]
 pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> {
     let mut found = Vec::new();
     if destinations(cluster, host_info).len() == 1 {
@@ -169,7 +168,6 @@ pub fn other_recipients(
 
 /// Returns the path of the Kubernetes encryption-at-rest configuration, if the API server's
 /// manifest is on this host.
-#[must_use]
 pub fn at_rest_config() -> Option<String> {
     parse_at_rest_path(&fs::read_to_string(APISERVER_MANIFEST).ok()?)
 }
@@ -178,7 +176,6 @@ pub fn at_rest_config() -> Option<String> {
 const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 
 /// The path of the encryption-at-rest configuration that an API server manifest names.
-#[must_use]
 pub(crate) fn parse_at_rest_path(manifest: &str) -> Option<String> {
     let line =
         manifest.lines().find_map(|line| line.split_once(AT_REST_FLAG).map(|(_, rest)| rest))?;

@@ -88,7 +88,6 @@ impl Schedule {
     }
 
     /// The first slot after `after`, or `None` if there are no more slots.
-    #[must_use]
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.0 {
             ScheduleKind::Every(every) => {
@@ -104,7 +103,6 @@ impl Schedule {
     }
 
     /// The latest slot in `(after, now]`. Several missed slots therefore cause only one run.
-    #[must_use]
     pub fn latest(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let found = match &self.0 {
             ScheduleKind::Every(every) => {
@@ -122,7 +120,6 @@ impl Schedule {
 
     /// The time at which a job becomes overdue: `runs` slots after its last success, plus the time
     /// that this success took after its own slot.
-    #[must_use]
     pub fn overdue_at(&self, succeeded: Timestamp, runs: u32) -> Option<Timestamp> {
         let slots = std::iter::successors(self.next(succeeded), |slot| self.next(*slot));
         let due = slots.take(usize::try_from(runs).unwrap_or(1).max(1)).last()?;
@@ -131,7 +128,6 @@ impl Schedule {
     }
 
     /// The shortest interval between consecutive slots, in a sample of the schedule.
-    #[must_use]
     pub fn shortest_interval(&self) -> Duration {
         let slots =
             std::iter::successors(self.next(Timestamp::UNIX_EPOCH), |slot| self.next(*slot));
@@ -144,7 +140,6 @@ impl Schedule {
     }
 
     /// The interval between the next two slots after `about`.
-    #[must_use]
     pub fn period(&self, about: Timestamp) -> Duration {
         let first = self.next(about);
         let second = first.and_then(|first| self.next(first));
@@ -155,7 +150,6 @@ impl Schedule {
 
 /// The start time of a job's run: up to `jitter` after the slot. The delay depends only on the job
 /// name and the slot.
-#[must_use]
 pub fn jittered(slot: Timestamp, job: &str, jitter: Duration) -> Timestamp {
     let ms = u64::try_from(jitter.as_millis()).unwrap_or(u64::MAX);
     // FNV-1a is sufficient, because the hash only spreads start times.

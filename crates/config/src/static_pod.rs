@@ -10,7 +10,6 @@ pub const KUBEADM_PATH: &str = "/etc/kubernetes/manifests/etcd.yaml";
 pub const HELD_DIR: &str = "rekindle-held";
 
 /// Path of a manifest while its pod is stopped.
-#[must_use]
 pub fn held_path(manifest: &Path) -> PathBuf {
     let name = manifest.file_name().unwrap_or_default();
     let directory = manifest.parent().and_then(Path::parent).unwrap_or(Path::new("/"));
@@ -18,7 +17,6 @@ pub fn held_path(manifest: &Path) -> PathBuf {
 }
 
 /// The manifest's current path: in the kubelet's directory, or in the directory of stopped pods.
-#[must_use]
 pub fn current_manifest_path(manifest: &Path) -> PathBuf {
     let held = held_path(manifest);
     if !manifest.exists() && held.exists() { held } else { manifest.to_owned() }
@@ -70,7 +68,6 @@ pub fn patch(text: &str, settings: &StartSettings) -> Result<String, String> {
 }
 
 /// The removed lines (`-`) and added lines (`+`) between two texts.
-#[must_use]
 pub fn diff_lines(old: &str, new: &str) -> Vec<String> {
     let only = |sign: char, one: &str, other: &str| {
         let lines = one.lines().filter(|line| !other.lines().any(|it| it == *line));

@@ -108,7 +108,6 @@ pub enum VariableKind {
 
 impl VariableKind {
     /// Classifies a variable by its name.
-    #[must_use]
     pub fn of(name: &str) -> Self {
         const PATHS: [&str; 4] =
             ["_FILE", "_PATH", "_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT"];
@@ -164,7 +163,6 @@ impl From<Sse> for ServerSideEncryption {
 }
 
 /// Whether two paths or URLs name the same location.
-#[must_use]
 pub fn is_same_location(one: &str, other: &str) -> bool {
     let canonical = |text: &str| match Location::parse(text) {
         // A directory that does not exist yet cannot be canonicalised.

@@ -123,14 +123,12 @@ pub struct Secret(String);
 
 impl Secret {
     /// The value, if the configuration contains it literally.
-    #[must_use]
     pub(super) fn literal(&self) -> Option<&str> {
         let is_elsewhere = self.0.starts_with("file:") || self.0.starts_with("${");
         (!is_elsewhere).then_some(&*self.0)
     }
 
     /// The file that holds the value, if there is one.
-    #[must_use]
     pub fn file(&self) -> Option<&std::path::Path> {
         self.0.strip_prefix("file:").map(AsRef::as_ref)
     }
@@ -170,7 +168,6 @@ impl JsonSchema for Secret {
 }
 
 /// Whether a destination contains a date pattern such as `%Y`.
-#[must_use]
 pub fn is_dated(place: &str) -> bool {
     place.replace("%%", "").contains('%')
 }
@@ -179,7 +176,6 @@ pub fn is_dated(place: &str) -> bool {
 pub const KEPT_INFIX: &str = ".kept-";
 
 /// The name that a snapshot had before it was replaced, if `name` is that of the copy that was kept.
-#[must_use]
 pub fn name_before_kept(name: &str) -> Option<&str> {
     let (original, suffix) = name.rsplit_once(KEPT_INFIX)?;
     suffix.chars().all(|it| it.is_ascii_digit() || "TZ-r".contains(it)).then_some(original)

@@ -28,7 +28,6 @@ impl Default for SnapshotDigest {
 
 impl SnapshotDigest {
     /// Starts with empty input.
-    #[must_use]
     pub fn new() -> Self {
         Self { sha: Context::new(&SHA256), tail: Vec::with_capacity(2 * DIGEST_BYTES), length: 0 }
     }
@@ -52,13 +51,11 @@ impl SnapshotDigest {
     }
 
     /// Number of bytes added so far, including any stored checksum.
-    #[must_use]
     pub fn length(&self) -> u64 {
         self.length
     }
 
     /// The SHA-256 of the entire input. Appending it to a database makes a snapshot.
-    #[must_use]
     pub fn of_all(mut self) -> Sha256Digest {
         self.sha.update(&self.tail);
         finish(self.sha)

@@ -77,19 +77,16 @@ impl<'a> Fence<'a> {
     }
 
     /// The path that the fence replaces: the data directory, or `member` below it.
-    #[must_use]
     pub fn exchanged(&self) -> &Path {
         &self.place.swapped
     }
 
     /// The path of the previous data, while the fence is in place and after it is opened.
-    #[must_use]
     pub fn set_aside(&self) -> PathBuf {
         self.beside(&self.place.swapped, "fenced")
     }
 
     /// The path at which to build the new data directory. It is on the same file system.
-    #[must_use]
     pub fn staged_data_dir(&self) -> PathBuf {
         match self.place.below {
             "" => self.beside(&self.place.swapped, "staged"),
@@ -98,19 +95,16 @@ impl<'a> Fence<'a> {
     }
 
     /// The path of the file in which the caller records what its operation has done.
-    #[must_use]
     pub fn record(&self) -> PathBuf {
         self.beside(&self.place.swapped, "recovery").with_added_extension("json")
     }
 
     /// The path at which to build the new WAL directory, if the member has a separate one.
-    #[must_use]
     pub fn staged_wal_dir(&self) -> Option<PathBuf> {
         self.place.wal.as_ref().map(|wal| self.wal_path(wal, "staged"))
     }
 
     /// The path of the previous WAL, if the member has a separate WAL directory.
-    #[must_use]
     pub fn set_aside_wal(&self) -> Option<PathBuf> {
         self.place.wal.as_ref().map(|wal| self.wal_path(wal, "fenced"))
     }

@@ -58,7 +58,6 @@ pub struct WalPlace {
 
 impl Place {
     /// The path that a restore swaps: the data directory, or its `member` subdirectory.
-    #[must_use]
     pub fn exchanged(&self) -> &Path {
         &self.swapped
     }
@@ -66,7 +65,6 @@ impl Place {
     /// The paths for a data directory and an optional WAL directory. Both must be absolute and free
     /// of symbolic links. [`Self::for_restore`], [`Self::for_last_restore`] and
     /// [`Fence::locate`](crate::Fence::locate) adapt the result to the files that exist.
-    #[must_use]
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>, mount_points: &[PathBuf]) -> Self {
         let is_mount_point = |path: &Path| mount_points.iter().any(|mount| mount == path);
         let (swapped, below) = if is_mount_point(data_dir) {
@@ -197,7 +195,6 @@ impl Place {
     }
 
     /// The same as [`Self::exchanged`].
-    #[must_use]
     pub fn swapped(&self) -> &Path {
         &self.swapped
     }
@@ -211,19 +208,16 @@ impl Place {
     }
 
     /// The path of the restore journal.
-    #[must_use]
     pub fn journal(&self) -> PathBuf {
         with_suffix(&self.swapped, ".restore.json")
     }
 
     /// The path to which a restore at `time` moves the old data.
-    #[must_use]
     pub fn before(&self, time: &str) -> PathBuf {
         with_suffix(&self.swapped, &format!(".before-{time}"))
     }
 
     /// The path to which a rollback at `time` moves the restored data.
-    #[must_use]
     pub fn undone(&self, time: &str) -> PathBuf {
         with_suffix(&self.swapped, &format!(".undone-{time}"))
     }
@@ -323,7 +317,6 @@ impl WalPlace {
     }
 
     /// The path to which a restore at `time` moves the old WAL.
-    #[must_use]
     pub fn before(&self, time: &str) -> PathBuf {
         self.aside("before", time)
     }

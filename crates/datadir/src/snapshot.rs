@@ -140,7 +140,6 @@ impl<'a> NewSnapshot<'a> {
     }
 
     /// The path of the file until it is published.
-    #[must_use]
     pub fn part(&self) -> &Path {
         &self.part
     }

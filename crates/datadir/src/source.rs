@@ -43,13 +43,11 @@ impl FileSource {
     }
 
     /// Another handle to the same open file, without read-ahead.
-    #[must_use]
     pub fn shared(&self) -> Self {
         Self { file: Arc::clone(&self.file), size: self.size, ahead: None }
     }
 
     /// The underlying file.
-    #[must_use]
     pub fn file(&self) -> &File {
         &self.file
     }

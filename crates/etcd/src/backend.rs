@@ -36,7 +36,6 @@ pub struct Compaction {
 impl Compaction {
     /// The compact revision that etcd would report for this database. etcd resumes a scheduled
     /// compaction at start-up. `None` if there was never a compaction, which etcd reports as -1.
-    #[must_use]
     pub fn revision(self) -> Option<Revision> {
         self.scheduled.max(self.finished)
     }
@@ -129,7 +128,6 @@ pub struct Facts {
 impl Facts {
     /// The revision that etcd would report for this database. It is the revision of the last
     /// record, or the compact revision if compaction has removed later records (etcd issue 17780).
-    #[must_use]
     pub fn revision(&self) -> Revision {
         let last = self.last_record.map(|key| key.revision);
         last.max(self.compaction.revision()).unwrap_or_default().max(Revision::FIRST)
@@ -160,14 +158,12 @@ impl<S: ReadAt> Backend<S> {
     }
 
     /// The underlying bbolt file.
-    #[must_use]
     pub fn db(&self) -> &Db<S> {
         &self.db
     }
 
     /// Identifies a database that has no snapshot checksum, by a SHA-256 of its current meta page.
     /// Copies of one file have the same identity; the members of one cluster do not.
-    #[must_use]
     pub fn identity(&self) -> Sha256Digest {
         let meta = self.db.meta();
         let mut sha = Sha256::new();

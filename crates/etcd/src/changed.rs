@@ -25,7 +25,6 @@ pub struct Changed {
 
 impl Changed {
     /// Whether nothing was changed.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.created.is_empty() && self.deleted.is_empty() && self.modified.is_empty()
     }
@@ -45,7 +44,6 @@ pub struct Changes {
 
 impl Changes {
     /// Starts tracking the changes after `revision`.
-    #[must_use]
     pub fn after(revision: Revision) -> Self {
         Self { after: revision, keys: BTreeMap::new() }
     }
@@ -66,7 +64,6 @@ impl Changes {
     }
 
     /// Returns the changes. `to` is the last revision that the records covered.
-    #[must_use]
     pub fn finish(self, to: Revision) -> Changed {
         let mut changed = Changed { to, ..Changed::default() };
         for (name, key) in self.keys {
@@ -154,7 +151,6 @@ const KIND_BYTES_MAX: usize = 128;
 
 /// The Kubernetes resource of a key, with its API group if the key has one: `pods`,
 /// `services/specs` or `cert-manager.io/certificates`. Empty for a key that is not Kubernetes'.
-#[must_use]
 pub fn kind_of(key: &[u8]) -> String {
     let rest = KUBERNETES_PREFIXES.iter().find_map(|prefix| key.strip_prefix(*prefix));
     let Some(rest) = rest else { return String::new() };

@@ -14,7 +14,6 @@ impl Default for Crc32c {
 
 impl Crc32c {
     /// The CRC of empty input.
-    #[must_use]
     pub fn new() -> Self {
         Self(Digest::new(CrcAlgorithm::Crc32Iscsi))
     }
@@ -30,7 +29,6 @@ impl Crc32c {
     }
 
     /// The CRC of the input so far.
-    #[must_use]
     pub fn value(&self) -> u32 {
         // The upper 32 bits are always zero.
         u32::try_from(self.0.finalize()).unwrap_or_default()

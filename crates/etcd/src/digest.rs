@@ -12,7 +12,6 @@ pub const DIGEST_BYTES: usize = 32;
 const SECTOR: u64 = 512;
 
 /// Whether a file of this length ends with a checksum.
-#[must_use]
 pub fn has_digest(file_length: u64) -> bool {
     file_length % SECTOR == DIGEST_BYTES as u64
 }

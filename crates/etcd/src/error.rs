@@ -77,7 +77,6 @@ pub enum Error {
 
 impl Error {
     /// Whether the file has no bytes, or is a database without data.
-    #[must_use]
     pub fn is_empty_database(&self) -> bool {
         matches!(self, Self::Empty | Self::Bolt(bolt::Error::Empty))
     }

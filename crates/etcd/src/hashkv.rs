@@ -44,7 +44,6 @@ pub enum TombstonesAtCompaction {
 
 impl TombstonesAtCompaction {
     /// The rule of a release of etcd.
-    #[must_use]
     pub fn of(version: Version) -> Self {
         let skips_from = match (version.major, version.minor) {
             (..=3, ..=3) => return Self::Hashed,
@@ -57,7 +56,6 @@ impl TombstonesAtCompaction {
 
     /// The rules by which a server of this version may have computed a hash, the usual one first.
     /// Its response does not say whether it scanned or remembered the hash from a compaction.
-    #[must_use]
     pub fn possible(version: &str) -> &'static [Self] {
         match Version::parse(version).map(Self::of) {
             Some(Self::Hashed) => &[Self::Hashed],
@@ -221,7 +219,6 @@ impl HashKvHasher {
     }
 
     /// The HashKV of the records that were added.
-    #[must_use]
     pub fn finish(self) -> HashKv {
         let hash = match (self.newest.len(), &self.survivors) {
             _ if self.keeps_tombstone => self.hash_of(&self.live_records()),

@@ -12,13 +12,11 @@ const MAGIC_OFFSET: usize = 16;
 const META_BYTES: usize = 128;
 
 /// Whether `head` has bbolt's magic number at its usual offset.
-#[must_use]
 pub fn has_magic(head: &[u8]) -> bool {
     head.get(MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&MAGIC))
 }
 
 /// Whether `head` is the start of a file that age encrypted, in binary form or with ASCII armor.
-#[must_use]
 pub fn is_age_file(head: &[u8]) -> bool {
     head.starts_with(b"age-encryption.org/")
         || head.trim_ascii_start().starts_with(b"-----BEGIN AGE ENCRYPTED FILE-----")
@@ -45,7 +43,6 @@ pub struct LeadingBytes {
 
 impl LeadingBytes {
     /// Finds a database that begins after the start of `head`.
-    #[must_use]
     pub fn find(head: &[u8]) -> Option<Self> {
         let is_start = |meta: &[u8]| has_magic(meta) && declared_size(meta).is_ok();
         let count = head.windows(META_BYTES).position(is_start).filter(|count| *count > 0)?;

@@ -49,7 +49,6 @@ impl<'a> KeyValue<'a> {
     }
 
     /// Encodes the message as etcd does: fields in ascending order, and zero values omitted.
-    #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.key.len() + self.value.len() + 48);
         let put_bytes = |out: &mut Vec<u8>, number, bytes: &[u8]| {

@@ -20,13 +20,11 @@ pub struct Lease {
 
 impl Lease {
     /// The lease's key in the `lease` bucket.
-    #[must_use]
     pub fn key(&self) -> [u8; 8] {
         self.id.to_be_bytes()
     }
 
     /// The lease's value in the `lease` bucket, encoded as by etcd.
-    #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for (number, value) in [(field::ID, self.id), (field::TTL, self.ttl_s)] {

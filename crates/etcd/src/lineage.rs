@@ -105,20 +105,17 @@ impl Lineage {
     }
 
     /// The revision of the database.
-    #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
     /// The raft index that was applied last; 0 if unknown.
-    #[must_use]
     pub fn raft_index(&self) -> u64 {
         self.index
     }
 
     /// Whether `later` shows that the cluster left this history: it was emptied, rolled back, restored or replaced.
     /// Always false for a database that was never written to, which has nothing to lose.
-    #[must_use]
     pub fn is_abandoned_by(&self, later: &Self) -> bool {
         let conflicts = |(position, sample)| self.conflicts_with(later, position, sample);
         self.revision > Revision::FIRST
@@ -161,7 +158,6 @@ impl Lineage {
     }
 
     /// The text form: printable ASCII without spaces.
-    #[must_use]
     pub fn encode(&self) -> String {
         let samples: Vec<_> = self.samples.iter().collect();
         let raft = (self.index, self.term);
@@ -170,7 +166,6 @@ impl Lineage {
     }
 
     /// Parses the text form. Returns `None` for invalid text or an unknown format version.
-    #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
         let (format, revision, (index, term), compaction, ranges, samples): Encoded =
             serde_json::from_slice(text).ok()?;

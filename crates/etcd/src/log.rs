@@ -89,7 +89,6 @@ impl LogState {
 
     /// The newest snapshot at or below the commit index. A snapshot above it was never completed
     /// (etcd `wal.go`, ValidSnapshotEntries).
-    #[must_use]
     pub fn snapshot(&self) -> Option<&SnapshotMark> {
         let commit = self.hard_state.commit;
         let valid = self.marks.iter().filter(|mark| mark.index <= commit);
@@ -123,7 +122,6 @@ impl LogState {
     ///
     /// Uncommitted entries count too: the last acknowledged writes can be in a member's WAL before
     /// the member has saved that they are committed.
-    #[must_use]
     pub fn beyond(&self, index: RaftIndex) -> u64 {
         let snapshot = self.snapshot().map_or(RaftIndex(0), |mark| mark.index);
         let last = self.last_entry.map_or(snapshot, |(_, last)| last.max(snapshot));

@@ -52,13 +52,11 @@ impl Url {
     }
 
     /// The URL as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The host and port of an http or https URL. An IPv6 host is returned without brackets.
-    #[must_use]
     pub fn host_and_port(&self) -> Option<(&str, &str)> {
         let (scheme, rest) = self.0.split_once("://")?;
         scheme.starts_with("http").then(|| host_and_port(rest))?
@@ -152,7 +150,6 @@ impl InitialCluster {
     }
 
     /// The peer URLs of a member.
-    #[must_use]
     pub fn peer_urls(&self, name: &str) -> Option<&[Url]> {
         self.peers.get(name).map(Vec::as_slice)
     }
@@ -222,7 +219,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// Looks up a member by name.
-    #[must_use]
     pub fn member(&self, name: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.name == name)
     }
@@ -241,7 +237,6 @@ fn member_id(sorted_urls: &[Url], token: &str) -> MemberId {
 impl ClusterId {
     /// The ID of a cluster with these initial members: the first 8 bytes of the SHA-1 of their
     /// sorted IDs (`cluster.go`, genID). Later membership changes do not change the ID.
-    #[must_use]
     pub fn of_members(members: impl Iterator<Item = MemberId>) -> Self {
         let mut hash = Sha1::new();
         for member in members.collect::<BTreeSet<_>>() {
@@ -279,7 +274,6 @@ impl Member {
 
     /// Encodes the member as etcd does: in the Go struct's field order, without empty optional
     /// fields.
-    #[must_use]
     pub fn to_json(&self) -> String {
         let mut json =
             format!("{{\"id\":{},\"peerURLs\":{}", self.id.0, json_list(&self.peer_urls));
@@ -299,7 +293,6 @@ impl Member {
 
     /// Parses a member's JSON. Returns `None` if the ID is missing, or if the ID or a URL list has
     /// the wrong type.
-    #[must_use]
     pub fn parse_json(json: &[u8]) -> Option<Self> {
         let value: Value = serde_json::from_slice(json).ok()?;
         let strings = |field: &str| match value.get(field) {

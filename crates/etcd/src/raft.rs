@@ -126,7 +126,6 @@ impl<'a> Entry<'a> {
     }
 
     /// The member that this entry adds, updates, promotes or removes, if it is a membership change.
-    #[must_use]
     pub fn changed_member(&self) -> Option<Member> {
         let data = (self.kind == EntryKind::ConfChange).then_some(self.data)?;
         Some(ConfChange::parse(data)?.member)
@@ -180,7 +179,6 @@ pub(crate) enum ConfChangeKind {
 }
 
 /// The data of an [`EntryKind::ConfChange`] entry that promotes a learner.
-#[must_use]
 pub fn promotion(learner: MemberId) -> Vec<u8> {
     let context = serde_json::json!({"id": learner.0, "isPromote": true});
     let mut out = Vec::new();
@@ -231,7 +229,6 @@ pub struct ConfState {
 
 impl ConfState {
     /// The configuration in which all of `members` are voters.
-    #[must_use]
     pub fn of_voters(members: &[Member]) -> Self {
         let mut voters: Vec<_> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
@@ -270,7 +267,6 @@ impl ConfState {
     }
 
     /// The JSON of `confState` in bucket `meta`.
-    #[must_use]
     pub fn to_json(&self) -> String {
         let list =
             |ids: &[MemberId]| ids.iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(",");
@@ -295,7 +291,6 @@ pub struct SnapshotMark {
 
 impl SnapshotMark {
     /// The snapshot before the first entry.
-    #[must_use]
     pub fn empty() -> Self {
         Self { index: RaftIndex(0), term: RaftTerm(0), conf_state: None }
     }

@@ -31,19 +31,16 @@ impl Revision {
     pub const MAX: Self = Self(i64::MAX);
 
     /// Returns `None` if `number` is negative.
-    #[must_use]
     pub const fn new(number: i64) -> Option<Self> {
         if number < 0 { None } else { Some(Self(number)) }
     }
 
     /// The revision as an integer.
-    #[must_use]
     pub const fn get(self) -> i64 {
         self.0
     }
 
     /// Adds `amount` to the revision. Returns `None` on overflow.
-    #[must_use]
     pub fn later(self, amount: u64) -> Option<Self> {
         self.0.checked_add_unsigned(amount).map(Self)
     }
@@ -118,7 +115,6 @@ impl RecordKey {
     }
 
     /// Encodes the key as etcd stores it.
-    #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(MARK_AT + 1);
         self.put(&mut bytes);
@@ -136,7 +132,6 @@ impl RecordKey {
     }
 
     /// The key of a revision's first change, as the `meta` bucket stores revisions.
-    #[must_use]
     pub fn first_of(revision: Revision) -> Self {
         Self { revision, sub: 0, tombstone: false }
     }

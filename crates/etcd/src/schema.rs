@@ -62,7 +62,6 @@ pub mod auth {
 pub const KUBERNETES_PREFIXES: [&[u8]; 3] = [b"/registry/", b"/kubernetes.io/", b"/openshift.io/"];
 
 /// Whether `key` has one of the [`KUBERNETES_PREFIXES`].
-#[must_use]
 pub fn is_kubernetes(key: &[u8]) -> bool {
     KUBERNETES_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
@@ -73,7 +72,6 @@ const KUBERNETES_COMPACTOR_KEY: &[u8] = b"compact_rev_key";
 const KUBERNETES_VALUE_PREFIXES: [&[u8]; 2] = [b"k8s\0", b"k8s:enc:"];
 
 /// Whether a Kubernetes API server wrote the record, under any `--etcd-prefix`.
-#[must_use]
 pub fn is_kubernetes_record(kv: &KeyValue<'_>) -> bool {
     is_kubernetes(kv.key)
         || kv.key == KUBERNETES_COMPACTOR_KEY

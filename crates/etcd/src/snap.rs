@@ -31,7 +31,6 @@ pub enum SnapFault {
 }
 
 /// The name of the `.snap` file of a snapshot.
-#[must_use]
 pub fn file_name(mark: &SnapshotMark) -> String {
     format!("{:016x}-{:016x}.snap", mark.term.0, mark.index.0)
 }
@@ -84,7 +83,6 @@ fn parse_metadata(message: &[u8]) -> Result<SnapshotMark, WireFault> {
 }
 
 /// Encodes a `.snap` file.
-#[must_use]
 pub fn encode(mark: &SnapshotMark, data: &[u8]) -> Vec<u8> {
     let mut metadata = Vec::new();
     if let Some(conf_state) = &mark.conf_state {

@@ -45,13 +45,11 @@ pub struct Status {
 
 impl Status {
     /// Number of pairs in all buckets, which etcdutl up to 3.5 prints as `TOTAL KEYS`.
-    #[must_use]
     pub fn pairs(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.pairs).sum()
     }
 
     /// Whether the file and all of its records are valid.
-    #[must_use]
     pub fn is_sound(&self) -> bool {
         self.report.is_sound() && self.record_damage_total == 0
     }

@@ -11,13 +11,11 @@ use serde_json::Value;
 const KEY_NODE: &[u8] = b"\"Path\":\"/1/";
 
 /// Whether the data of a raft snapshot holds a user's key or directory.
-#[must_use]
 pub fn store_has_keys(store: &[u8]) -> bool {
     store.windows(KEY_NODE.len()).any(|window| window == KEY_NODE)
 }
 
 /// The peer URLs of the members in the data of a raft snapshot. Invalid data has none.
-#[must_use]
 pub fn peer_urls(store: &[u8]) -> Vec<String> {
     let store: Value = serde_json::from_slice(store).unwrap_or_default();
     let members =

@@ -15,13 +15,11 @@ pub struct Version {
 
 impl Version {
     /// Creates a version from its three numbers.
-    #[must_use]
     pub const fn new(major: u32, minor: u32, patch: u32) -> Self {
         Self { major, minor, patch }
     }
 
     /// Parses a version such as `3.6.16`. A leading `v` and a suffix after `-` or `+` are ignored.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim().trim_start_matches('v');
         let numbers = text.split(['-', '+']).next()?;
@@ -31,7 +29,6 @@ impl Version {
     }
 
     /// The release line, such as 3.6.
-    #[must_use]
     pub const fn line(self) -> Line {
         Line { major: self.major, minor: self.minor }
     }
@@ -84,7 +81,6 @@ impl Marks {
     /// The release line of the database's schema (etcd `server/storage/schema/schema.go`,
     /// UnsafeDetectSchemaVersion). This is the storage version if there is one, otherwise 3.5 if a
     /// term is stored, and otherwise 3.4.
-    #[must_use]
     pub fn format(&self) -> Line {
         match (self.storage, self.has_term) {
             (Some(version), _) => version.line(),
@@ -95,7 +91,6 @@ impl Marks {
 
     /// The release line that the cluster ran: the newer of the storage and the cluster version.
     /// `None` if neither identifies it, because all lines up to 3.4 have the same schema.
-    #[must_use]
     pub fn written_by(&self) -> Option<Line> {
         let format = Some(self.format()).filter(|line| *line > Line::V3_4);
         // Every cluster starts at version 3.0, until its members have agreed on their own.
@@ -108,7 +103,6 @@ impl Marks {
     ///
     /// Each combination was tested: 3.6 refuses a newer storage version, and 3.7 a newer cluster
     /// version. 3.4 and 3.5 check neither, but etcd does not support such a downgrade.
-    #[must_use]
     pub fn boots_on(&self, line: Line) -> Boots {
         let from = self.written_by().unwrap_or(self.format());
         if line >= from {

@@ -108,7 +108,6 @@ pub struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// Starts reading `message`.
-    #[must_use]
     pub fn of(message: &'a [u8]) -> Self {
         Self { rest: message }
     }

@@ -22,7 +22,6 @@ pub struct Database {
 
 impl Database {
     /// Whether the entry's size is that of a complete snapshot, which ends with a SHA-256.
-    #[must_use]
     pub fn is_snapshot(&self) -> bool {
         has_digest(self.bytes)
     }

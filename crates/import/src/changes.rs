@@ -47,7 +47,6 @@ pub struct DeltaChange {
 
 impl DeltaChange {
     /// Returns the change as an etcd key-value record.
-    #[must_use]
     pub fn kv(&self) -> KeyValue<'_> {
         KeyValue {
             key: &self.key,

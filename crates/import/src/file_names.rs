@@ -9,7 +9,6 @@ const UNIX_DIGITS: usize = 10;
 /// Returns the time in a snapshot's name, in milliseconds since 1970. k3s and rke2 append a Unix
 /// timestamp (`etcd-snapshot-n1-1700000000`). OpenShift, Talos and scripts use a date with an
 /// optional time, which is read as UTC and may therefore be off by half a day.
-#[must_use]
 pub fn time_from_name(name: &str) -> Option<i64> {
     let own = name.rsplit('/').next()?;
     let mut numbers = own.split(|c: char| !c.is_ascii_digit());

@@ -21,7 +21,6 @@ pub enum BackupLayout {
 
 impl BackupLayout {
     /// The layout in which the file at `path` holds the snapshot.
-    #[must_use]
     pub fn of(path: &str) -> Option<Self> {
         let name = path.rsplit('/').next()?;
         let is_dated = |prefix, suffix| {
@@ -37,13 +36,11 @@ impl BackupLayout {
     }
 
     /// Whether each backup has a folder of its own, whose name holds the time.
-    #[must_use]
     pub fn has_own_folder(self) -> bool {
         matches!(self, Self::Kops | Self::Kubespray)
     }
 
     /// The backup time that `path` states, in milliseconds since 1970.
-    #[must_use]
     pub fn time(self, path: &str) -> Option<i64> {
         let mut parts = path.rsplit('/');
         let name = parts.nth(usize::from(self.has_own_folder()))?;
@@ -53,7 +50,6 @@ impl BackupLayout {
 }
 
 /// The backup time in the contents of [`KOPS_META`], in milliseconds since 1970.
-#[must_use]
 pub fn kops_time(meta: &[u8]) -> Option<i64> {
     // Protobuf's JSON mapping writes a 64-bit integer as a string.
     let seconds = match serde_json::from_slice::<Value>(meta).ok()?.get("timestamp")? {

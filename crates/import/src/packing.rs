@@ -211,7 +211,6 @@ pub fn unpack<R: Read + Seek + Send>(
 }
 
 /// Whether `head` is the start of a zip file, which [`unpack_stream`] cannot read.
-#[must_use]
 pub fn is_zip(head: &[u8]) -> bool {
     matches!(OuterFormat::detect(head), Ok(Some(OuterFormat::Zip)))
 }

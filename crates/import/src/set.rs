@@ -39,7 +39,6 @@ pub struct SnapshotName {
 
 impl SnapshotName {
     /// Parses an object name, with or without leading directories.
-    #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let file_name = name.rsplit('/').next()?;
         let file_name = file_name.strip_suffix(".final").unwrap_or(file_name);
@@ -134,7 +133,6 @@ impl SnapshotChain {
 
     /// Covers all objects with as few chains as the gaps allow, oldest first. A full snapshot that
     /// an earlier chain already reaches is omitted.
-    #[must_use]
     pub fn all(objects: &[SnapshotName]) -> Vec<Self> {
         let mut fulls: Vec<_> = objects.iter().filter(|it| it.kind == SnapshotKind::Full).collect();
         fulls.sort_by_key(|it| (it.last, it.created_secs));
@@ -173,7 +171,6 @@ impl SnapshotChain {
     }
 
     /// Returns the chain's last revision according to the object names.
-    #[must_use]
     pub fn last_revision(&self) -> Revision {
         self.deltas.last().map_or(self.full.last, |delta| delta.last)
     }

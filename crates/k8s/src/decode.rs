@@ -37,7 +37,6 @@ impl Default for Decoder {
 
 impl Decoder {
     /// A decoder for a cluster whose API server has this `--etcd-prefix`.
-    #[must_use]
     pub fn new(prefix: &str) -> Self {
         Self { prefix: prefix.trim_end_matches('/').to_owned(), keys: Keys::default() }
     }
@@ -50,19 +49,16 @@ impl Decoder {
     }
 
     /// The key prefix of the cluster's objects, such as `/registry`.
-    #[must_use]
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
     /// The key prefix of OpenShift's own objects, if they would belong to this cluster.
-    #[must_use]
     pub fn openshift_prefix(&self) -> Option<&'static str> {
         ["/registry", "/kubernetes.io"].contains(&self.prefix()).then_some(OPENSHIFT_PREFIXES[1])
     }
 
     /// Parses an etcd key. Returns `None` if it is not the key of an object of this cluster.
-    #[must_use]
     pub fn key(&self, key: &[u8]) -> Option<ObjectKey> {
         ObjectKey::parse(key, &self.prefix).or_else(|| {
             self.openshift_prefix()?;
@@ -79,7 +75,6 @@ impl Decoder {
     }
 
     /// Whether `key` holds an API server's own state, such as its lease.
-    #[must_use]
     pub fn is_internal(&self, key: &[u8]) -> bool {
         let mut parts =
             key.strip_prefix(self.prefix.as_bytes()).unwrap_or_default().split(|it| *it == b'/');
@@ -88,7 +83,6 @@ impl Decoder {
 
     /// The `--etcd-prefix` of the API server that wrote a record, if the record is a built-in object
     /// that shows it.
-    #[must_use]
     pub fn find_prefix(key: &[u8], value: &[u8]) -> Option<String> {
         let object = Self::default().decode(key, value, 0).ok()?;
         let resource = BUILT_IN.iter().find(|resource| resource.kind == object.kind)?;
@@ -97,7 +91,6 @@ impl Decoder {
     }
 
     /// Whether `key` is that of a Secret or ConfigMap that holds a revision of a Helm release.
-    #[must_use]
     pub fn is_helm_release(key: &[u8]) -> bool {
         let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
         name.starts_with(b"sh.helm.release.v1.")
@@ -105,7 +98,6 @@ impl Decoder {
 
     /// Whether a value is an object that is marked for deletion, by Kubernetes or by `helm uninstall`.
     /// It is much faster than decoding. `None` if the value cannot be read.
-    #[must_use]
     pub fn is_terminating(&self, key: &[u8], value: &[u8]) -> Option<bool> {
         if Self::is_helm_release(key) {
             let object = self.decode(key, value, 0).ok()?;

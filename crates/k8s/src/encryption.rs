@@ -78,7 +78,6 @@ pub enum KeysFault {
 }
 
 /// The provider and the key name of a value that is encrypted at rest, as in `aescbc:key1`.
-#[must_use]
 pub fn encryption_key_of(value: &[u8]) -> Option<String> {
     let mut parts = value.strip_prefix(ENCRYPTED_PREFIX)?.split(|&byte| byte == b':');
     let (provider, name) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or_default());
@@ -87,7 +86,6 @@ pub fn encryption_key_of(value: &[u8]) -> Option<String> {
 
 /// Identifies the key of a value that is encrypted at rest. Unlike [`encryption_key_of`], it tells the
 /// keys of one KMS v2 provider apart. KMS v1 does not reveal its key.
-#[must_use]
 pub fn encryption_key_id(value: &[u8]) -> Option<String> {
     let name = encryption_key_of(value)?;
     // The provider's name is followed by an `EncryptedObject`, which has the key's ID in field 2.
@@ -101,7 +99,6 @@ pub fn encryption_key_id(value: &[u8]) -> Option<String> {
 
 impl Keys {
     /// Whether this configuration has every key of another.
-    #[must_use]
     pub fn has_all(&self, other: &Self) -> bool {
         other.all.iter().all(|key| self.all.contains(key))
     }

@@ -20,7 +20,6 @@ pub struct ObjectKey {
 impl ObjectKey {
     /// Parses a key under `prefix`, which is usually `/registry`. Returns `None` if it is not the
     /// key of an object.
-    #[must_use]
     pub fn parse(key: &[u8], prefix: &str) -> Option<Self> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(prefix.trim_end_matches('/'))?;
         let path = path.strip_prefix('/')?;
@@ -37,7 +36,6 @@ impl ObjectKey {
     }
 
     /// Whether a CustomResourceDefinition defines the object's resource.
-    #[must_use]
     pub fn is_custom(&self) -> bool {
         let is_own = |it: &Resource| it.plural == self.resource && it.group == self.group;
         self.group.is_some() && !BUILT_IN.iter().any(is_own)

@@ -50,19 +50,16 @@ fn rule_of(name: &ObjectKey) -> UndoRule {
 }
 
 /// Whether objects of this resource are deleted in normal operation.
-#[must_use]
 pub fn is_routine(name: &ObjectKey) -> bool {
     Row::find(&name.resource, name.group.as_deref()).is_some_and(|row| row.is_routine)
 }
 
 /// Whether an object is short-lived, so that its deletion is never undone.
-#[must_use]
 pub fn is_transient(name: &ObjectKey) -> bool {
     rule_of(name) == UndoRule::Never
 }
 
 /// Whether only its controller may write an object again. `object` is `None` if it is unreadable.
-#[must_use]
 pub fn is_left_to_controller(name: &ObjectKey, object: Option<&Object>) -> bool {
     let is_managed = |object: &Object| match name.resource.as_str() {
         "pods" => object.owners().iter().any(|owner| owner.is_controller),
@@ -74,7 +71,6 @@ pub fn is_left_to_controller(name: &ObjectKey, object: Option<&Object>) -> bool 
 
 /// Whether Kubernetes creates `object` by itself if it is missing. Objects of other controllers do
 /// not count, because they may hold data that cannot be recreated.
-#[must_use]
 pub fn is_derived(object: &Object) -> bool {
     const MAKERS: &[&str] = &[
         "Deployment",
@@ -115,7 +111,6 @@ pub fn is_derived(object: &Object) -> bool {
 }
 
 /// Whether a pod or a Job has run to its end.
-#[must_use]
 pub fn has_finished(object: &Object) -> bool {
     let status = |name: &str| object.value.get("status").and_then(|status| status.get(name));
     match object.kind.as_str() {
@@ -132,7 +127,6 @@ pub fn has_finished(object: &Object) -> bool {
 
 /// The addresses, volumes or devices that an object holds, and that no other object of its resource
 /// may get.
-#[must_use]
 pub fn allocations(name: &ObjectKey, object: &Object) -> Vec<String> {
     let field = |pointer: &str| object.value.pointer(pointer);
     let list = |pointer: &str| field(pointer).and_then(Value::as_array).into_iter().flatten();

@@ -43,37 +43,31 @@ impl Object {
     }
 
     /// The object's name, or an empty string if it has none.
-    #[must_use]
     pub fn name(&self) -> &str {
         self.metadata("name").unwrap_or_default()
     }
 
     /// The object's namespace; `None` for a cluster-scoped object.
-    #[must_use]
     pub fn namespace(&self) -> Option<&str> {
         self.metadata("namespace").filter(|namespace| !namespace.is_empty())
     }
 
     /// The object's UID.
-    #[must_use]
     pub fn uid(&self) -> Option<&str> {
         self.metadata("uid")
     }
 
     /// Whether the object is marked for deletion.
-    #[must_use]
     pub fn is_terminating(&self) -> bool {
         self.metadata("deletionTimestamp").is_some()
     }
 
     /// The status of the Helm release that the object holds, such as `deployed`.
-    #[must_use]
     pub fn helm_status(&self) -> Option<&str> {
         self.label("status").filter(|_| self.label("owner") == Some("helm"))
     }
 
     /// A label's value.
-    #[must_use]
     pub fn label(&self, name: &str) -> Option<&str> {
         self.value.get("metadata")?.get("labels")?.get(name)?.as_str()
     }
@@ -86,7 +80,6 @@ impl Object {
     }
 
     /// The object's owner references.
-    #[must_use]
     pub fn owners(&self) -> Vec<Owner> {
         let owners = self.value.get("metadata").and_then(|m| m.get("ownerReferences"));
         let owners = owners.and_then(Value::as_array).into_iter().flatten();
@@ -124,7 +117,6 @@ impl Object {
     }
 
     /// The object as `kubectl get -o json` prints it.
-    #[must_use]
     pub fn to_json(&self) -> String {
         let mut out = String::new();
         for line in format!("{:#}", self.value).lines() {
@@ -145,7 +137,6 @@ impl Object {
     }
 
     /// The object as `kubectl get -o yaml` prints it.
-    #[must_use]
     pub fn to_yaml(&self) -> String {
         to_yaml(&self.value)
     }

@@ -63,7 +63,6 @@ impl Resource {
     }
 
     /// The custom resource that a CustomResourceDefinition defines.
-    #[must_use]
     pub fn of_definition(definition: &Object) -> Option<Self> {
         if definition.kind != "CustomResourceDefinition" {
             return None;
@@ -87,7 +86,6 @@ impl Resource {
 
     /// Whether kubectl would resolve `name` to this resource, as with `deploy`, `Deployment`,
     /// `deployments`, `deployments.apps` or `deployment.v1.apps`.
-    #[must_use]
     pub fn is_called(&self, name: &str) -> bool {
         let name = name.to_lowercase();
         let (first, group) =
@@ -105,7 +103,6 @@ impl Resource {
     }
 
     /// Whether an owner reference names an object of this resource.
-    #[must_use]
     pub fn is_type_of(&self, owner: &Owner) -> bool {
         let group = owner.api_version.split_once('/').map(|(group, _)| group);
         self.kind == owner.kind && self.group.as_deref() == group
@@ -113,7 +110,6 @@ impl Resource {
 
     /// The prefix of the resource's keys under `prefix` (usually `/registry`), optionally limited
     /// to one namespace.
-    #[must_use]
     pub fn key_prefix(&self, prefix: &str, namespace: Option<&str>) -> String {
         let all = if self.path.starts_with('/') {
             format!("{}/", self.path)

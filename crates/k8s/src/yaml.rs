@@ -20,7 +20,6 @@ const WIDTH: usize = 80;
 const KEY_LEN_MAX: usize = 128;
 
 /// Formats a value as a YAML document, as kubectl does.
-#[must_use]
 pub fn to_yaml(value: &Value) -> String {
     let mut writer = Writer { out: String::new(), column: 0 };
     writer.node(value, 0, Context::Top);

@@ -20,7 +20,6 @@ pub struct Proxies {
 
 impl Proxies {
     /// The proxies that the environment of this process names.
-    #[must_use]
     pub fn from_env() -> Self {
         Self::from_variables(|name| std::env::var(name).ok())
     }
@@ -42,7 +41,6 @@ impl Proxies {
 
     /// The proxy for a request to `url`, or `None` for a direct connection. The proxy's URL may
     /// contain a password.
-    #[must_use]
     pub fn for_url(&self, url: &Url) -> Option<&Url> {
         let proxy = if url.scheme() == "https" { &self.https } else { &self.http };
         proxy.as_ref().filter(|_| !self.exceptions.iter().any(|exception| exception.matches(url)))
@@ -50,7 +48,6 @@ impl Proxies {
 }
 
 /// Whether `url` names this host by a loopback address or as `localhost`.
-#[must_use]
 pub fn is_loopback(url: &Url) -> bool {
     is_loopback_host(host_of(url))
 }

@@ -54,19 +54,16 @@ pub struct JobRecord {
 
 impl JobRecord {
     /// The cause that the kind of the run's failure proves.
-    #[must_use]
     pub fn cause(&self) -> Option<Cause> {
         self.failure.as_ref().and_then(|failure| Cause::of_kind(failure.kind, &failure.subject))
     }
 
     /// Whether the run succeeded.
-    #[must_use]
     pub fn is_done(&self) -> bool {
         self.outcome == "done"
     }
 
     /// Whether the job creates a backup, as opposed to maintenance such as pruning.
-    #[must_use]
     pub(crate) fn is_backup(&self) -> bool {
         self.job == "base" || self.job.starts_with("base-") || self.job.starts_with("snapshot-")
     }

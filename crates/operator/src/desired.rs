@@ -70,7 +70,6 @@ pub struct Verdict {
 }
 
 /// Computes the objects that should exist, and a verdict for each configuration.
-#[must_use]
 pub fn desired(current: &CurrentState, settings: &Settings) -> DesiredState {
     let before = Deployed::from_secrets(&current.secrets);
     let mut configurations = current.configurations.clone();

@@ -29,7 +29,6 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     /// Builds the overview. If several agents report on a cluster, the worst status is shown.
-    #[must_use]
     pub(crate) fn new(
         configurations: &[Arc<EtcdBackupConfiguration>],
         wanted: &DesiredState,
@@ -143,7 +142,6 @@ fn raise_alert(
 
 /// Merges the agents' metrics pages into one. Each sample gets an `instance` label with its agent's
 /// name, as in a direct scrape, so Prometheus needs `honorLabels`.
-#[must_use]
 pub(crate) fn merge_metrics(pages: &[(String, String)]) -> String {
     let mut families: BTreeMap<&str, (Vec<&str>, String)> = BTreeMap::new();
     for (agent, page) in pages {

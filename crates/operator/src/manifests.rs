@@ -16,7 +16,6 @@ const ALERT_RULES: &str = include_str!("../../../dist/prometheus/rekindle.rules.
 const GRAFANA_DASHBOARD: &str = include_str!("../../../dist/grafana/rekindle.json");
 
 /// Returns all installation manifests, in the order in which they must be applied.
-#[must_use]
 pub fn manifests(settings: &Settings) -> Vec<Value> {
     let namespace = json!({
         "apiVersion": "v1", "kind": "Namespace",
@@ -64,7 +63,6 @@ fn user_roles(settings: &Settings) -> [Value; 2] {
 ///
 /// The Role cannot read Secrets. It can create Jobs, however, and a Job can mount any Secret or
 /// volume of its namespace.
-#[must_use]
 pub fn restore_rights(settings: &Settings, namespace: &str) -> [Value; 2] {
     let mut metadata = metadata(settings, RESTORE_ROLE);
     metadata["namespace"] = namespace.into();
@@ -86,7 +84,6 @@ pub fn restore_rights(settings: &Settings, namespace: &str) -> [Value; 2] {
 
 /// Returns the manifests for the Prometheus operator and Grafana's sidecar: a scrape of the
 /// operator's merged metrics, the alert rules and the dashboard.
-#[must_use]
 pub fn monitoring(settings: &Settings) -> Vec<Value> {
     // The rules are compiled in, and tests check that they parse.
     let rules: Value = serde_saphyr::from_str(ALERT_RULES).unwrap_or_default();

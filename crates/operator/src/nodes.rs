@@ -118,7 +118,6 @@ pub(crate) fn is_default_dir(path: &str) -> bool {
 
 /// Whether the agents must keep the mount of `/etc` that an earlier release gave them. It stays
 /// until the pod of every node has found the same etcd without it.
-#[must_use]
 pub fn keeps_etc(agents: &DaemonSet, pods: &[Arc<Pod>]) -> bool {
     let volumes = &json!(agents)["spec"]["template"]["spec"]["volumes"];
     let is_wide = |volume: &Value| {

@@ -29,7 +29,6 @@ const CAPTURE_ALERTS: [AlertName; 3] =
     [AlertName::NotFollowed, AlertName::ArchiveBehind, AlertName::NotGuarded];
 
 /// Computes the status of a configuration. `before` is its previous status.
-#[must_use]
 pub(crate) fn compute_status(
     configuration: &EtcdBackupConfiguration,
     before: ConfigurationStatus,
@@ -92,7 +91,6 @@ pub(crate) fn compute_status(
 
 /// Whether the new status must be written. Changes to the restore points alone are written at most
 /// every two minutes.
-#[must_use]
 pub(crate) fn needs_update(
     old: &ConfigurationStatus,
     new: &ConfigurationStatus,
@@ -158,7 +156,6 @@ fn records<'a>(
 }
 
 /// Converts an agent's job record to an entry of the resource's status.
-#[must_use]
 pub(crate) fn to_run(node: &str, record: &JobRecord) -> Run {
     let output = record.output.as_ref().and_then(JobOutput::decode);
     let file = output.as_ref().and_then(JobOutput::file);

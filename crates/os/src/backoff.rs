@@ -12,13 +12,11 @@ pub struct Backoff {
 
 impl Backoff {
     /// A backoff whose first delay is `min`.
-    #[must_use]
     pub const fn new(min: Duration, max: Duration) -> Self {
         Self { min, max, delay: min }
     }
 
     /// The delay that [`Backoff::next_delay`] will return.
-    #[must_use]
     pub fn delay(&self) -> Duration {
         self.delay
     }

@@ -40,7 +40,6 @@ impl StopSignal {
     }
 
     /// Whether a stop was requested.
-    #[must_use]
     pub fn is_set(&self) -> bool {
         *self.0.0.lock()
     }
@@ -88,7 +87,6 @@ pub struct ChildOutput {
 
 impl Program {
     /// A copy without `--write-out`, for commands that do not accept that flag.
-    #[must_use]
     pub fn without_output_flag(&self) -> Self {
         let also = self.extra_args.iter().filter(|it| !it.starts_with("--write-out")).cloned();
         Self { path: self.path.clone(), extra_args: also.collect(), env: self.env.clone() }
@@ -188,7 +186,6 @@ impl Program {
 
 /// Builds a command that is killed when this process exits for any reason. Without util-linux's
 /// `setpriv`, the command is an ordinary child.
-#[must_use]
 pub fn command_tied_to_parent(program: &Path) -> Command {
     if find_in_path(Path::new("setpriv")).is_none() {
         return Command::new(program);

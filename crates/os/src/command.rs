@@ -33,13 +33,11 @@ impl Input {
         Self::new("COMMAND", "the program and the arguments of the command that failed");
 
     /// Describes an input. `name` is in upper case.
-    #[must_use]
     pub const fn new(name: &'static str, description: &'static str) -> Self {
         Self { name, description }
     }
 
     /// An argument that contains this input, such as `--host=HOST` or `DATA_DIR/member`.
-    #[must_use]
     pub fn between(self, prefix: &str, suffix: &str) -> Argument {
         Argument::from(self).between(prefix, suffix)
     }
@@ -160,19 +158,16 @@ impl ShellCommand {
     }
 
     /// The program and its arguments, unquoted. An input appears as its name.
-    #[must_use]
     pub fn words(&self) -> Vec<String> {
         self.argv.iter().map(Argument::text).collect()
     }
 
     /// The program and its arguments.
-    #[must_use]
     pub fn into_argv(self) -> Vec<Argument> {
         self.argv
     }
 
     /// Makes this command a suggestion for the present host. `purpose` starts with a verb.
-    #[must_use]
     pub fn purpose(self, purpose: impl Into<String>) -> Suggestion {
         Suggestion { argv: self.argv, host: None, purpose: purpose.into() }
     }
@@ -193,7 +188,6 @@ impl Display for ShellCommand {
 
 /// Quotes one argument that is shown to the user. Unprintable characters use `$'...'`, which bash,
 /// zsh and BusyBox read, so that they never reach the terminal.
-#[must_use]
 pub fn quote_for_display(argument: &str) -> String {
     if argument.chars().all(is_printable) {
         return shell_quote(argument);

@@ -284,7 +284,6 @@ fn open_at(
 }
 
 /// Whether `name` is, or was derived from, another user's [`Directory::private_name`].
-#[must_use]
 pub fn is_private_name(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     name.rsplit_once(PRIVATE_MARKER)

@@ -4,7 +4,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// Quotes one argument for a POSIX shell. An argument that needs no quotes is returned unchanged.
-#[must_use]
 pub fn shell_quote(argument: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:/.,@%+".contains(c);
     if !argument.is_empty() && argument.chars().all(is_plain) {
@@ -14,7 +13,6 @@ pub fn shell_quote(argument: &str) -> String {
 }
 
 /// The first executable file with this name in the directories of `PATH`.
-#[must_use]
 pub fn find_in_path(name: &Path) -> Option<PathBuf> {
     let directories = std::env::var_os("PATH")?;
     let mut paths = std::env::split_paths(&directories).map(|directory| directory.join(name));
@@ -22,7 +20,6 @@ pub fn find_in_path(name: &Path) -> Option<PathBuf> {
 }
 
 /// Whether the path is a regular file with an execute permission.
-#[must_use]
 pub fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }

@@ -131,7 +131,6 @@ pub fn close(file: File) -> io::Result<()> {
 }
 
 /// Whether the file system does not implement a call, such as a lock or a change of mode.
-#[must_use]
 pub fn is_unsupported(error: &io::Error) -> bool {
     let codes = [Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL, Errno::NOLCK];
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
@@ -181,7 +180,6 @@ pub fn metadata_if_exists(path: &Path) -> io::Result<Option<Metadata>> {
 
 /// Whether a directory of this name belongs to the file system or its server, such as `lost+found`,
 /// `.snapshot`, `@eaDir` or `#recycle`. It may be unreadable, or hold old copies of its parent.
-#[must_use]
 pub fn is_system_directory(name: &OsStr) -> bool {
     name.as_encoded_bytes().first().is_some_and(|first| b".@#$".contains(first))
         || name == "lost+found"
@@ -210,7 +208,6 @@ pub fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Whether the path has the name of a temporary file of [`write_atomic`].
-#[must_use]
 pub fn is_partial(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with('.') && name.ends_with(PARTIAL_SUFFIX)

@@ -18,7 +18,6 @@ pub struct MemberHost<'a> {
 
 /// Returns the `--host` value of each member, with a placeholder for a host that is unknown. Empty
 /// if the only member runs on this host.
-#[must_use]
 pub fn host_values(members: &[MemberHost<'_>]) -> Vec<String> {
     let hosts = destinations(members).into_iter();
     let hosts: Vec<_> = hosts.map(|host| host.unwrap_or_else(|| "HOST".to_owned())).collect();
@@ -26,7 +25,6 @@ pub fn host_values(members: &[MemberHost<'_>]) -> Vec<String> {
 }
 
 /// Returns the ssh destination of each member, or [`LOCAL_HOST`]. `None` if it is unknown.
-#[must_use]
 pub fn destinations(members: &[MemberHost<'_>]) -> Vec<Option<String>> {
     let address = |member: &MemberHost<'_>| ssh_host(member.urls.first()?).map(str::to_owned);
     let host = |member: &MemberHost<'_>| {
@@ -45,7 +43,6 @@ pub fn destinations(members: &[MemberHost<'_>]) -> Vec<Option<String>> {
 
 /// Whether a URL or endpoint names `localhost`, `127.0.0.1` or `::1`. Other loopback addresses
 /// count as hosts of their own.
-#[must_use]
 pub fn is_loopback(url: &str) -> bool {
     matches!(ssh_host(url), Some("localhost" | "127.0.0.1" | "::1"))
 }

@@ -16,20 +16,17 @@ const INVISIBLE_CHARS: [RangeInclusive<char>; 7] = [
 ];
 
 /// Whether a terminal shows a character as itself.
-#[must_use]
 pub fn is_printable(letter: char) -> bool {
     !letter.is_control() && !INVISIBLE_CHARS.iter().any(|range| range.contains(&letter))
 }
 
 /// Formats a name, a path or a reason on one line. Each byte of an unprintable character becomes
 /// `\xNN`. Escaping the result again does not change it.
-#[must_use]
 pub fn escape_controls(text: &str) -> Cow<'_, str> {
     escape(text, is_printable)
 }
 
 /// Like [`escape_controls`], but keeps line feeds and tabs. Use it for a whole message.
-#[must_use]
 pub fn escape_controls_in_lines(text: &str) -> Cow<'_, str> {
     escape(text, |letter| matches!(letter, '\n' | '\t') || is_printable(letter))
 }
@@ -52,7 +49,6 @@ fn escape(text: &str, stays: impl Fn(char) -> bool) -> Cow<'_, str> {
 }
 
 /// Formats a size as etcd's tools do: powers of 1000, with two significant digits.
-#[must_use]
 pub fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if count < 10 {
@@ -69,7 +65,6 @@ pub fn format_bytes(count: u64) -> String {
 }
 
 /// Formats an integer with thousands separators.
-#[must_use]
 pub fn group_digits(number: impl ToString) -> String {
     let number = number.to_string();
     let digits = number.trim_start_matches('-');
@@ -85,7 +80,6 @@ pub fn group_digits(number: impl ToString) -> String {
 
 /// The message of an error's innermost cause. The outer errors of an HTTP client repeat the URL,
 /// which may contain secrets.
-#[must_use]
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {

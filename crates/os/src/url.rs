@@ -17,7 +17,6 @@ pub struct EtcdUrl<'a> {
 
 impl<'a> EtcdUrl<'a> {
     /// Parses a URL. Returns `None` for a Unix socket, and for a URL without a port or with a path.
-    #[must_use]
     pub fn parse(text: &'a str) -> Option<Self> {
         let (scheme, address) = text.split_once("://")?;
         let (host, port) = address.rsplit_once(':')?;
@@ -26,19 +25,16 @@ impl<'a> EtcdUrl<'a> {
     }
 
     /// Whether a listener with this URL accepts connections on all addresses.
-    #[must_use]
     pub fn is_wildcard(&self) -> bool {
         self.host.is_empty() || ip_address(self.host).is_some_and(|ip| ip.is_unspecified())
     }
 
     /// Whether the host is `localhost` or a loopback address.
-    #[must_use]
     pub fn is_loopback(&self) -> bool {
         is_loopback_host(self.host)
     }
 
     /// Whether a client on this host that connects to `target` reaches this URL's listener.
-    #[must_use]
     pub fn accepts(&self, target: &EtcdUrl<'_>) -> bool {
         let is_localhost = |host| ["localhost", "127.0.0.1"].contains(&host);
         self.port == target.port
@@ -55,13 +51,11 @@ impl fmt::Display for EtcdUrl<'_> {
 }
 
 /// A URL or an endpoint without its scheme and its trailing slash, such as `10.0.0.1:2379`.
-#[must_use]
 pub fn authority(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/')
 }
 
 /// The host of a URL or an endpoint, without the brackets of an IPv6 address.
-#[must_use]
 pub fn host_of(url: &str) -> &str {
     let address = authority(url).split('/').next().unwrap_or_default();
     match address.strip_prefix('[') {
@@ -71,7 +65,6 @@ pub fn host_of(url: &str) -> &str {
 }
 
 /// Whether a host is `localhost` or a loopback address, with or without brackets.
-#[must_use]
 pub fn is_loopback_host(host: &str) -> bool {
     host == "localhost" || ip_address(host).is_some_and(|ip| ip.is_loopback())
 }

@@ -19,7 +19,6 @@ pub struct User {
 
 impl User {
     /// Looks up a user. `fallback_group` is the group of an account that has no entry.
-    #[must_use]
     pub fn find(id: u32, fallback_group: u32) -> Self {
         let Ok(Some(account)) = nix::unistd::User::from_uid(id.into()) else {
             let groups = vec![fallback_group];
@@ -39,7 +38,6 @@ impl User {
     }
 
     /// The argument of `chown` that names this user and the primary group.
-    #[must_use]
     pub fn owner_argument(&self) -> String {
         // `chown` cannot look up the group of a numeric user.
         match self.groups.first() {
@@ -49,7 +47,6 @@ impl User {
     }
 
     /// Looks up a user by login name.
-    #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         let account = nix::unistd::User::from_name(name).ok()??;
         Some(Self::find(account.uid.into(), account.gid.into()))

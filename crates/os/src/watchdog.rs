@@ -83,7 +83,6 @@ pub struct Watchdog {
 
 impl Watchdog {
     /// Creates a watchdog for a process that is never inactive for `inactive_max` while it works.
-    #[must_use]
     pub fn new(inactive_max: Duration) -> Self {
         let (last, unchanged) = (Sample::default(), Duration::ZERO);
         Self { inactive_max, sampled_at: Instant::now(), last, unchanged, silence: None }

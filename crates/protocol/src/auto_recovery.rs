@@ -43,13 +43,11 @@ pub const STATUS_FILE: &str = "unattended.standing.json";
 impl Standing {
     /// Parses a status line. Returns `None` for other text, or for a newer format that this version
     /// cannot read.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }
 
     /// Formats the status as one line of JSON.
-    #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }

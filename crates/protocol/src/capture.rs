@@ -139,13 +139,11 @@ pub struct FirstDeleteLine {
 
 impl CaptureLine {
     /// Parses a line. Returns `None` for other text, and for events of a newer version.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }
 
     /// Encodes the event as one line of JSON.
-    #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }

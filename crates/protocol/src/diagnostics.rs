@@ -31,7 +31,6 @@ pub const UNCHANGED_SUFFIX: &str = "; nothing was changed";
 const CONTINUATION_LINES_MAX: usize = 40;
 
 /// Whether the parent of this process has requested JSON lines.
-#[must_use]
 pub fn is_requested() -> bool {
     let parent = std::os::unix::process::parent_id().to_string();
     std::env::var(PARENT_VARIABLE).is_ok_and(|requester| requester == parent)
@@ -64,7 +63,6 @@ pub struct LogMessage {
 
 impl LogMessage {
     /// Classifies a line of text by its level prefix, and removes the prefix.
-    #[must_use]
     pub fn from_text(text: &str) -> Self {
         let (level, message) = [(LogLevel::Error, ERROR_PREFIX), (LogLevel::Warn, WARNING_PREFIX)]
             .into_iter()
@@ -112,7 +110,6 @@ pub struct PointCandidate {
 
 impl PointCandidate {
     /// The file name, if the candidate is a snapshot. No point of an archive contains a slash.
-    #[must_use]
     pub fn snapshot_name(&self) -> Option<&str> {
         self.point.rsplit_once('/').map(|(_, name)| name)
     }
@@ -120,13 +117,11 @@ impl PointCandidate {
 
 impl CommandFailure {
     /// A failure without a remedy.
-    #[must_use]
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), ..Self::default() }
     }
 
     /// The message and the remedy, as they are stored in the `reason` of a job run.
-    #[must_use]
     pub fn reason(&self) -> String {
         match &self.remedy {
             Some(remedy) => format!("{}\n{REMEDY_PREFIX}{remedy}", self.message),
@@ -147,13 +142,11 @@ pub enum Diagnostic {
 
 impl Diagnostic {
     /// Encodes the line, without a line break.
-    #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
     /// Decodes a line. Returns `None` for any other output.
-    #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         serde_json::from_str(line).ok()
     }
@@ -208,7 +201,6 @@ impl Decoder {
     }
 
     /// The failure that the command reported, if any.
-    #[must_use]
     pub fn finish(self) -> Option<CommandFailure> {
         self.structured.or(self.text)
     }
@@ -219,7 +211,6 @@ impl Decoder {
 pub const REMEDY_PREFIX: &str = "what to do: ";
 
 /// Splits a command's error output into the error and its remedy, if it has one.
-#[must_use]
 pub fn split_remedy(reason: &str) -> (&str, Option<&str>) {
     match reason.split_once(&format!("\n{REMEDY_PREFIX}")) {
         Some((error, remedy)) => (error, Some(remedy)),

@@ -173,13 +173,11 @@ pub struct Next {
 
 impl Next {
     /// Whether an action is needed, by either the agent or an administrator.
-    #[must_use]
     pub fn needs_action(&self) -> bool {
         matches!(self.decision, Decision::Do | Decision::Ask)
     }
 
     /// Whether the agent on this host may perform the action without an administrator.
-    #[must_use]
     pub fn is_automatic_here(&self) -> bool {
         self.decision == Decision::Do && self.here
     }

@@ -29,7 +29,6 @@ impl fmt::Display for Pause {
 
 impl Pause {
     /// Returns the pause in effect at `now`. An unreadable pause file counts as no pause.
-    #[must_use]
     pub fn read(state: &Path, now: Timestamp) -> Option<Self> {
         let bytes = std::fs::read(state.join(PAUSE_FILE)).ok()?;
         let pause: Self = serde_json::from_slice(&bytes).ok()?;

@@ -130,7 +130,6 @@ pub enum SourceUse {
 
 impl Task {
     /// How the task depends on the backups and their credentials.
-    #[must_use]
     pub fn source_use(&self) -> SourceUse {
         match self {
             Self::Plan | Self::Stage(_) | Self::Verify { .. } => SourceUse::Required,

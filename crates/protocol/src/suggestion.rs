@@ -46,7 +46,6 @@ pub enum Argument {
 
 impl Argument {
     /// The argument as people see it. An input appears as its name.
-    #[must_use]
     pub fn text(&self) -> String {
         match self {
             Self::Literal(text) => text.clone(),

@@ -226,7 +226,6 @@ impl FaultStore {
 
 impl Fault {
     /// Whether this fault applies to `op`. If not, it acts as [`Fault::Error`].
-    #[must_use]
     pub fn fits(self, op: Op) -> bool {
         match self {
             Self::Full => matches!(op, Op::Put | Op::Begin | Op::Part | Op::Complete | Op::Copy),

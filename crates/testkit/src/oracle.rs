@@ -47,7 +47,6 @@ pub fn generate<'a>(jobs: impl IntoIterator<Item = (&'a Path, u64)>, more: &Valu
 ///
 /// # Panics
 /// Where the oracle cannot be run.
-#[must_use]
 pub fn check<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Vec<Answer> {
     ask("check", &[], paths.into_iter().map(|path| json!({ "path": path })))
 }
@@ -58,7 +57,6 @@ pub fn check<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Vec<Answer> {
 /// # Panics
 ///
 /// If the oracle cannot be run.
-#[must_use]
 pub fn check_changed(
     path: &Path,
     changes: &[(Vec<Patch>, Option<u64>)],
@@ -87,7 +85,6 @@ pub fn check_changed(
 /// # Panics
 ///
 /// If the oracle cannot be run, or cannot read a file.
-#[must_use]
 pub fn dump<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Vec<BTreeMap<String, Value>> {
     let jobs = paths.into_iter().map(|path| json!({ "path": path, "pairs": true }));
     let buckets = |answer: Answer| {

@@ -69,7 +69,6 @@ impl Default for SimDisk {
 
 impl SimDisk {
     /// An empty disk.
-    #[must_use]
     pub fn new() -> Self {
         let root =
             Node::Directory { entries: Entries::new(), durable: Entries::new(), mode: 0o755 };
@@ -111,7 +110,6 @@ impl SimDisk {
     }
 
     /// How many operations there were.
-    #[must_use]
     pub fn operations(&self) -> u64 {
         self.state().operations
     }
@@ -124,7 +122,6 @@ impl SimDisk {
     }
 
     /// The disk after the process was killed. All its writes survive.
-    #[must_use]
     pub fn after_kill(&self) -> Self {
         let mut state = self.state().clone();
         (state.fault, state.operations) = (None, 0);
@@ -134,7 +131,6 @@ impl SimDisk {
 
     /// The disk after a power cut. Seed 0 keeps only synced changes. Seed 1 keeps everything except
     /// unsynced file data. Other seeds keep something in between.
-    #[must_use]
     pub fn after_power_cut(&self, seed: u64) -> Self {
         let mut state = self.state().clone();
         (state.fault, state.operations) = (None, 0);
@@ -168,7 +164,6 @@ impl SimDisk {
     }
 
     /// Every file and directory below a path, with file contents. Not counted as an operation.
-    #[must_use]
     pub fn tree(&self, path: &Path) -> BTreeMap<String, Option<Vec<u8>>> {
         let state = self.state();
         let mut tree = BTreeMap::new();

@@ -99,7 +99,6 @@ impl Drop for Turn {
 
 impl Turns {
     /// Creates a scheduler for `actors` actors, with the order determined by `seed`.
-    #[must_use]
     pub fn new(seed: u64, actors: usize, pace: Pace) -> Self {
         let state = State {
             chance: seed,
@@ -116,7 +115,6 @@ impl Turns {
     }
 
     /// The store of an actor; all those of a set have the same objects.
-    #[must_use]
     pub fn store(&self, actor: usize, inner: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
         Arc::new(TurnStore { turns: self.clone(), actor, inner })
     }
@@ -134,7 +132,6 @@ impl Turns {
     }
 
     /// The clock, in milliseconds since 1970.
-    #[must_use]
     pub fn now(&self) -> i64 {
         self.state().now
     }
@@ -145,7 +142,6 @@ impl Turns {
     }
 
     /// The operations completed so far.
-    #[must_use]
     pub fn log(&self) -> Vec<Done> {
         self.state().log.clone()
     }

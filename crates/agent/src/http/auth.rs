@@ -43,7 +43,6 @@ pub(super) struct Principal {
 
 impl Principal {
     /// Whether the user has `role`.
-    #[must_use]
     pub(crate) fn has_role(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }

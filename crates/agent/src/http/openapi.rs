@@ -82,7 +82,6 @@ const FIELDS: &[(&str, &str, FieldType)] = &[
 ];
 
 /// Builds the OpenAPI document.
-#[must_use]
 pub(super) fn description() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|it| {
         it.definitions_path = "/components/schemas".into();

@@ -23,7 +23,6 @@ pub(super) enum Verb {
 
 impl Verb {
     /// The method name in HTTP.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Get => "GET",

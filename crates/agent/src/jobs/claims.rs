@@ -44,7 +44,6 @@ pub(crate) enum SlotAction {
 
 /// Decides the next step for agent `me`. `claim_timeout` is the time after which an attempt that
 /// was reserved but has no recorded result is considered abandoned.
-#[must_use]
 pub(crate) fn next_action(
     attempts: &Attempts,
     me: &str,

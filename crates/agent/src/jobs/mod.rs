@@ -81,7 +81,6 @@ pub enum JobWork {
 
 impl Job {
     /// The archive in which agents coordinate the job. `None` if each agent runs the job itself.
-    #[must_use]
     pub(crate) fn coordinator<'a>(&self, cluster: &'a Cluster) -> Option<&'a Archive> {
         match self.coordination.as_ref()? {
             Coordination::Archive(place) => cluster.archives.iter().find(|it| it.place == *place),
@@ -91,20 +90,17 @@ impl Job {
 
     /// Whether other agents that use the archive at `place` can do this job in place of this agent.
     /// The same job name is not enough: it may stand for another host's files or local archive.
-    #[must_use]
     pub(crate) fn is_shared_through(&self, cluster: &Cluster, place: &str) -> bool {
         self.work == JobWork::Base || self.coordinator(cluster).is_some_and(|it| it.place == place)
     }
 
     /// Returns the latest scheduled time after `after`, if its run is due at `now`.
-    #[must_use]
     pub(crate) fn due_slot(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let slot = self.schedule.latest(after, now)?;
         (self.start_time(slot) <= now).then_some(slot)
     }
 
     /// Returns the start time of the run scheduled for `slot`, including jitter.
-    #[must_use]
     pub(crate) fn start_time(&self, slot: Timestamp) -> Timestamp {
         jittered(slot, &self.jitter_seed, self.jitter)
     }

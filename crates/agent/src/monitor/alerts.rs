@@ -33,7 +33,6 @@ const NEW_TIMELINE_ALERT_DURATION: Duration = Duration::from_secs(86_400);
 const MASS_DELETION_ALERT_DURATION: Duration = Duration::from_secs(3600);
 
 /// Renders [`ALERTS`] as a Markdown table for the configuration reference.
-#[must_use]
 pub fn reference() -> String {
     let mut page =
         "\n## Alert conditions\n\nThe kind determines [when an alert ends](monitoring.md#when-an-alert-ends).\n\n\
@@ -57,7 +56,6 @@ pub(crate) struct ConfigFiles<'a> {
 }
 
 /// Computes all alerts that are firing at `now`.
-#[must_use]
 pub(crate) fn firing_alerts(
     agent_state: &AgentState,
     config: &Config,

@@ -30,7 +30,6 @@ pub struct AlertGroup<'a> {
 }
 
 /// The identity of an alert's group. Clusters share a storage and the state directory.
-#[must_use]
 pub(crate) fn group_key(alarm: &Alarm) -> AlertKey {
     let Some(cause) = &alarm.cause else { return alarm.key() };
     let is_shared = matches!(cause.component, Component::Storage | Component::StateDirectory);
@@ -39,7 +38,6 @@ pub(crate) fn group_key(alarm: &Alarm) -> AlertKey {
 }
 
 /// Groups alerts by their cause. Critical groups come first, and then the older ones.
-#[must_use]
 pub fn group_by_cause(alarms: &[Alarm]) -> Vec<AlertGroup<'_>> {
     let mut by_cause: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for alarm in alarms {
@@ -63,7 +61,6 @@ impl AlertGroup<'_> {
     }
 
     /// The highest severity among the alerts.
-    #[must_use]
     pub fn severity(&self) -> Severity {
         self.alerts().map(|alarm| alarm.severity).min().unwrap_or(self.leader.severity)
     }
@@ -75,7 +72,6 @@ impl AlertGroup<'_> {
     }
 
     /// The description of the cause.
-    #[must_use]
     pub fn summary(&self) -> String {
         let (leader, outage) = (self.leader, self.outage().filter(|outage| outage.until.is_none()));
         match leader.cause.as_ref().zip(outage) {

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// Renders all metrics for the `/metrics` endpoint.
-#[must_use]
 pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> String {
     let mut samples = Samples::default();
     samples.add(Metric::AgentStartTimeSeconds, &[], seconds(agent_state.started_at));
@@ -202,7 +201,6 @@ fn escape_label(value: &str) -> String {
 }
 
 /// Renders all metrics as a Markdown table for the configuration reference.
-#[must_use]
 pub fn reference() -> String {
     let mut page = "\n## Metrics\n\n| Metric | Type | Description |\n|---|---|---|\n".to_owned();
     for metric in Metric::ALL {

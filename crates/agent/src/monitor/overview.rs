@@ -44,7 +44,6 @@ impl Standing {
     pub const ALL: [Self; 5] = [Self::Lost, Self::Urgent, Self::Warned, Self::Begins, Self::Well];
 
     /// The state's label in the dashboard and in `rekindle top`.
-    #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Self::Lost => "No backup",
@@ -161,7 +160,6 @@ pub struct Voters {
 }
 
 /// Returns the summaries of all clusters, most critical first.
-#[must_use]
 pub fn overview(agent_state: &AgentState, now: Timestamp) -> Vec<ClusterView> {
     let mut views: Vec<_> = agent_state
         .clusters
@@ -181,7 +179,6 @@ pub fn sort_by_severity(views: &mut [ClusterView]) {
 }
 
 /// Summarizes the states of all clusters, reporting the most severe state.
-#[must_use]
 pub fn headline(standings: &[Standing]) -> String {
     let all = standings.len();
     let worst = standings.iter().min().copied().unwrap_or(Standing::Begins);
@@ -203,7 +200,6 @@ pub fn headline(standings: &[Standing]) -> String {
 }
 
 /// Builds the summary of one cluster.
-#[must_use]
 pub fn view(
     name: &str,
     state: &ClusterState,

@@ -27,7 +27,6 @@ pub enum AlertKind {
 
 impl AlertKind {
     /// The kind as the reference names it.
-    #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Self::State => "state",
@@ -78,7 +77,6 @@ macro_rules! alerts {
 
         impl AlertName {
             /// The released name.
-            #[must_use]
             pub fn as_str(&self) -> &str {
                 match self {
                     $(Self::$name => stringify!($name),)+
@@ -88,7 +86,6 @@ macro_rules! alerts {
             }
 
             /// What the alert means, in a few plain words. People see it beside the released name.
-            #[must_use]
             pub fn title(&self) -> &'static str {
                 match self {
                     $(Self::$name => $title,)+
@@ -98,7 +95,6 @@ macro_rules! alerts {
             }
 
             /// The highest severity that the alert can have. Most alerts have no other.
-            #[must_use]
             pub fn severity(&self) -> Severity {
                 match self {
                     $(Self::$name => [$(Severity::$severity),+][0],)+
@@ -253,7 +249,6 @@ pub enum Severity {
 
 impl Severity {
     /// The severity as used in JSON and in metric labels.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Critical => "critical",
@@ -268,13 +263,11 @@ pub type AlertKey = (AlertName, String, String);
 
 impl Alarm {
     /// The identity of this alert.
-    #[must_use]
     pub fn key(&self) -> AlertKey {
         (self.name.clone(), self.cluster.clone(), self.subject.clone())
     }
 
     /// The title of a message for people.
-    #[must_use]
     pub fn title(&self) -> &'static str {
         if self.cause.as_ref().is_some_and(Cause::is_outage) {
             "Storage cannot be used"
@@ -284,13 +277,11 @@ impl Alarm {
     }
 
     /// The value of the label `cause`.
-    #[must_use]
     pub fn cause_label(&self) -> Option<String> {
         self.cause.as_ref().map(ToString::to_string)
     }
 
     /// Whether people must be told of this alert, although they know its `earlier` state.
-    #[must_use]
     pub fn is_news_after(&self, earlier: &Self) -> bool {
         // Each burst of deletions has its own `undo` command.
         let is_new_burst = self.name == AlertName::MassDeletion && self.since != earlier.since;

@@ -58,25 +58,21 @@ pub struct Cause {
 
 impl Cause {
     /// A cause without an observed outage.
-    #[must_use]
     pub fn new(component: Component, subject: &str, kind: FailureKind) -> Self {
         Self { component, subject: subject.to_owned(), kind, outage: None }
     }
 
     /// Whether this is a storage that cannot be used now.
-    #[must_use]
     pub fn is_outage(&self) -> bool {
         self.outage.as_ref().is_some_and(|outage| outage.until.is_none())
     }
 
     /// The storage that has the archive or snapshot at `place`.
-    #[must_use]
     pub fn storage(place: &str, kind: FailureKind) -> Self {
         Self::new(Component::Storage, storage_of(place), kind)
     }
 
     /// The cause that the kind of a failure proves. `place` is the location that was in use.
-    #[must_use]
     pub fn of_kind(kind: FailureKind, place: &str) -> Option<Self> {
         use FailureKind as K;
         Some(match kind {
@@ -109,7 +105,6 @@ impl fmt::Display for Cause {
 }
 
 /// The bucket of a URL, or else the path itself. The locations in one bucket fail together.
-#[must_use]
 pub fn storage_of(place: &str) -> &str {
     let bucket = place.split_once("://").map(|(scheme, rest)| {
         scheme.len() + "://".len() + rest.split('/').next().unwrap_or_default().len()

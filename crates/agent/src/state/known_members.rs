@@ -34,7 +34,6 @@ pub(crate) fn read(directory: &Path) -> Vec<KnownMember> {
 }
 
 /// The members in a report. Empty if the check had no member list.
-#[must_use]
 pub fn listed_in(report: &HealthReport) -> Vec<KnownMember> {
     let listed = report.members.iter().filter(|member| !member.peer_urls.is_empty());
     listed

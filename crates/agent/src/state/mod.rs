@@ -127,7 +127,6 @@ pub struct ArchiveListing {
 impl ClusterState {
     /// Returns the time of an archive's last listing, and its restore points extended by the
     /// changes captured since.
-    #[must_use]
     pub fn restore_points(&self, place: &str) -> Option<(Timestamp, ArchivePoints)> {
         let (listed, points) = self.listings.get(place)?.points.as_ref()?;
         let written = self.archives.get(place).and_then(|archive| {
@@ -281,7 +280,6 @@ const RECENT_OUTCOMES_MAX: usize = 512;
 
 impl AgentState {
     /// Creates an empty state for an agent that started at `began`.
-    #[must_use]
     pub fn new(began: Timestamp) -> Self {
         Self {
             started_at: began,
@@ -297,7 +295,6 @@ impl AgentState {
 
 impl CaptureState {
     /// Creates the state of a capture process that has not been started yet.
-    #[must_use]
     pub fn new(since: Timestamp) -> Self {
         Self {
             first_started_at: since,
@@ -350,7 +347,6 @@ impl CaptureState {
     }
 
     /// Returns the nearest sampled revisions before and after `moment`, if there are any.
-    #[must_use]
     pub(crate) fn revisions_around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
         let behind = self.revision_samples.partition_point(|(at, _)| *at <= moment);
         let revision =
@@ -391,7 +387,6 @@ impl ClusterState {
 
     /// Returns the time when data loss was first found in the archive, if the last verification
     /// still found it.
-    #[must_use]
     pub(crate) fn data_loss_since(&self, archive: &Archive) -> Option<Timestamp> {
         self.jobs.get(&format!("verify-{}", archive.name))?.data_loss_since
     }
@@ -401,7 +396,6 @@ impl ClusterState {
     /// Retention rules count a lost restore point like an intact one, so pruning a corrupt archive
     /// could delete the last intact ones. Pruning resumes after 30 days regardless: a repair is
     /// unlikely by then, and the archive keeps growing.
-    #[must_use]
     pub(crate) fn prune_blocker(
         &self,
         job: &Job,
@@ -540,7 +534,6 @@ impl ArchiveState {
 
     /// Returns the time since the archive last had all of the cluster's changes, or since `since`
     /// if it never had.
-    #[must_use]
     pub fn lag(&self, since: Timestamp, now: Timestamp) -> Duration {
         let complete = self.complete_at.unwrap_or(since);
         Duration::try_from(now.duration_since(complete)).unwrap_or_default()
@@ -645,7 +638,6 @@ pub struct SharedState(Arc<Mutex<AgentState>>);
 
 impl SharedState {
     /// Wraps the state for sharing.
-    #[must_use]
     pub fn new(agent_state: AgentState) -> Self {
         Self(Arc::new(Mutex::new(agent_state)))
     }

@@ -71,7 +71,6 @@ pub struct Stored {
 
 impl Stored {
     /// Returns the stored bytes of all object types together.
-    #[must_use]
     pub fn total(&self) -> u64 {
         [self.packs, self.log, self.bases, self.others].into_iter().fold(0, u64::saturating_add)
     }
@@ -119,7 +118,6 @@ impl Restorable {
 impl ArchivePoints {
     /// Returns the restore points extended by newer changes: the change log reaches revision
     /// `written` without a gap, and was complete at time `at`.
-    #[must_use]
     pub(crate) fn extended_to(&self, written: i64, at: Timestamp) -> Self {
         let mut points = self.clone();
         let Some(base) = self.bases.last() else { return points };
@@ -137,20 +135,17 @@ impl ArchivePoints {
     }
 
     /// Returns the newest restore point.
-    #[must_use]
     pub fn newest(&self) -> Option<Restorable> {
         self.at(Timestamp::MAX)
     }
 
     /// Returns the time of the oldest restore point.
-    #[must_use]
     pub fn oldest(&self) -> Option<Timestamp> {
         self.bases.first().map(|base| base.at)
     }
 
     /// Returns the latest restore point at or before `moment`, or `None` if all restore points are
     /// later.
-    #[must_use]
     pub fn at(&self, moment: Timestamp) -> Option<Restorable> {
         let base = self.base_at(moment);
         let of_base = base.map(|base| Restorable {
@@ -192,7 +187,6 @@ impl ArchivePoints {
 
     /// Divides a time range into `columns` equal columns, and returns the inclusive runs of columns
     /// that contain base backups.
-    #[must_use]
     pub fn columns(&self, from: Timestamp, to: Timestamp, columns: u32) -> Vec<(u32, u32)> {
         let mut runs: Vec<(u32, u32)> = Vec::new();
         for base in self.bases_within(from, to) {
@@ -206,7 +200,6 @@ impl ArchivePoints {
     }
 
     /// Returns the base backups in an inclusive time range.
-    #[must_use]
     pub(crate) fn bases_within(&self, from: Timestamp, to: Timestamp) -> &[BasePoint] {
         let begin = self.bases.partition_point(|base| base.at < from);
         let end = self.bases.partition_point(|base| base.at <= to);
@@ -216,7 +209,6 @@ impl ArchivePoints {
 
 /// Returns the index of the column that contains `at`, with the range divided into `columns` equal
 /// columns. The last column includes `to`.
-#[must_use]
 pub fn column(at: Timestamp, from: Timestamp, to: Timestamp, columns: u32) -> Option<u32> {
     let (whole, part) = (to.duration_since(from), at.duration_since(from));
     if part < SignedDuration::ZERO || part > whole || whole <= SignedDuration::ZERO {

@@ -46,7 +46,6 @@ impl Series {
     }
 
     /// The points, oldest first.
-    #[must_use]
     pub fn points(&self) -> &[(i64, u64)] {
         &self.0
     }

@@ -36,14 +36,12 @@ pub(crate) struct UsageHistory {
 
 impl UsageHistory {
     /// Loads the usage file. A missing or unreadable file gives an empty history.
-    #[must_use]
     pub(crate) fn read(path: PathBuf) -> Self {
         let places = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         Self { path, archives: places.unwrap_or_default() }
     }
 
     /// Returns the daily usage of the archive at `place`.
-    #[must_use]
     pub(crate) fn for_archive(&self, place: &str) -> DailyUsage {
         self.archives.get(place).cloned().unwrap_or_default()
     }

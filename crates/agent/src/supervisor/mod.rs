@@ -187,7 +187,6 @@ impl Supervisor {
     }
 
     /// The agent's shared state.
-    #[must_use]
     pub fn shared(&self) -> SharedState {
         self.shared.clone()
     }

@@ -18,7 +18,6 @@ fn state_error<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error
 
 /// Path of the agent's copy of its active configuration. Child commands use the copy, so later
 /// changes to the original file do not affect them.
-#[must_use]
 pub fn saved_config_path(state: &Path) -> PathBuf {
     state.join("config.yaml")
 }

@@ -52,7 +52,6 @@ impl Archive {
     }
 
     /// This archive without a cached listing, so that readers see the store's present contents.
-    #[must_use]
     pub fn uncached(&self) -> Self {
         Self { cached: None, ..self.clone() }
     }

@@ -324,41 +324,35 @@ impl Archive {
     }
 
     /// Whether the archive is encrypted, so that reading requires a private key.
-    #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.keys.is_encrypted()
     }
 
     /// The public keys that may sign new objects. Empty if the archive is unsigned.
-    #[must_use]
     pub fn signers(&self) -> &[Signer] {
         &self.keys.newest().signers
     }
 
     /// The fingerprint that identifies the archive's public keys, including all earlier
     /// generations.
-    #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.keys.newest().fingerprint
     }
 
     /// Whether the current or an earlier key generation has this fingerprint. If so, the current
     /// keys were endorsed by a holder of that generation's secret key.
-    #[must_use]
     pub fn has_fingerprint(&self, fingerprint: &Fingerprint) -> bool {
         self.keys.generations().any(|public| public.fingerprint == *fingerprint)
     }
 
     /// The key generation that new objects are encrypted to. Always the first if the archive is
     /// unencrypted.
-    #[must_use]
     pub fn generation(&self) -> Generation {
         self.keys.newest().keys.generation
     }
 
     /// The recipients who can read new objects. Empty if no given private key decrypts the newest
     /// generation.
-    #[must_use]
     pub fn recipients(&self) -> &[Recipient] {
         let newest = self.keys.secrets.get(self.generation());
         newest.map_or(&[], |secret| &secret.recipients)
@@ -499,13 +493,11 @@ impl Archive {
     }
 
     /// The archive's ID, which its copies share.
-    #[must_use]
     pub fn id(&self) -> ArchiveId {
         self.id
     }
 
     /// The store that holds the archive's objects.
-    #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }

@@ -37,7 +37,6 @@ pub struct NamedPoint {
 impl NamedPoint {
     /// The time at which a name that is given at `now` expires. A time after the year 9999 cannot be
     /// stored, so such a name never expires.
-    #[must_use]
     pub fn expiry(now: Moment, keep_for: Option<std::time::Duration>) -> Option<Moment> {
         let millis = keep_for?.as_millis().try_into().unwrap_or(i64::MAX);
         let expires = now.0.saturating_add(millis);
@@ -45,13 +44,11 @@ impl NamedPoint {
     }
 
     /// Whether `request` may use this name: the name has expired, or the same request created it.
-    #[must_use]
     pub fn is_available_to(&self, request: Option<&str>, now: Moment) -> bool {
         self.has_expired(now) || (request.is_some() && self.request.as_deref() == request)
     }
 
     /// Whether the name no longer keeps its backup.
-    #[must_use]
     pub fn has_expired(&self, now: Moment) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
@@ -81,7 +78,6 @@ impl NamedPoint {
     }
 
     /// The named backup among `bases`.
-    #[must_use]
     pub fn find<'a>(&self, bases: &'a [BaseEntry]) -> Option<&'a BaseEntry> {
         let exact = bases.iter().find(|base| base.name == self.base);
         exact.or_else(|| bases.iter().rfind(|base| self.is_of(&base.name)))

@@ -81,7 +81,6 @@ pub struct VerificationHistory {
 impl VerificationHistory {
     /// When a base backup last passed at `level`. A failure in the same run or a later one cancels
     /// the result.
-    #[must_use]
     pub fn last_point_passed(&self, level: VerificationLevel) -> Option<Moment> {
         let last =
             |level| self.points.values().filter(|it| it.level == level).map(|it| it.at).max();
@@ -287,7 +286,6 @@ impl Archive {
     /// The verified base backups that are missing although they were not pruned. Empty if the
     /// results cannot be read, or if the archive requires signatures, because the results are
     /// unsigned.
-    #[must_use]
     pub fn known_lost_bases(&self) -> Vec<(String, Moment)> {
         let missed = if self.signers().is_empty() { self.find_lost_bases().ok() } else { None };
         missed.unwrap_or_default()

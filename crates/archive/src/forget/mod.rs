@@ -150,7 +150,6 @@ impl ForgetPlan {
     }
 
     /// The number and total bytes of the packs and segments that contain records to erase.
-    #[must_use]
     pub fn objects(&self) -> (usize, u64) {
         self.count(false)
     }
@@ -167,7 +166,6 @@ impl ForgetPlan {
 
     /// The number and total bytes of corrupt packs and segments that could not be searched. No
     /// restore point needs them, so they are deleted too.
-    #[must_use]
     pub fn unreadable(&self) -> (usize, u64) {
         self.count(true)
     }
@@ -178,7 +176,6 @@ impl ForgetPlan {
     }
 
     /// Whether there is nothing to erase.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rewrites.is_empty() && self.objects.is_empty()
     }

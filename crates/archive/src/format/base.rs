@@ -113,7 +113,6 @@ pub enum PartKind {
 
 impl Part {
     /// Number of records in the pack or change-log range that belong to the base backup.
-    #[must_use]
     pub fn live_records(&self) -> u64 {
         self.records.saturating_sub(self.dead.len())
     }
@@ -121,7 +120,6 @@ impl Part {
 
 impl Base {
     /// Number of records that belong to the base backup, or `None` if the sum overflows.
-    #[must_use]
     pub fn live_records(&self) -> Option<u64> {
         self.parts.iter().try_fold(0_u64, |sum, part| sum.checked_add(part.live_records()))
     }

@@ -137,20 +137,17 @@ impl Builder {
     }
 
     /// Key of the most recently added record.
-    #[must_use]
     pub fn last(&self) -> Option<RecordKey> {
         self.records.last().map(|record| record.key)
     }
 
     /// Whether the block must be closed before a value of `value` bytes is added. An empty block is
     /// never full.
-    #[must_use]
     pub fn is_full_before(&self, value: usize, packing: BlockSettings) -> bool {
         !self.records.is_empty() && self.bytes().saturating_add(value) > packing.bytes
     }
 
     /// Approximate uncompressed size of the block, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.entries.len() + self.values.len()
     }
@@ -172,7 +169,6 @@ impl Builder {
 
 impl RawBlock {
     /// Approximate uncompressed size of the block, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         (self.entries.len() + self.values.len()) as u64
     }
@@ -452,7 +448,6 @@ impl Records {
     }
 
     /// The KeyValue bytes of the record that [`Self::advance`] last returned.
-    #[must_use]
     pub fn value(&self) -> &[u8] {
         self.position.value(&self.raw)
     }
@@ -466,7 +461,6 @@ impl Records {
     }
 
     /// Returns the block's buffer for reuse.
-    #[must_use]
     pub(crate) fn into_buffer(self) -> Vec<u8> {
         self.raw
     }

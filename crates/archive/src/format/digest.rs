@@ -40,7 +40,6 @@ pub enum DigestDomain {
 
 impl DigestDomain {
     /// The BLAKE3 context string of this domain. It is part of the stored format.
-    #[must_use]
     pub const fn context(self) -> &'static str {
         match self {
             Self::Facts => "rekindle 2026 facts",
@@ -60,7 +59,6 @@ impl DigestDomain {
     }
 
     /// The digest of the concatenation of `parts`.
-    #[must_use]
     pub fn digest(self, parts: &[&[u8]]) -> [u8; DIGEST_LEN] {
         let mut hasher = self.hasher();
         parts.iter().for_each(|part| hasher.update(part));
@@ -68,7 +66,6 @@ impl DigestDomain {
     }
 
     /// Starts an incremental digest in this domain.
-    #[must_use]
     pub fn hasher(self) -> Hasher {
         Hasher(blake3::Hasher::new_derive_key(self.context()))
     }
@@ -85,7 +82,6 @@ impl Hasher {
     }
 
     /// The digest of all bytes added so far.
-    #[must_use]
     pub fn finalize(&self) -> [u8; DIGEST_LEN] {
         *self.0.finalize().as_bytes()
     }
@@ -109,7 +105,6 @@ impl Default for ValueDigester {
 
 impl ValueDigester {
     /// The digest of a record's KeyValue bytes.
-    #[must_use]
     pub(crate) fn digest(&self, value: &[u8]) -> [u8; DIGEST_LEN] {
         *blake3::keyed_hash(&self.key, value).as_bytes()
     }
@@ -138,7 +133,6 @@ impl LogDigest {
     }
 
     /// The digest of all records added so far.
-    #[must_use]
     pub(crate) fn value(&self) -> [u8; DIGEST_LEN] {
         self.0.finalize()
     }

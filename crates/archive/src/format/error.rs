@@ -100,7 +100,6 @@ pub enum FormatError {
 impl FormatError {
     /// Whether a newer version of Rekindle wrote the object. Such an object is unreadable, but not
     /// corrupt.
-    #[must_use]
     pub fn is_too_new(&self) -> bool {
         match self {
             Self::UnsupportedVersion { got } => *got > VERSION,

@@ -73,7 +73,6 @@ pub enum FileKind {
 }
 
 /// Whether `text` is a valid host name: only letters, digits, `.`, `-` and `_`, and no leading dot.
-#[must_use]
 pub fn is_valid_host(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     !text.is_empty()
@@ -84,7 +83,6 @@ pub fn is_valid_host(text: &str) -> bool {
 
 impl HostFilesBackup {
     /// Serializes the backup, without compression. `entries` must be sorted by path.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_length_prefixed(self.host.as_bytes());

@@ -20,7 +20,6 @@ pub struct KeyHash {
 
 impl KeyHash {
     /// Hashes an etcd key.
-    #[must_use]
     pub fn of(key: &[u8]) -> Self {
         let digest = blake3::hash(key);
         let (numbers, _) = digest.as_bytes().as_chunks::<8>();
@@ -30,13 +29,11 @@ impl KeyHash {
     }
 
     /// Serializes the hash. The result is the first 16 bytes of the key's BLAKE3 hash.
-    #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.a) | u128::from(self.b) << 64).to_le_bytes()
     }
 
     /// The inverse of [`Self::to_bytes`].
-    #[must_use]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let (a, b) = bytes.split_at(8);
         let number = |half: &[u8]| half.first_chunk().map_or(0, |half| u64::from_le_bytes(*half));
@@ -54,7 +51,6 @@ impl KeyHash {
 }
 
 /// Builds the Bloom filter of a block that contains `keys`.
-#[must_use]
 pub fn build(mut keys: Vec<KeyHash>) -> Vec<u8> {
     keys.sort_unstable();
     keys.dedup();
@@ -70,7 +66,6 @@ pub fn build(mut keys: Vec<KeyHash>) -> Vec<u8> {
 }
 
 /// Whether the filter's block may contain `key`. There are no false negatives.
-#[must_use]
 pub fn may_contain(filter: &[u8], key: KeyHash) -> bool {
     let mut places = key.bit_positions(filter.len());
     places.all(|(byte, mask)| filter.get(byte).is_none_or(|byte| byte & mask != 0))

@@ -258,7 +258,6 @@ impl ObjectFacts {
     ///
     /// `flags` and `generation` are those of the header. [`FLAG_ERASED`] may be omitted, because it
     /// is derived from the facts.
-    #[must_use]
     pub fn digest(&self, flags: u8, generation: Generation) -> [u8; DIGEST_LEN] {
         DigestDomain::Facts.digest(&[&self.encode(flags, generation)])
     }
@@ -296,7 +295,6 @@ impl ObjectFacts {
 }
 
 /// Serializes a header, without its signature.
-#[must_use]
 pub fn encode(
     facts: &ObjectFacts,
     flags: u8,
@@ -313,7 +311,6 @@ pub fn encode(
 }
 
 /// Length in bytes of a header with these flags, including the signature if [`FLAG_SIGNED`] is set.
-#[must_use]
 pub fn size(flags: u8) -> usize {
     at::END + if flags & FLAG_SIGNED != 0 { SIGNATURE_LEN } else { 0 }
 }
@@ -359,14 +356,12 @@ impl Header {
     }
 
     /// Length of this header in bytes, including its signature.
-    #[must_use]
     pub fn size(&self) -> usize {
         size(self.flags)
     }
 
     /// Returns the signed bytes and the signature of `object`, which must start with this header.
     /// Returns `None` if the object is unsigned or truncated.
-    #[must_use]
     pub(crate) fn signature<'a>(
         &self,
         object: &'a [u8],

@@ -10,7 +10,6 @@ macro_rules! id {
 
         impl $name {
             /// Parses an ID from 32 lower-case hexadecimal digits.
-            #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
                 parse_hex(text).map(Self)
             }

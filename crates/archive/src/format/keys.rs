@@ -71,14 +71,12 @@ pub struct Fingerprint(pub [u8; DIGEST_LEN]);
 
 impl Fingerprint {
     /// Parses a fingerprint from 64 lower-case hexadecimal digits.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         parse_hex(text).map(Self)
     }
 
     /// The message that the previous generation signs to endorse the generation with this
     /// fingerprint.
-    #[must_use]
     pub(crate) fn endorsement_message(&self) -> Vec<u8> {
         [b"rekindle 2026 endorsement".as_slice(), &self.0].concat()
     }
@@ -122,7 +120,6 @@ pub(crate) struct PublicKeys {
 
 impl PublicKeys {
     /// Computes the fingerprint, which covers every field.
-    #[must_use]
     pub(crate) fn fingerprint(&self) -> Fingerprint {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&self.archive.0);
@@ -158,7 +155,6 @@ impl fmt::Debug for KeyFileText<'_> {
 
 impl<'a> KeyFileText<'a> {
     /// Serializes the key file's plaintext into a buffer that is wiped on drop.
-    #[must_use]
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
         let heads = [ARCHIVE_PREFIX, GENERATION_PREFIX, RECIPIENT_PREFIX, RECIPIENT_PREFIX];
         let recipients: usize =

@@ -39,7 +39,6 @@ pub struct Builder {
 
 impl Builder {
     /// Creates a builder that reuses an existing buffer, such as the content of the previous run.
-    #[must_use]
     pub(crate) fn with_buffer(mut content: Vec<u8>) -> Self {
         content.clear();
         Self { content, index: Vec::new() }
@@ -58,19 +57,16 @@ impl Builder {
     }
 
     /// Total size of the blocks that the builder holds, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.content.len()
     }
 
     /// The index entries of the blocks added so far.
-    #[must_use]
     pub fn entries(&self) -> &[BlockEntry] {
         &self.index
     }
 
     /// Appends the index. Returns the encoded blocks with their index, and the digest of the index.
-    #[must_use]
     pub fn finish(self) -> (Vec<u8>, [u8; DIGEST_LEN]) {
         let Self { mut content, index } = self;
         let blocks = content.len();
@@ -162,25 +158,21 @@ impl RunIndex {
     }
 
     /// Total compressed size of the blocks of the pack or segment, in bytes.
-    #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.blocks.last().map_or(0, |(range, _)| range.end as u64)
     }
 
     /// BLAKE3 digest of the index. A base backup stores this digest to verify its packs.
-    #[must_use]
     pub(crate) fn index_digest(&self) -> &[u8; DIGEST_LEN] {
         &self.index_digest
     }
 
     /// Number of records in the pack or segment.
-    #[must_use]
     pub fn records(&self) -> u64 {
         self.blocks.iter().map(|(_, entry)| entry.records).sum()
     }
 
     /// Keys of the first and the last record, or `None` if the pack or segment is empty.
-    #[must_use]
     pub fn span(&self) -> Option<(RecordKey, RecordKey)> {
         let (_, first) = self.blocks.first()?;
         let (_, last) = self.blocks.last()?;
@@ -252,7 +244,6 @@ impl RunIndex {
 
 /// Length in bytes of the index and trailer that follow the blocks of a pack or segment, read from
 /// the end of its content. Returns `None` if `end` is too short or the length is invalid.
-#[must_use]
 pub(crate) fn trailer_len(end: &[u8]) -> Option<usize> {
     let (rest, _) = end.split_last_chunk::<DIGEST_LEN>()?;
     let (_, length) = rest.split_last_chunk::<8>()?;

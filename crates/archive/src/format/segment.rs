@@ -103,7 +103,6 @@ pub struct AuthState {
 
 impl SegmentMeta {
     /// The highest compact revision that was observed while the cluster was at `revision` or below.
-    #[must_use]
     pub fn compact_revision_at(&self, revision: Revision) -> Option<Revision> {
         let observed = self.compactions.iter().filter(|compaction| compaction.seen_at <= revision);
         observed.map(|compaction| compaction.revision).max()
@@ -111,7 +110,6 @@ impl SegmentMeta {
 
     /// If `revision` is in one of the [`Self::unobserved`] ranges, returns the last revision of that
     /// range.
-    #[must_use]
     pub(crate) fn unobserved_range_end(&self, revision: Revision) -> Option<Revision> {
         let mut unseen = self.unobserved.iter();
         unseen.find(|(first, last)| *first <= revision && revision <= *last).map(|(_, last)| *last)
@@ -170,7 +168,6 @@ impl RevisionAtTime {
 
 /// Returns the index of the last time that is not earlier than any time before it. The times after
 /// the returned index came from a clock that was set back, and are unreliable.
-#[must_use]
 pub fn last_monotonic_index(moments: impl IntoIterator<Item = Moment>) -> Option<usize> {
     let mut certain: Option<(usize, Moment)> = None;
     for (place, moment) in moments.into_iter().enumerate() {
@@ -185,7 +182,6 @@ impl RevisionTimes {
     /// Finds the cluster's revision at `moment`. No entry of `marks` after the first one that is
     /// later than `moment` counts as certain, even if a clock that was set back gave it an earlier
     /// time.
-    #[must_use]
     pub(crate) fn newest_at(&self, moment: Moment) -> RevisionAtTime {
         let is_later = |mark: &&(Revision, Moment)| mark.1 > moment;
         let later = self.marks.iter().position(|mark| is_later(&mark)).unwrap_or(self.marks.len());
@@ -206,7 +202,6 @@ impl RevisionTimes {
 
     /// The time at which the cluster was at `revision`, or `None` if the recorded times do not
     /// cover the revision.
-    #[must_use]
     pub fn time_of(&self, revision: Revision) -> Option<RevisionTime> {
         let place = self.marks.partition_point(|(marked, _)| *marked < revision);
         let (marked, at) = *self.marks.get(place)?;
@@ -230,7 +225,6 @@ impl RevisionTimes {
 }
 
 /// Serializes a segment's sections. The caller appends the record blocks and their index.
-#[must_use]
 pub fn encode(meta: &SegmentMeta) -> Vec<u8> {
     let mut out = Vec::new();
     let others = [
@@ -269,7 +263,6 @@ pub fn encode(meta: &SegmentMeta) -> Vec<u8> {
 
 /// Parses and verifies a segment's sections without the rest of the body. Returns `None` if they
 /// are corrupt or have no digest; only the digest of the entire body can distinguish these cases.
-#[must_use]
 pub(crate) fn parse_sections(sections: &[u8]) -> Option<SegmentMeta> {
     let (before, digest) = sections.split_last_chunk::<DIGEST_LEN>()?;
     let is_whole = DigestDomain::Sections.digest(&[before]) == *digest;

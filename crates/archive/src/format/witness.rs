@@ -22,7 +22,6 @@ pub struct WitnessBody {
 
 impl WitnessBody {
     /// Serializes the content of a stored member hash (witness).
-    #[must_use]
     pub fn encode(self) -> Vec<u8> {
         let mut out = self.hash.to_le_bytes().to_vec();
         out.put_varint(self.duration_ms);

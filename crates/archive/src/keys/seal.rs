@@ -114,19 +114,16 @@ impl fmt::Debug for Identity {
 
 impl Identity {
     /// Generates a random private key.
-    #[must_use]
     pub fn generate() -> Self {
         Self(age::x25519::Identity::generate())
     }
 
     /// The public key that corresponds to this private key.
-    #[must_use]
     pub fn public(&self) -> Recipient {
         Recipient(self.0.to_public())
     }
 
     /// The content of an identity file for this key, compatible with the age tools.
-    #[must_use]
     pub fn file_text(&self) -> Zeroizing<String> {
         let secret = self.text();
         let head = format!("# public key: {}\n", self.public());

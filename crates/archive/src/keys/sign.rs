@@ -47,13 +47,11 @@ impl SigningKey {
     }
 
     /// The public key that verifies this key's signatures.
-    #[must_use]
     pub fn public(&self) -> Signer {
         Signer(self.0.verifying_key())
     }
 
     /// The content of a signing key file for this key.
-    #[must_use]
     pub fn file_text(&self) -> Zeroizing<String> {
         let digits = Zeroizing::new(hex(self.0.as_bytes()));
         let head = format!("# public key: {}\n", self.public());

@@ -33,7 +33,6 @@ impl EncryptedHeader {
     pub const BYTES: usize = 32 << 10;
 
     /// Parses the start of a file. Returns `None` if it is not an age file.
-    #[must_use]
     pub fn parse(start: &[u8]) -> Option<Self> {
         if !start.starts_with(MAGIC) && is_age_file(start) {
             // Rekindle never writes armor.

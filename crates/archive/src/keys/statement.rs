@@ -14,7 +14,6 @@ const STATEMENT_PREFIX: &str = "rekindle-statement 1 ";
 
 impl SigningKey {
     /// Signs `message` for the object name `name`, and returns the content of that object.
-    #[must_use]
     pub fn sign_statement(&self, name: &str, message: &[u8]) -> Vec<u8> {
         let signature = hex(&self.sign(&digest(name, message)));
         let mut object = format!("{STATEMENT_PREFIX}{} {signature}\n", self.public()).into_bytes();
@@ -25,7 +24,6 @@ impl SigningKey {
 
 /// Verifies an object that [`SigningKey::sign_statement`] created for `name`, and returns its signer and
 /// message. Returns `None` if the object is malformed or its signature is invalid.
-#[must_use]
 pub fn verify_statement<'a>(name: &str, object: &'a [u8]) -> Option<(Signer, &'a [u8])> {
     let end = object.iter().position(|byte| *byte == b'\n')?;
     let (head, message) = (object.get(..end)?, object.get(end + 1..)?);

@@ -40,7 +40,6 @@ pub struct WriterActivity {
 
 impl WriterActivity {
     /// The epoch of the newest claim, or [`Epoch::NONE`].
-    #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.claim.as_ref().map_or(Epoch::NONE, |claim| claim.epoch)
     }

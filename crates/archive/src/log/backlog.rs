@@ -70,14 +70,12 @@ impl Backlog {
     }
 
     /// The last revision that the archive has.
-    #[must_use]
     pub fn archived(&self) -> Revision {
         self.end.last
     }
 
     /// Whether the first revision can be written: no gap precedes it, and it is known to continue
     /// the timeline.
-    #[must_use]
     pub fn is_deliverable(&self) -> bool {
         !self.deliverable.is_empty()
     }

@@ -135,14 +135,12 @@ impl Journal {
 
     /// Whether the changes in a journal directory were written to `archive`, by this host or
     /// another. Does not take the lock.
-    #[must_use]
     pub fn belongs_to(directory: &Path, archive: ArchiveId) -> bool {
         link_path(directory, archive).exists() || standby_path(directory, archive).exists()
     }
 
     /// The timeline of `archive` that this journal continues. Set once this host has written a base
     /// backup to it, and until the cluster's history is found to have changed.
-    #[must_use]
     pub fn linked_timeline(&self, archive: ArchiveId) -> Option<TimelineId> {
         let (timeline, until) = Self::link_in(&self.directory, archive)?;
         until.is_none().then_some(timeline)
@@ -150,7 +148,6 @@ impl Journal {
 
     /// The timeline of `archive` that this journal continued only up to a revision, and that
     /// revision. Later revisions may belong to another history.
-    #[must_use]
     pub fn link_limit(&self, archive: ArchiveId) -> Option<(TimelineId, Revision)> {
         let (timeline, until) = Self::link_in(&self.directory, archive)?;
         Some((timeline, until?))
@@ -195,7 +192,6 @@ impl Journal {
 
     /// The timeline of `archive` that the cluster has left, unless this host has written a base
     /// backup since. Another host may already have started the next timeline.
-    #[must_use]
     pub fn abandoned_timeline(&self, archive: ArchiveId) -> Option<TimelineId> {
         TimelineId::parse(std::fs::read_to_string(self.abandoned_path(archive)).ok()?.trim())
     }
@@ -259,7 +255,6 @@ impl Journal {
 
     /// The authentication status in the last base backup: whether it was enabled, and the revision
     /// of users and roles.
-    #[must_use]
     pub fn auth(&self) -> Option<(bool, u64)> {
         let text = std::fs::read_to_string(self.directory.join(AUTH_FILE)).ok()?;
         let (enabled, revision) = text.trim().split_once(' ')?;
@@ -275,7 +270,6 @@ impl Journal {
     }
 
     /// The description of the members in the last base backup.
-    #[must_use]
     pub fn members(&self) -> Option<String> {
         std::fs::read_to_string(self.directory.join(MEMBERS_FILE)).ok()
     }
@@ -323,19 +317,16 @@ impl Journal {
     }
 
     /// The first revision in the journal.
-    #[must_use]
     pub fn first(&self) -> Option<Revision> {
         self.entries.front().map(|kept| kept.first)
     }
 
     /// The last revision in the journal.
-    #[must_use]
     pub fn last(&self) -> Option<Revision> {
         self.entries.back().map(|kept| kept.last)
     }
 
     /// The first revision from which the journal has no gap up to its end.
-    #[must_use]
     pub fn contiguous_start(&self) -> Option<Revision> {
         let mut kept = self.entries.iter().rev();
         let newest = kept.next()?.first;
@@ -349,19 +340,16 @@ impl Journal {
     }
 
     /// The newest entry in the journal.
-    #[must_use]
     pub fn newest(&self) -> Option<&JournalEntry> {
         self.entries.back()
     }
 
     /// The directory that holds the journal's files.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// The entry that contains `revision`.
-    #[must_use]
     pub fn entry_containing(&self, revision: Revision) -> Option<&JournalEntry> {
         let place = self.entries.partition_point(|kept| kept.last < revision);
         self.entries.get(place).filter(|kept| kept.first <= revision)
@@ -419,7 +407,6 @@ impl Journal {
     }
 
     /// Whether the newest entry is only in memory because the disk was full.
-    #[must_use]
     pub fn is_in_memory(&self) -> bool {
         self.newest().is_some_and(|kept| kept.memory.is_some())
     }
@@ -507,7 +494,6 @@ impl Journal {
 
     /// A view of the journal entries up to revision `last`, for writing a base backup to
     /// `timeline`.
-    #[must_use]
     pub fn view(&self, timeline: TimelineId, last: Revision) -> JournalView {
         let kept = self.entries.iter().filter(|kept| kept.first <= last).cloned().collect();
         let next = self.entries.iter().find(|kept| kept.last > last).cloned();

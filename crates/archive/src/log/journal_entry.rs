@@ -134,7 +134,6 @@ impl JournalEntry {
 
     /// Whether the entry is at least a day old. By then, an archive may no longer record which of
     /// its keys were erased.
-    #[must_use]
     pub fn is_old(&self, now: Moment) -> bool {
         now.0.saturating_sub(self.state_at.0) >= GRACE_PERIOD_MS
     }
@@ -186,7 +185,6 @@ impl JournalEntry {
 
     /// Opens the entry's file, so that it stays readable if the journal is moved. `None` if there
     /// is no file.
-    #[must_use]
     pub fn open_file(&self) -> Option<File> {
         File::open(&self.path).ok()
     }

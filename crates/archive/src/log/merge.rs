@@ -73,7 +73,6 @@ pub struct MergeJob {
 
 impl MergeJob {
     /// Whether the merge may need tens of megabytes of memory.
-    #[must_use]
     pub fn is_large(&self) -> bool {
         let entries = self.parts.iter().flatten();
         entries.map(|entry| entry.logical_bytes).sum::<u64>() > LARGE_MERGE_BYTES

@@ -38,7 +38,6 @@ pub struct Change<'a> {
 
 impl Change<'_> {
     /// Encodes the record's value exactly as etcd stores it.
-    #[must_use]
     pub fn encode_value(&self) -> Vec<u8> {
         match self.is_delete {
             true => KeyValue { key: self.kv.key, ..KeyValue::default() }.to_bytes(),
@@ -91,7 +90,6 @@ pub struct SegmentBuilder {
 
 impl SegmentBuilder {
     /// Creates a builder whose first revision is `next`.
-    #[must_use]
     pub fn new(next: Revision) -> Self {
         Self {
             first: next,
@@ -120,19 +118,16 @@ impl SegmentBuilder {
     }
 
     /// The revision that must be added next.
-    #[must_use]
     pub fn next(&self) -> Revision {
         self.next
     }
 
     /// Whether nothing was added since the last segment.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.next == self.first
     }
 
     /// The approximate size, in bytes, of a segment with the revisions added so far.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.run.bytes() + self.block.bytes()
     }
@@ -374,7 +369,6 @@ impl SegmentBuilder {
 
 impl PendingSegment {
     /// Whether the segment is a heartbeat: it has no records and only states that nothing changed.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.first > self.last
     }

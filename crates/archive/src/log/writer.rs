@@ -288,7 +288,6 @@ impl Archive {
 
 impl LogWriter {
     /// The timeline whose log this writer writes.
-    #[must_use]
     pub fn timeline(&self) -> TimelineId {
         self.tenure.timeline
     }
@@ -337,7 +336,6 @@ impl LogWriter {
 
     /// Returns a handle that shows other hosts that this writer is alive, even during a slow
     /// upload.
-    #[must_use]
     pub fn liveness_writer(&self) -> LivenessWriter {
         LivenessWriter { tenure: self.tenure.clone(), last: None }
     }
@@ -352,13 +350,11 @@ impl LogWriter {
     }
 
     /// Returns a handle to this writer's claim.
-    #[must_use]
     pub fn claim_handle(&self) -> ClaimHandle {
         ClaimHandle { tenure: self.tenure.clone() }
     }
 
     /// Returns a merger for the segments of this writer's epoch and of earlier ones.
-    #[must_use]
     pub fn merger(&self) -> Merger {
         Merger::new(self.tenure.clone())
     }
@@ -366,7 +362,6 @@ impl LogWriter {
 
 impl ClaimHandle {
     /// The timeline whose log is claimed.
-    #[must_use]
     pub fn timeline(&self) -> TimelineId {
         self.tenure.timeline
     }

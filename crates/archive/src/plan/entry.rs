@@ -17,31 +17,26 @@ pub struct BaseEntry {
 
 impl BaseEntry {
     /// The revision that the base backup restores.
-    #[must_use]
     pub fn revision(&self) -> Revision {
         self.header.facts.last
     }
 
     /// The timeline that the base backup belongs to.
-    #[must_use]
     pub fn timeline(&self) -> TimelineId {
         self.header.facts.timeline
     }
 
     /// The cluster that was backed up.
-    #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.header.facts.cluster
     }
 
     /// The time at which, or shortly before which, the cluster had this state.
-    #[must_use]
     pub fn time(&self) -> Moment {
         self.header.facts.state_at
     }
 
     /// The last part of the object name, by which users select the base backup.
-    #[must_use]
     pub fn file_name(&self) -> &str {
         self.name.rsplit('/').next().unwrap_or_default()
     }

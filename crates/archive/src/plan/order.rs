@@ -13,7 +13,6 @@ impl BaseEntry {
     /// A sort key that orders the base backups of one timeline, newest last. Among versions of the
     /// same backup, the one with the most erased records sorts last, because the erasure was
     /// intended and also applies to the log.
-    #[must_use]
     pub fn sort_key(&self) -> impl Ord + use<> {
         let facts = &self.header.facts;
         // Of two duplicates, the one that prune keeps sorts last.

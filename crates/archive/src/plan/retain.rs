@@ -51,7 +51,6 @@ pub struct RetentionPolicy {
 impl RetentionPolicy {
     /// Applies the policy to backups with these times, given newest first. The newest is always
     /// kept.
-    #[must_use]
     pub fn evaluate(&self, newest_first: &[Moment], now: Moment) -> Vec<RetentionReason> {
         let dated = |at: &Moment| (*at, TimelineId([0; 16]), Revision::default());
         let dated: Vec<_> = newest_first.iter().map(dated).collect();
@@ -139,7 +138,6 @@ impl RetentionReason {
     /// The reason to keep the last snapshot of an abandoned timeline regardless of all rules and
     /// limits, if there is one. `highest_later` is the highest revision of the later snapshots.
     /// `noticed` is the time when the change of timeline was first seen.
-    #[must_use]
     pub fn for_abandoned(
         revision: Revision,
         highest_later: Revision,
@@ -153,7 +151,6 @@ impl RetentionReason {
     }
 
     /// Whether the backup is kept.
-    #[must_use]
     pub fn is_kept(&self) -> bool {
         !self.is_unclaimed()
             && !matches!(self, Self::Duplicate { .. } | Self::TooOld | Self::TooMany)

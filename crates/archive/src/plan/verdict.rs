@@ -69,7 +69,6 @@ pub struct Finding {
 
 impl Finding {
     /// Whether the object is the name of a restore point or a history record. Neither has etcd data.
-    #[must_use]
     pub fn is_name_or_record(&self) -> bool {
         names::is_history_record(&self.object) || names::parse_point_name(&self.object).is_some()
     }
@@ -114,7 +113,6 @@ impl Verdict {
     }
 
     /// Whether any finding has this category.
-    #[must_use]
     pub fn has(&self, word: FindingKind) -> bool {
         self.findings.iter().any(|found| found.kind == word)
     }

@@ -86,7 +86,6 @@ impl ClusterSpan {
     }
 
     /// Whether two different clusters were backed up at the same time.
-    #[must_use]
     pub fn runs_beside(&self, other: &Self) -> bool {
         self.cluster != other.cluster
             && self.first_seen <= other.last_seen
@@ -103,7 +102,6 @@ impl<'a> Catalog<'a> {
     }
 
     /// The catalogue of the listed base backups, as if the archive had no others.
-    #[must_use]
     pub fn new(archive: &'a Archive, listing: Listing) -> Self {
         Self {
             archive,
@@ -130,7 +128,6 @@ impl<'a> Catalog<'a> {
     }
 
     /// The catalogue of some of the readable base backups.
-    #[must_use]
     pub fn filtered(&self, keep: impl Fn(&BaseEntry) -> bool) -> Self {
         let bases = self.bases().iter().filter(|base| keep(base)).cloned().collect();
         let part = Self::new(self.archive, Listing { bases, unreadable: Vec::new() });
@@ -148,20 +145,17 @@ impl<'a> Catalog<'a> {
     }
 
     /// The archive that this catalogue describes.
-    #[must_use]
     pub fn archive(&self) -> &'a Archive {
         self.archive
     }
 
     /// The base backups, and the errors of those that cannot be read.
-    #[must_use]
     pub fn listing(&self) -> &Listing {
         &self.listing
     }
 
     /// The readable base backups, oldest first. Within a timeline, that order does not depend on
     /// clocks.
-    #[must_use]
     pub fn bases(&self) -> &[BaseEntry] {
         &self.listing.bases
     }
@@ -188,13 +182,11 @@ impl<'a> Catalog<'a> {
     }
 
     /// Whether the archive has a readable base backup of a cluster.
-    #[must_use]
     pub fn has_cluster(&self, cluster: ClusterId) -> bool {
         self.bases_of_cluster(cluster).next().is_some()
     }
 
     /// The period of each cluster according to its base backups alone, oldest first.
-    #[must_use]
     pub fn clusters(&self) -> Vec<ClusterSpan> {
         let clusters: BTreeSet<_> = self.bases().iter().map(BaseEntry::cluster).collect();
         let span = |cluster| ClusterSpan::of_bases(self.bases_of_cluster(cluster));
@@ -204,7 +196,6 @@ impl<'a> Catalog<'a> {
     }
 
     /// The clusters whose first base backup is later than the last one of `cluster`, oldest first.
-    #[must_use]
     pub fn successors_of(&self, cluster: ClusterId) -> Vec<ClusterSpan> {
         let mut spans = self.clusters();
         let ended = spans.iter().find(|span| span.cluster == cluster).map(|span| span.last_seen);
@@ -213,7 +204,6 @@ impl<'a> Catalog<'a> {
     }
 
     /// The cluster whose base backups ended most recently before the first one of `cluster`.
-    #[must_use]
     pub fn predecessor_of(&self, cluster: ClusterId) -> Option<ClusterId> {
         let spans = self.clusters();
         let began = spans.iter().find(|span| span.cluster == cluster)?.first_seen;
@@ -222,7 +212,6 @@ impl<'a> Catalog<'a> {
     }
 
     /// The timelines of a cluster, oldest first.
-    #[must_use]
     pub fn timelines_of(&self, cluster: ClusterId) -> Vec<TimelineId> {
         let mut seen = BTreeSet::new();
         let timelines = self.bases_of_cluster(cluster).map(BaseEntry::timeline);

@@ -29,7 +29,6 @@ pub struct Decision {
 
 impl Decision {
     /// A decision without a source and without replaced data.
-    #[must_use]
     pub fn new(event: HistoryEvent, operation: &str, cluster: Option<ClusterId>) -> Self {
         Self { event, operation: operation.to_owned(), cluster, source: None, replaced: Vec::new() }
     }

@@ -25,7 +25,6 @@ pub struct MemberEvidence {
 
 impl MemberEvidence {
     /// The evidence of a member that has only reported its status.
-    #[must_use]
     pub fn of_status(cluster: u64, revision: i64) -> Self {
         Self { cluster, revision, ..Self::default() }
     }

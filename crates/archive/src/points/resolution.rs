@@ -50,13 +50,11 @@ impl ResolvedPoint {
     }
 
     /// The revision of the restore point.
-    #[must_use]
     pub fn revision(&self) -> Revision {
         self.target.unwrap_or(self.entry.revision())
     }
 
     /// The timeline of the restore point.
-    #[must_use]
     pub fn timeline(&self) -> TimelineId {
         self.entry.timeline()
     }

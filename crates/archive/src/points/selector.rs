@@ -41,31 +41,26 @@ impl From<Position> for Selector {
 
 impl Selector {
     /// A position in one cluster.
-    #[must_use]
     pub fn in_cluster(cluster: ClusterId, at: Position) -> Self {
         Self { cluster: Some(cluster), ..at.into() }
     }
 
     /// A position in one timeline.
-    #[must_use]
     pub fn in_timeline(timeline: TimelineId, at: Position) -> Self {
         Self { timeline: Some(timeline), ..at.into() }
     }
 
     /// A position that is reached from one base backup.
-    #[must_use]
     pub fn in_base(base: &BaseEntry, at: Position) -> Self {
         Self { base: Some(base.file_name().to_owned()), ..at.into() }
     }
 
     /// Whether the selector names a cluster, a timeline or a base backup.
-    #[must_use]
     pub fn has_scope(&self) -> bool {
         self.cluster.is_some() || self.names_timeline()
     }
 
     /// Whether the selector names a timeline, or a base backup and with it a timeline.
-    #[must_use]
     pub fn names_timeline(&self) -> bool {
         self.timeline.is_some() || self.base.is_some()
     }

@@ -236,7 +236,6 @@ fn postpone_excess(reasons: &mut [RetentionReason], max_deletions: usize) -> usi
 
 impl PrunePlan {
     /// Whether the prune has nothing to do.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bases_to_delete().next().is_none()
             && self.marked.is_empty()

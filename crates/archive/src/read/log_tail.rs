@@ -349,7 +349,6 @@ impl<'a> LogAfterBase<'a> {
 
     /// The last revision restorable from this base backup. The backup's own revision if no log
     /// follows.
-    #[must_use]
     pub fn last(&self) -> Revision {
         self.segments.last().map_or(self.entry.header.facts.last, |segment| segment.last)
     }
@@ -383,7 +382,6 @@ impl<'a> LogAfterBase<'a> {
 
     /// The last revision before the segment with this full object name. `None` if the change log
     /// after the base backup does not need that object.
-    #[must_use]
     pub fn last_before_segment(&self, object: &str) -> Option<Revision> {
         let store = self.archive.store();
         let named =
@@ -403,7 +401,6 @@ impl<'a> LogAfterBase<'a> {
 
     /// Whether the log ends with at least `flushes` captured segments from after `since`, and no
     /// heartbeat shows that the writes then paused.
-    #[must_use]
     pub fn ends_with_writes(&self, flushes: usize, since: Moment) -> bool {
         let is_flush = |segment: &&SegmentEntry| segment.level == 0 && segment.epoch != Epoch::NONE;
         let mut newest: Vec<_> = self.log.iter().filter(is_flush).collect();

@@ -274,7 +274,6 @@ impl BaseRecords {
     }
 
     /// The name and error of each corrupt segment so far that was replaced by other segments.
-    #[must_use]
     pub(crate) fn substituted_segments(&self) -> Vec<(String, String)> {
         self.corrupt_segments.lock().clone().into_iter().collect()
     }

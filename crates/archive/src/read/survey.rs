@@ -59,19 +59,16 @@ impl Archive {
 
 impl Survey<'_> {
     /// As [`Archive::log_ranges`], without a request.
-    #[must_use]
     pub fn log_ranges(&self) -> Vec<LogRange> {
         super::log_tail::ranges_of(&self.inventory)
     }
 
     /// The latest time at which the range's last revision is known to have been current.
-    #[must_use]
     pub fn log_end_time(&self, range: &LogRange) -> Option<Moment> {
         last_current_time(self.archive, self.inventory.log(range.timeline), range.last)
     }
 
     /// A cursor at the end of the change log that follows the named base backup.
-    #[must_use]
     pub fn cursor_after(&self, base: &str) -> Option<LogCursor> {
         let (timeline, revision) = (names::timeline_of(base)?, names::parse_base(base)?);
         let log = self.inventory.log(timeline);
@@ -82,7 +79,6 @@ impl Survey<'_> {
 
 impl LogCursor {
     /// The last revision that is known to be restorable.
-    #[must_use]
     pub fn last(&self) -> Revision {
         self.last
     }

@@ -32,7 +32,6 @@ impl Store {
 
     /// Whether [`Self::create`] checks for an existing object in a separate request, so that it
     /// cannot decide a race between two processes.
-    #[must_use]
     pub fn is_single_writer(&self) -> bool {
         self.inner.is_single_writer
     }

@@ -31,7 +31,6 @@ const MISSING_SCHEME_MESSAGE: &str = "the storage endpoint must start with https
 
 impl Provider {
     /// The environment variables that name this provider's endpoint, in order of precedence.
-    #[must_use]
     pub fn endpoint_variables(self) -> &'static [&'static str] {
         match self {
             Self::S3 => &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", AWS_ENDPOINT],

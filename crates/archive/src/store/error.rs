@@ -107,14 +107,12 @@ pub enum StoreErrorKind {
 
 impl StoreError {
     /// Whether the operation may have taken effect despite the error.
-    #[must_use]
     pub fn may_have_succeeded(&self) -> bool {
         use StoreErrorKind as K;
         matches!(self.kind, K::Other | K::Unavailable | K::Throttled | K::Unreachable)
     }
 
     /// Whether the store refuses to hand out an object that may well be intact.
-    #[must_use]
     pub fn is_read_refused(&self) -> bool {
         use StoreErrorKind as K;
         matches!(self.kind, K::Denied | K::Archived | K::Rehydrating | K::Kms)

@@ -12,7 +12,6 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 impl Store {
     /// Whether the store refuses to reveal if this object exists. Amazon S3 denies access to a
     /// missing object unless the host may list the bucket.
-    #[must_use]
     pub fn is_concealed(&self, name: &str) -> bool {
         let is_denied = |error: StoreError| error.kind == StoreErrorKind::Denied;
         self.open_ranged(name).is_err_and(is_denied) && self.modified(name).is_err_and(is_denied)

@@ -47,7 +47,6 @@ pub(super) fn legacy_path(name: &str) -> Path {
 
 /// The name that the first release stored as `stored`. Returns `None` if it cannot have written
 /// that name.
-#[must_use]
 pub fn decode_legacy_name(stored: &str) -> Option<String> {
     let name = Path::from_url_path(stored).ok()?;
     (legacy_path(name.as_ref()).as_ref() == stored).then(|| name.into())

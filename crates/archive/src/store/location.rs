@@ -38,7 +38,6 @@ impl Provider {
     pub const ALL: [Self; 3] = [Self::S3, Self::Gcs, Self::Azure];
 
     /// The provider's URL scheme, without `://`.
-    #[must_use]
     pub fn scheme(self) -> &'static str {
         match self {
             Self::S3 => "s3",
@@ -114,7 +113,6 @@ impl Location {
 
     /// Splits the URL of an object into its parent location and its name. Returns `None` for a
     /// local path or a bare bucket.
-    #[must_use]
     pub fn split_object(&self) -> Option<(Self, String)> {
         let Self::Bucket { provider, bucket, prefix } = self else { return None };
         let (folder, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));

@@ -219,20 +219,17 @@ impl Store {
     }
 
     /// The store's location (a path or a URL), for display.
-    #[must_use]
     pub fn location(&self) -> &str {
         &self.inner.location
     }
 
     /// The region that an S3 server has named for the bucket, if it differs from the one that was tried first.
-    #[must_use]
     pub fn discovered_region(&self) -> Option<String> {
         let s3 = self.inner.s3.as_ref()?;
         Some(s3.target().region).filter(|region| *region != s3.settings().target.region)
     }
 
     /// The object's name prefixed with the store's location, for display.
-    #[must_use]
     pub fn full_name(&self, name: &str) -> String {
         self.inner.full_name(name)
     }
@@ -247,7 +244,6 @@ impl Store {
     }
 
     /// Starts creating an object in the background; see [`Self::create`].
-    #[must_use]
     pub(crate) fn spawn_create(&self, name: &str, bytes: Vec<u8>) -> PendingRequest<()> {
         let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
@@ -274,7 +270,6 @@ impl Store {
     }
 
     /// Starts reading an entire object in the background; see [`Self::read`].
-    #[must_use]
     pub(crate) fn spawn_read(&self, name: &str, max_bytes: u64) -> PendingRequest<Bytes> {
         let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
@@ -311,7 +306,6 @@ impl Store {
     }
 
     /// Reads at most the first `len` bytes of each object. The results are in the order of `names`.
-    #[must_use]
     pub fn read_starts(
         &self,
         names: Vec<ListedObject>,
@@ -370,7 +364,6 @@ impl Store {
     }
 
     /// The store's error if it refuses to hand out this object, which a retry will not change.
-    #[must_use]
     pub fn read_refusal(&self, name: &str) -> Option<StoreError> {
         self.read(name, 0).err().filter(StoreError::is_read_refused)
     }

@@ -29,7 +29,6 @@ pub enum ServerSideEncryption {
 
 impl ServerSideEncryption {
     /// The name in the S3 API and the AWS CLI.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Aes256 => "AES256",

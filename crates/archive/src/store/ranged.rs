@@ -50,7 +50,6 @@ impl Store {
 
 impl RangedObject {
     /// When the object was written, by the store's clock.
-    #[must_use]
     pub fn modified(&self) -> Moment {
         self.modified
     }

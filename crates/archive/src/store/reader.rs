@@ -26,7 +26,6 @@ pub struct ObjectReader {
 
 impl ObjectReader {
     /// Size of the object, in bytes.
-    #[must_use]
     pub fn size(&self) -> u64 {
         self.size
     }

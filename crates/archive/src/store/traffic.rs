@@ -19,7 +19,6 @@ pub struct Traffic {
 
 impl Traffic {
     /// The traffic since the process started.
-    #[must_use]
     pub fn total() -> Self {
         Self {
             uploaded: UPLOADED.load(Ordering::Relaxed),
@@ -28,7 +27,6 @@ impl Traffic {
     }
 
     /// The traffic since `start`, an earlier result of [`Self::total`].
-    #[must_use]
     pub fn since(start: Self) -> Self {
         let now = Self::total();
         Self {

@@ -46,7 +46,6 @@ impl fmt::Debug for Upload {
 impl Store {
     /// Starts an upload that replaces any object with this name when it completes. A small object
     /// is sent in a single request at completion.
-    #[must_use]
     pub fn upload(&self, name: &str) -> Upload {
         Upload {
             objects: self.inner.clone(),

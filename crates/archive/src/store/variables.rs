@@ -9,7 +9,6 @@ use object_store::gcp::GoogleConfigKey;
 
 impl Provider {
     /// Whether [`Store::open`](super::Store::open) uses this environment variable for the provider.
-    #[must_use]
     pub fn reads_variable(self, name: &str) -> bool {
         let key = name.to_ascii_lowercase();
         let is_option = match self {

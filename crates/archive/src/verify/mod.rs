@@ -305,7 +305,6 @@ impl<'a> Verification<'a> {
 
     /// The approximate final value of [`VerifyProgress::done`], excluding the checks of member
     /// hashes.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         let logical = |point: &PointState| point.entry.header.facts.logical_bytes;
         match self.level {

@@ -181,7 +181,6 @@ pub enum BaseComparison {
 
 impl BaseComparison {
     /// Whether everything archived since the older base backup was verified against the cluster.
-    #[must_use]
     pub fn is_fully_verified(&self) -> bool {
         matches!(self, Self::Agreed { counts, skips_log: false, .. } if counts.unverified == 0)
     }
@@ -626,13 +625,11 @@ impl WrittenRecords {
 
 impl PreparedBase<'_> {
     /// The errors of older base backups and log ranges that could not be read.
-    #[must_use]
     pub fn unreadable(&self) -> &[Error] {
         &self.unreadable
     }
 
     /// The snapshot's status, including the result of its integrity check.
-    #[must_use]
     pub fn status(&self) -> &Status {
         &self.status
     }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 /// Returns the managers, other than Rekindle, of the field at `path` or of any field below it.
 /// `path` has the format of a [`FieldChange`](crate::FieldChange).
-#[must_use]
 pub fn field_managers(object: &Object, path: &str) -> BTreeSet<String> {
     let mut all = managed_fields(object);
     all.retain(|entry| entry.get("fieldsV1").is_some_and(|fields| covers_path(fields, "", path)));

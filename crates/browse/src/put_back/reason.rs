@@ -29,7 +29,6 @@ pub enum SkipReason {
 }
 
 /// Returns the reason to skip `object`, or `None` if it should be restored.
-#[must_use]
 pub fn skip_reason(object: &Object, extent: RestoreScope) -> Option<SkipReason> {
     if !object.is_whole {
         return Some(SkipReason::Unreadable);

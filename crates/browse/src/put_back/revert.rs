@@ -30,7 +30,6 @@ pub(super) struct Reverted {
 impl Revert {
     /// Whether the change from `before` to `after` has a field to revert. `None` if it has only
     /// fields whose manager is unknown.
-    #[must_use]
     pub fn concerns(&self, before: &Object, after: &Object) -> Option<bool> {
         let Reverted { object, conflicts } = self.apply(before, after, after);
         let has_field = object != client_fields(after);

@@ -68,7 +68,6 @@ impl Sampling {
 
 impl ClusterState {
     /// An empty state. `resources` resolve the kinds in owner references.
-    #[must_use]
     pub fn new(decoder: Decoder, resources: Vec<Resource>) -> Self {
         let (keys, restored, formats, holders) = Default::default();
         Self { decoder, has_other_keys: false, resources, keys, restored, formats, holders }
@@ -121,7 +120,6 @@ impl ClusterState {
     }
 
     /// Whether more objects of the resource with this key prefix would add nothing.
-    #[must_use]
     pub fn has_sampled(&self, prefix: &[u8], sampling: &Sampling) -> bool {
         let formats = self.formats.get(prefix);
         !sampling.needs_all && formats.is_some_and(|seen| seen.is_superset(&sampling.formats))
@@ -153,7 +151,6 @@ impl ClusterState {
 
     /// Why the API server could not read a value. One such value makes every list of its resource
     /// fail. `definition` is the CRD of a custom resource.
-    #[must_use]
     pub fn format_fault(
         &self,
         state: &KeyState,

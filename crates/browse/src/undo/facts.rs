@@ -12,7 +12,6 @@ pub(super) const VOLUMES: &str = "persistentvolumes";
 const DEFINITIONS: &str = "customresourcedefinitions";
 
 /// Whether an object is a namespace or a CustomResourceDefinition. Its deletion deletes its contents.
-#[must_use]
 pub fn is_container(name: &ObjectKey) -> bool {
     [NAMESPACES, DEFINITIONS].contains(&name.resource.as_str()) && !name.is_custom()
 }
@@ -48,7 +47,6 @@ pub struct KeyState {
 
 impl KeyState {
     /// Decodes the value of `entry`.
-    #[must_use]
     pub fn new(decoder: &Decoder, key: &[u8], entry: Entry) -> Self {
         let name = decoder.key(key);
         let value = entry.value.as_deref().unwrap_or_default();
@@ -58,26 +56,22 @@ impl KeyState {
     }
 
     /// The stored bytes.
-    #[must_use]
     pub fn value(&self) -> &[u8] {
         self.entry.value.as_deref().unwrap_or_default()
     }
 
     /// Whether the object is known to be marked for deletion.
-    #[must_use]
     pub fn is_terminating(&self) -> bool {
         self.facts.as_ref().is_some_and(|facts| facts.is_terminating)
     }
 
     /// Whether Kubernetes creates this object at once in every active namespace that lacks it.
-    #[must_use]
     pub fn is_created_with_namespace(&self) -> bool {
         let name = self.name.as_ref().map(|name| (name.resource.as_str(), name.name.as_str()));
         matches!(name, Some(("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt")))
     }
 
     /// Whether the object is not written, because only its controller knows its true state.
-    #[must_use]
     pub fn is_left_to_controller(&self) -> bool {
         match &self.facts {
             Some(facts) => facts.is_left_to_controller,
@@ -86,13 +80,11 @@ impl KeyState {
     }
 
     /// Whether this is a pod or a Job that has run to its end.
-    #[must_use]
     pub fn has_finished(&self) -> bool {
         self.facts.as_ref().is_some_and(|facts| facts.has_finished)
     }
 
     /// Whether a controller makes up for this object if it does not return.
-    #[must_use]
     pub fn is_replaceable(&self) -> bool {
         let is_routine = self.name.as_ref().is_some_and(is_routine);
         match &self.facts {
@@ -102,13 +94,11 @@ impl KeyState {
     }
 
     /// Whether this is an object of a built-in resource, such as `secrets`.
-    #[must_use]
     pub fn is_resource(&self, resource: &str) -> bool {
         self.name.as_ref().is_some_and(|name| name.resource == resource && !name.is_custom())
     }
 
     /// The addresses, volumes or devices that the object holds.
-    #[must_use]
     pub fn allocations(&self) -> &[String] {
         self.facts.as_ref().map_or(&[], |facts| &facts.allocations)
     }

@@ -61,7 +61,6 @@ pub struct Incident {
 impl Incident {
     /// Groups `all` deletions, which are in revision order, and then applies the selection. If
     /// `is_named`, the latest deletion of each matching key is selected, whatever its burst.
-    #[must_use]
     pub fn find(
         all: &[Deletion],
         is_match: impl Fn(&Deletion) -> bool,
@@ -121,7 +120,6 @@ impl Incident {
     }
 
     /// The times of the first and the last deletion of the selected bursts.
-    #[must_use]
     pub fn span(&self) -> (i64, i64) {
         let own = || self.bursts.iter().filter(|burst| burst.role == BurstRole::Selected);
         let first = own().map(|burst| burst.first).min().unwrap_or_default();

@@ -15,7 +15,6 @@ const KEYS_MAX: usize = 64;
 const BYTES_MAX: usize = 1 << 20;
 
 /// Returns the indexes of `keys` in the order of their writes, with one list for each transaction.
-#[must_use]
 pub fn transactions(keys: &[&KeyState]) -> Vec<Vec<usize>> {
     let mut all: Vec<Vec<usize>> = Vec::new();
     let (mut resources, mut bytes) = (BTreeSet::new(), 0);

@@ -67,20 +67,17 @@ pub struct UndoStep<'a> {
 
 impl<'a> UndoStep<'a> {
     /// The version that is written.
-    #[must_use]
     pub fn state(&self) -> &'a KeyState {
         &self.deleted.state
     }
 
     /// Whether the garbage collector may remember that this object is gone. It would then delete the
     /// object's dependents without looking again.
-    #[must_use]
     pub fn recreates_owner(&self) -> bool {
         self.action == UndoAction::Create && self.deleted.had_dependents
     }
 
     /// The modification revision that the write expects, or `None` if nothing is written.
-    #[must_use]
     pub fn expected_revision(&self) -> Option<i64> {
         match self.action {
             UndoAction::Create => Some(0),
@@ -91,7 +88,6 @@ impl<'a> UndoStep<'a> {
 }
 
 /// Returns the plan for each key, owners first.
-#[must_use]
 pub fn plan_undo<'a>(
     deleted: &[&'a DeletedKey],
     cluster: &ClusterState,

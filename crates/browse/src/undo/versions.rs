@@ -100,7 +100,6 @@ pub struct VersionLog<'a> {
 
 impl<'a> VersionLog<'a> {
     /// A log for deletions that began at `floor` or later.
-    #[must_use]
     pub fn new(decoder: &'a Decoder, floor: Revision) -> Self {
         Self { decoder, floor, keys: BTreeMap::new() }
     }
@@ -124,14 +123,12 @@ impl<'a> VersionLog<'a> {
 
     /// The earliest known revision of a deletion. It is before the floor if the object was
     /// terminating for a long time.
-    #[must_use]
     pub fn start_of(&self, deletion: &Deletion) -> Revision {
         let versions = self.keys.get(&deletion.key);
         versions.map_or(deletion.revision, |versions| versions.deletion_start(deletion.revision))
     }
 
     /// Whether the log has the version from before a deletion.
-    #[must_use]
     pub fn has_version_before(&self, deletion: &Deletion) -> bool {
         self.entry(&deletion.key, self.start_of(deletion)).is_some()
     }
@@ -156,7 +153,6 @@ impl<'a> VersionLog<'a> {
 
     /// Returns the keys of `selected`, those that were deleted with them, and the deleted namespaces
     /// and CRDs that they need. A routine deletion is selected only if no controller explains it.
-    #[must_use]
     pub fn deleted_with<'d>(
         &self,
         selected: impl IntoIterator<Item = &'d Deletion>,

@@ -40,7 +40,6 @@ pub(super) fn directory(spool: &Path, cluster: ClusterId, now: Moment) -> PathBu
 
 /// Returns the newest entry of each journal in `spool` that belongs to `archive`, whichever host
 /// wrote to the archive. Only entries from the last day count. The archive may not have them yet.
-#[must_use]
 pub fn archive_journals(spool: &Path, archive: ArchiveId, now: Moment) -> Vec<JournalEntry> {
     let of_it =
         journal_directories(spool).into_iter().filter(|it| Journal::belongs_to(it, archive));
@@ -49,7 +48,6 @@ pub fn archive_journals(spool: &Path, archive: ArchiveId, now: Moment) -> Vec<Jo
 
 /// Lists the journal directories in `spool` that have an entry from the last day, each with its
 /// newest entry. The most recently written journal comes first.
-#[must_use]
 pub fn recent_journals(spool: &Path, now: Moment) -> Vec<(PathBuf, JournalEntry)> {
     let with_newest = |directory: PathBuf| {
         let newest = Journal::newest_in(&directory, now).ok()??;

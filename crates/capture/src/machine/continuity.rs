@@ -206,7 +206,6 @@ pub(super) enum TailMatch {
 impl Tail {
     /// Creates the state of the last known revision from a journal's first and last revision, the
     /// member that delivered the last revision, and its records.
-    #[must_use]
     pub fn new(
         (first, revision): (Revision, Revision),
         witness: SourceMember,
@@ -236,7 +235,6 @@ impl Tail {
     }
 
     /// Returns the last known revision.
-    #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }

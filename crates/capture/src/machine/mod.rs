@@ -71,7 +71,6 @@ pub struct Machine {
 impl Machine {
     /// Creates a machine for `archives` archives. It resumes from `tail`, the journal's last
     /// revision.
-    #[must_use]
     pub fn new(settings: CaptureSettings, archives: usize, tail: Option<Tail>) -> Self {
         let continuity = Continuity::new(tail);
         Self {
@@ -98,7 +97,6 @@ impl Machine {
 
     /// Creates a machine that only uploads the journal. It ends when the archives are complete, or
     /// after a timeout.
-    #[must_use]
     pub fn upload_only(settings: CaptureSettings, archives: usize, tail: Tail) -> Self {
         // Allow time for the previous writer's claim to lapse.
         let shutdown = Shutdown::upload_only(settings.takeover_timeout() + settings.flush_interval);
@@ -106,7 +104,6 @@ impl Machine {
     }
 
     /// Returns the last revision received.
-    #[must_use]
     pub fn head(&self) -> Option<Revision> {
         let next = self.buffer.builder.as_ref().map(SegmentBuilder::next);
         let received = next.and_then(|next| Revision::new(next.get() - 1));
@@ -114,14 +111,12 @@ impl Machine {
     }
 
     /// Returns the last revision that is durably stored in an archive.
-    #[must_use]
     pub fn written(&self, archive: usize) -> Option<Revision> {
         self.archives.get(archive)?.log.end
     }
 
     /// Returns the archive's last revision if it can belong to the watched timeline. An archive
     /// that is ahead of the watch counts as another timeline until a base backup shows otherwise.
-    #[must_use]
     pub fn end_on_timeline(&self, archive: usize) -> Option<Revision> {
         let archive = self.archives.get(archive)?;
         let may_be_on_timeline = |end: &Revision| {
@@ -133,7 +128,6 @@ impl Machine {
 
     /// Whether an archive may still need journal entries from before the current gapless run of
     /// received revisions.
-    #[must_use]
     pub fn has_backlog(&self, archive: usize) -> bool {
         self.archives.get(archive).is_some_and(|it| !it.link.is_open || it.log.backlog.is_some())
     }
@@ -151,39 +145,33 @@ impl Machine {
     }
 
     /// Returns the last revision that was added to the journal.
-    #[must_use]
     pub(crate) fn last_journaled(&self) -> Option<Revision> {
         self.buffer.last_journaled
     }
 
     /// Whether any archive is still waiting for a requested base backup.
-    #[must_use]
     pub(crate) fn has_pending_bases(&self) -> bool {
         self.archives.iter().any(|archive| archive.base.is_requested)
     }
 
     /// Whether the watch has confirmed, after the shutdown request, that all changes were
     /// delivered.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.shutdown.is_complete()
     }
 
     /// Returns the number of revisions by which the watch lags behind the cluster.
-    #[must_use]
     pub fn lag_revisions(&self) -> i64 {
         self.lag.revisions_after(self.head().unwrap_or_default())
     }
 
     /// Returns the time since the cluster's last message, or `None` if there has been no message.
-    #[must_use]
     pub fn silent_for(&self, elapsed: Duration) -> Option<Duration> {
         self.watch.last_contact().map(|at| elapsed.saturating_sub(at))
     }
 
     /// Whether a message from the cluster is overdue, counting from its last message or from
     /// startup.
-    #[must_use]
     pub fn is_silent(&self, elapsed: Duration) -> bool {
         elapsed
             >= self.watch.last_contact().unwrap_or_default()
@@ -191,7 +179,6 @@ impl Machine {
     }
 
     /// Returns a lower bound on how long the watch has been lagging.
-    #[must_use]
     pub fn lag_duration(&self, elapsed: Duration) -> Duration {
         let since =
             self.lag.member_revision.filter(|_| self.lag_revisions() > 0).map(|(_, since)| since);

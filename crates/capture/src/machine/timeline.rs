@@ -26,7 +26,6 @@ impl Machine {
     }
 
     /// Returns the period in which this host has watched the cluster's current history.
-    #[must_use]
     pub fn watched_period(&self) -> Option<WatchedPeriod> {
         let ((since, revision), until) = self.lag.watched_since.zip(self.lag.caught_up_at)?;
         let cluster = self.buffer.witness.cluster;

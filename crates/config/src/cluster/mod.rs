@@ -72,19 +72,16 @@ pub struct Cluster {
 
 impl Cluster {
     /// Whether `manifest` or `localEtcd` names an etcd on this host.
-    #[must_use]
     pub fn names_local_etcd(&self) -> bool {
         self.manifest.is_some() || self.local_etcd.as_ref().is_some_and(|which| which != "none")
     }
 
     /// Whether continuous backup runs for this cluster.
-    #[must_use]
     pub fn has_capture(&self) -> bool {
         self.capture.enabled && !self.archives.is_empty()
     }
 
     /// The TLS files for etcd, or `None` if none is set.
-    #[must_use]
     pub fn tls(&self) -> Option<TlsFiles> {
         let tls = TlsFiles {
             ca_cert: self.cacert.clone(),
@@ -111,13 +108,11 @@ impl Cluster {
     }
 
     /// Finds the configured archive at a location.
-    #[must_use]
     pub fn archive(&self, place: &str) -> Option<&Archive> {
         self.archives.iter().find(|archive| is_same_location(&archive.place, place))
     }
 
     /// The snapshot job that writes to `target`, which is a date pattern or a name that one produces.
-    #[must_use]
     pub fn snapshots_to(&self, target: &str) -> Option<&Snapshots> {
         let target = crate::units::name_before_kept(target).unwrap_or(target);
         let matches = |to: &String| {
@@ -128,7 +123,6 @@ impl Cluster {
 
     /// The storage settings for a location: those of the archive there, or else of a snapshot job
     /// that writes to the same bucket.
-    #[must_use]
     pub fn store_of(&self, place: &str) -> Option<&Store> {
         let of_archive = self.archive(place).map(|archive| &archive.store);
         let folder = |to: &String| {
@@ -254,7 +248,6 @@ impl Capture {
 
 impl Cluster {
     /// The schedule of the job that takes base backups.
-    #[must_use]
     pub fn base_schedule(&self) -> &str {
         match self.capture.bases.as_str() {
             Capture::AUTO if self.has_capture() => "53 1 * * *",

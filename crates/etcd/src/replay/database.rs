@@ -43,7 +43,6 @@ pub enum Stop {
 
 impl Stop {
     /// The index of the entry.
-    #[must_use]
     pub fn index(self) -> RaftIndex {
         let (Self::Undecided { index, .. } | Self::Missing(index) | Self::Corrupt(index)) = self;
         index
@@ -140,7 +139,6 @@ impl Replay {
     }
 
     /// Whether the result differs from the database.
-    #[must_use]
     pub fn has_changes(&self) -> bool {
         self.buckets.is_some()
     }

@@ -69,7 +69,6 @@ fn size_of(pair: Pair<'_>) -> u32 {
 impl Compactor {
     /// Starts a compaction at `compact_revision`. The survivors stay in memory as long as they fit
     /// into `cache_limit` bytes.
-    #[must_use]
     pub fn new(
         compact_revision: Revision,
         tombstones: TombstonesAtCompaction,
@@ -119,7 +118,6 @@ impl Compactor {
     }
 
     /// Ends the pass.
-    #[must_use]
     pub fn finish(self) -> Survivors {
         self.survivors
     }
@@ -127,19 +125,16 @@ impl Compactor {
 
 impl Survivors {
     /// The revision of the compaction.
-    #[must_use]
     pub fn compact_revision(&self) -> Revision {
         self.compact_revision
     }
 
     /// The number of surviving records.
-    #[must_use]
     pub fn records(&self) -> u64 {
         self.records
     }
 
     /// Bytes that the records occupy in leaves. A database with these records is never smaller.
-    #[must_use]
     pub fn leaf_bytes(&self) -> u64 {
         self.bytes + self.records * LEAF_ELEMENT_BYTES
     }

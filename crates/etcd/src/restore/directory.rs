@@ -54,7 +54,6 @@ pub struct Directory {
 pub const DATABASE: &str = "member/snap/db";
 
 /// Plans the files of one member.
-#[must_use]
 pub fn directory(plan: &Plan, member: &Member) -> Directory {
     let mark = plan.snapshot_mark();
     let wal = SegmentName { sequence: 0, first: RaftIndex(0) };

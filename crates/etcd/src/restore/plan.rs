@@ -55,7 +55,6 @@ pub enum BumpRequest {
 
 impl BumpRequest {
     /// The bump for `source`, or `None` if its revision stays unchanged.
-    #[must_use]
     pub fn amount(self, source: &SourceFacts<'_>) -> Option<u64> {
         match self {
             Self::IfKubernetes if source.kubernetes => {
@@ -76,7 +75,6 @@ impl BumpRequest {
 /// a step above `highest`, as a margin for writes that were never backed up. Using full steps lets
 /// hosts that restore separately compute the same bump, even if one of them knows of a few more
 /// writes.
-#[must_use]
 pub fn bump_above(revision: Revision, highest: Revision) -> u64 {
     let ahead = u64::try_from(highest.get().saturating_sub(revision.get())).unwrap_or(0);
     let steps = ahead.saturating_add(DEFAULT_BUMP / 2).div_ceil(DEFAULT_BUMP);
@@ -179,7 +177,6 @@ pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpToo
 
 impl Plan {
     /// The plan for the other files of `cluster`, whose database needs no change.
-    #[must_use]
     pub fn unchanged(cluster: Cluster) -> Self {
         Self {
             cluster,
@@ -195,32 +192,27 @@ impl Plan {
     }
 
     /// The revision after the restore.
-    #[must_use]
     pub fn final_revision(&self) -> Revision {
         self.bump.map_or(self.revision, |bump| bump.to)
     }
 
     /// The last index of the new raft log, which has one entry for each member.
-    #[must_use]
     pub fn index(&self) -> RaftIndex {
         RaftIndex(self.cluster.members.len() as u64)
     }
 
     /// The raft configuration of the new cluster, in which every member votes.
-    #[must_use]
     pub fn conf_state(&self) -> ConfState {
         ConfState::of_voters(&self.cluster.members)
     }
 
     /// The hard state of the new raft log, in which all entries are committed.
-    #[must_use]
     pub fn hard_state(&self) -> HardState {
         let vote = self.cluster.members.first().map_or(0, |member| member.id.0);
         HardState { term: FIRST_TERM, vote, commit: self.index() }
     }
 
     /// The snapshot from which the members start.
-    #[must_use]
     pub fn snapshot_mark(&self) -> SnapshotMark {
         SnapshotMark { index: self.index(), term: FIRST_TERM, conf_state: Some(self.conf_state()) }
     }
@@ -231,7 +223,6 @@ impl Plan {
 /// Hosts compute the same token only if they restore the same source with the same members, bump
 /// and lease treatment. So neither a member of the old cluster nor a host that restored something
 /// else can join.
-#[must_use]
 pub fn default_token(
     source: &Sha256Digest,
     revision: Revision,

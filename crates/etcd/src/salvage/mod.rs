@@ -252,20 +252,17 @@ impl Plan<'_> {
     }
 
     /// Whether a loss is already known. [`Report::has_loss`] has the final answer.
-    #[must_use]
     pub fn has_loss(&self) -> bool {
         Report { has_unexplained_checksum: false, ..self.preliminary_report() }.has_loss()
             || self.analysis.selection.has_uncertain
     }
 
     /// The consistent index in the source's newest readable root.
-    #[must_use]
     pub fn consistent_index(&self) -> Option<RaftIndex> {
         self.files.source.survey.roots.list.first()?.consistent_index
     }
 
     /// The page size of the source, in bytes.
-    #[must_use]
     pub fn page_size(&self) -> usize {
         self.files.source.survey.pages.page_size()
     }

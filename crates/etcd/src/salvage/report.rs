@@ -57,7 +57,6 @@ pub struct Report {
 
 impl Report {
     /// Whether anything is lost or uncertain.
-    #[must_use]
     pub fn has_loss(&self) -> bool {
         !self.missing.is_empty()
             || self.is_end_uncertain

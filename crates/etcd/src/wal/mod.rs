@@ -58,7 +58,6 @@ pub struct SegmentName {
 impl SegmentName {
     /// Parses a name such as `0000000000000000-0000000000000000.wal`. Upper-case digits are
     /// rejected, so that formatting a parsed name gives the original name.
-    #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (sequence, first) = name.strip_suffix(".wal")?.split_once('-')?;
         let number = |text: &str| {
@@ -155,7 +154,6 @@ pub struct Chain(Option<Crc32c>);
 
 impl Chain {
     /// The state before the oldest existing segment. Earlier segments may have been purged.
-    #[must_use]
     pub fn start() -> Self {
         Self(None)
     }
@@ -194,7 +192,6 @@ pub struct SegmentEnd {
 impl SegmentEnd {
     /// Encodes records to write at [`Self::offset`], for example to advance the commit index. No
     /// other data may follow them in the segment.
-    #[must_use]
     pub fn with_records(self, records: &[Record<'_>]) -> Vec<u8> {
         let mut writer = SegmentWriter { out: Vec::new(), crc: Crc32c::resume(self.crc) };
         for record in records {
@@ -249,13 +246,11 @@ impl<R: Read> SegmentReader<R> {
     }
 
     /// The end of the last valid record that was read.
-    #[must_use]
     pub fn end(&self) -> SegmentEnd {
         self.end
     }
 
     /// The running CRC, to pass to the reader of the next segment.
-    #[must_use]
     pub fn into_chain(self) -> Chain {
         self.chain
     }

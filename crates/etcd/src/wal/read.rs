@@ -38,7 +38,6 @@ pub struct WalCorruption {
 
 impl WalCorruption {
     /// Whether the unreadable records may include entries after `index`.
-    #[must_use]
     pub fn may_hide_entries_after(&self, index: RaftIndex) -> bool {
         !self.is_end_known || self.last_seen.is_none_or(|last| last > index)
     }

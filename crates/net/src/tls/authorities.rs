@@ -41,7 +41,6 @@ impl CaBundle {
     }
 
     /// The certificates in PEM.
-    #[must_use]
     pub fn pem(&self) -> &[u8] {
         &self.pem
     }
@@ -97,7 +96,6 @@ impl fmt::Debug for Authorities {
 
 impl Authorities {
     /// The system's CAs.
-    #[must_use]
     pub fn system() -> Self {
         Self { own: None, system: Some(Mutex::default()) }
     }

@@ -37,7 +37,6 @@ pub(super) fn names_as_issuer(
 }
 
 /// Whether `issuer` may sign certificates and has signed `certificate`.
-#[must_use]
 pub fn is_issued_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
     let (message, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value);
     names_as_issuer(certificate, issuer)
@@ -47,7 +46,6 @@ pub fn is_issued_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<
 
 /// Finds an unsupported key or signature in `presented`, a certificate and its intermediates, or an
 /// unsupported key in their issuers among `trusted`.
-#[must_use]
 pub fn unsupported_algorithm(
     presented: &[X509Certificate<'_>],
     trusted: &[X509Certificate<'_>],
@@ -61,7 +59,6 @@ pub fn unsupported_algorithm(
 }
 
 /// The certificate's key, if it is too weak or too rare to be supported.
-#[must_use]
 pub fn unsupported_key(certificate: &X509Certificate<'_>) -> Option<UnsupportedAlgorithm> {
     let key = certificate.public_key();
     let kind = &key.algorithm.algorithm;
@@ -89,7 +86,6 @@ pub fn unsupported_key(certificate: &X509Certificate<'_>) -> Option<UnsupportedA
 }
 
 /// The signature of a self-signed certificate is never checked, so its hash does not matter.
-#[must_use]
 pub fn unsupported_signature(certificate: &X509Certificate<'_>) -> Option<UnsupportedAlgorithm> {
     let hash = match certificate.signature_algorithm.algorithm.to_id_string().as_str() {
         "1.2.840.113549.1.1.4" => "MD5",

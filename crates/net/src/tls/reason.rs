@@ -34,13 +34,11 @@ pub enum UnsupportedAlgorithm {
 
 impl UnsupportedAlgorithm {
     /// The algorithm for which a certificate was refused, if that was the reason.
-    #[must_use]
     pub fn of(reason: &CertificateError) -> Option<&Self> {
         cause(reason)
     }
 
     /// How to obtain a supported certificate.
-    #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Key { .. } => {
@@ -63,7 +61,6 @@ fn cause<T: std::error::Error + 'static>(reason: &CertificateError) -> Option<&T
 }
 
 /// Describes why a server's certificate was refused.
-#[must_use]
 pub fn describe(reason: &CertificateError) -> String {
     use CertificateError as Reason;
     use webpki::Error as Path;

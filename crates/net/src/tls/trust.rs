@@ -29,7 +29,6 @@ pub struct Trust {
 
 impl Trust {
     /// Skips certificates that cannot be parsed, as Go does. Returns `None` if none is left.
-    #[must_use]
     pub fn new(mut certificates: Vec<CertificateDer<'static>>) -> Option<Self> {
         let mut roots = RootCertStore::empty();
         certificates.retain(|der| {
@@ -43,7 +42,6 @@ impl Trust {
     }
 
     /// Reads the system's certificates. Returns `None` if there are none.
-    #[must_use]
     pub fn of_system() -> Option<Self> {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
@@ -53,7 +51,6 @@ impl Trust {
     }
 
     /// The subjects of the certificates, for error messages.
-    #[must_use]
     pub fn names(&self) -> Vec<String> {
         let name = |certificate: X509Certificate<'_>| {
             let note = if may_issue(&certificate) { "" } else { " (not a CA)" };

@@ -25,13 +25,11 @@ pub struct Verifier {
 
 impl Verifier {
     /// Accepts the certificates that `authorities` trust.
-    #[must_use]
     pub fn new(authorities: Authorities) -> Self {
         Self { authorities: Some(authorities), presented: OnceLock::new() }
     }
 
     /// Accepts every certificate. The server must still prove that it holds the key.
-    #[must_use]
     pub fn insecure() -> Self {
         Self { authorities: None, presented: OnceLock::new() }
     }

@@ -26,7 +26,6 @@ pub struct Lease {
 
 impl Lease {
     /// Creates a candidate for the Lease. `identity` must be unique among the operators.
-    #[must_use]
     pub fn new(client: Client, namespace: &str, identity: String) -> Self {
         Self { api: Api::namespaced(client, namespace), identity, observed: None }
     }

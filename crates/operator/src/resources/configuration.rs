@@ -466,7 +466,6 @@ pub struct Drill {
 
 /// Returns the default configuration for `--first-configuration`: a snapshot every six hours on
 /// each control-plane node, kept for a week.
-#[must_use]
 pub fn default_configuration() -> EtcdBackupConfiguration {
     let path = "/var/backups/etcd".to_owned();
     let spec = ConfigurationSpec {

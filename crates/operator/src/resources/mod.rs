@@ -38,7 +38,6 @@ use serde_json::{Value, json};
 pub const GROUP: &str = "rekindle.dev";
 
 /// Returns the CustomResourceDefinition of each resource.
-#[must_use]
 pub fn definitions() -> [CustomResourceDefinition; 4] {
     let ready = json!({
         "type": "Ready", "status": "Unknown", "reason": "NotHandled", "message": NOT_HANDLED,

@@ -114,7 +114,6 @@ impl Default for EtcdRestoreSpec {
 
 impl EtcdRestore {
     /// Returns the namespace of the StatefulSet, in which the Jobs run.
-    #[must_use]
     pub fn target_namespace(&self) -> &str {
         let namespace = self.spec.stateful_set.namespace.as_deref();
         namespace.or(self.metadata.namespace.as_deref()).unwrap_or_default()
@@ -362,13 +361,11 @@ pub enum RestorePhase {
 
 impl RestorePhase {
     /// Whether the restore has finished, successfully or not. `Refused` is not final.
-    #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, Self::Done | Self::RolledBack | Self::Failed)
     }
 
     /// Whether the restore has begun to change the StatefulSet, and has not finished.
-    #[must_use]
     pub fn is_changing(self) -> bool {
         use RestorePhase::{AwaitingConfirmation, Checking, Planning, Refused};
         !self.is_final() && !matches!(self, Planning | AwaitingConfirmation | Refused | Checking)
@@ -416,7 +413,6 @@ pub struct RestorePlan {
 
 impl RestorePlan {
     /// Returns the resolved restore point in the form that Jobs take.
-    #[must_use]
     pub fn backup(&self) -> Backup {
         Backup {
             source: self.source.clone(),
@@ -470,7 +466,6 @@ impl From<Restored> for RestoredData {
 
 impl RestoredData {
     /// Returns the form that Jobs take, or `None` if a field is invalid.
-    #[must_use]
     pub fn parse(&self) -> Option<Restored> {
         let cluster_id = u64::from_str_radix(&self.cluster_id, 16).ok()?;
         let Self { revision, compact_revision, .. } = *self;

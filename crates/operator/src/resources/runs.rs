@@ -114,7 +114,6 @@ pub enum Phase {
 
 impl Phase {
     /// Whether the request has finished, successfully or not.
-    #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, Self::Done | Self::Failed)
     }

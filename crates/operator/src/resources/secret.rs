@@ -25,20 +25,17 @@ pub struct NamedSecret {
 
 impl NamedSecret {
     /// Returns `NAME`, or `NAMESPACE/NAME` if the namespace is set.
-    #[must_use]
     pub fn id(&self) -> String {
         let name = &self.name;
         self.namespace.as_ref().map_or_else(|| name.clone(), |space| format!("{space}/{name}"))
     }
 
     /// Returns the Secret's name for the key that the manual calls `standard`.
-    #[must_use]
     pub fn key<'a>(&'a self, standard: &'a str) -> &'a str {
         self.keys.get(standard).map_or(standard, String::as_str)
     }
 
     /// Returns all references in the JSON of a spec.
-    #[must_use]
     pub fn all_in(value: &Value) -> Vec<Self> {
         let of_field = |(key, value): (&String, &Value)| {
             if key.ends_with("ecretRef") {

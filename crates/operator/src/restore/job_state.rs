@@ -11,7 +11,6 @@ use rekindle_protocol::restore_job::Outcome;
 const START_TIME: SignedDuration = SignedDuration::from_secs(30);
 
 /// Describes the Job `name` with these pods. `job` is `None` if only its pods are left.
-#[must_use]
 pub fn observe(name: String, job: Option<&Job>, pods: Vec<Pod>, now: Timestamp) -> ObservedJob {
     let status = job.and_then(|job| job.status.clone()).unwrap_or_default();
     let ended = status.failed.unwrap_or(0) + status.succeeded.unwrap_or(0);
@@ -68,13 +67,11 @@ fn is_starting(pod: &Pod, now: Timestamp) -> bool {
 }
 
 /// Returns the phase of a pod, such as `Pending`.
-#[must_use]
 pub fn pod_phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
 /// Returns the outcome of a Job with these pods, or `None` as long as a pod runs or may start.
-#[must_use]
 pub fn outcome(job: &Job, pods: &[Pod]) -> Option<Outcome> {
     if pods.iter().any(|pod| !matches!(pod_phase(pod), "Succeeded" | "Failed")) {
         return None;

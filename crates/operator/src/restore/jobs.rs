@@ -67,7 +67,6 @@ pub struct JobContext<'a> {
 
 /// Builds the manifest of a Job. It mounts the temporary Secret if `source` is given and the task
 /// uses it.
-#[must_use]
 pub fn job(context: &JobContext<'_>, order: &JobOrder, source: Option<&Source>) -> Value {
     let uid = context.restore.uid().unwrap_or_default();
     let template = json!(context.stateful_set.map(|set| &set.spec.template.spec));
@@ -298,7 +297,6 @@ fn affinity(template: &Value, uid: &str) -> Value {
 }
 
 /// Builds the temporary Secret.
-#[must_use]
 pub fn secret(restore: &EtcdRestore, source: &Source) -> Secret {
     let labels = BTreeMap::from([(RESTORE_LABEL.to_owned(), restore.uid().unwrap_or_default())]);
     let metadata = ObjectMeta {
@@ -312,7 +310,6 @@ pub fn secret(restore: &EtcdRestore, source: &Source) -> Secret {
 }
 
 /// Whether a Job mounts the temporary Secret.
-#[must_use]
 pub fn mounts_secret(job: &Job) -> bool {
     let pod = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
     pod.into_iter().flat_map(|pod| pod.volumes.iter().flatten()).any(|it| it.secret.is_some())

@@ -150,7 +150,6 @@ pub struct Step {
 }
 
 /// Returns the ID that names a restore's Jobs, fences and old data directories.
-#[must_use]
 pub fn restore_id(restore: &EtcdRestore) -> String {
     short_hash(restore.metadata.uid.as_deref().unwrap_or_default())
 }
@@ -160,7 +159,6 @@ fn short_hash(text: &str) -> String {
 }
 
 /// Computes the next status of a restore, and the actions that follow from it.
-#[must_use]
 pub fn next(restore: &EtcdRestore, observed: &Observed) -> Step {
     let status = restore.status.clone().unwrap_or_default();
     let mut machine = Machine { restore, observed, status, actions: Vec::new() };

@@ -12,7 +12,6 @@ pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 
 /// Builds the claim `name` as the StatefulSet controller would, or returns `None` if the
 /// StatefulSet has no such template.
-#[must_use]
 pub fn claim(set: &StatefulSet, template: &str, name: &str) -> Option<PersistentVolumeClaim> {
     let spec = &set.spec;
     let template =
@@ -31,7 +30,6 @@ pub fn claim(set: &StatefulSet, template: &str, name: &str) -> Option<Persistent
 }
 
 /// Builds the pod `name` as the StatefulSet controller would.
-#[must_use]
 pub fn pod(set: &StatefulSet, name: &str) -> Option<Pod> {
     let mut spec = set.spec.template.spec.clone()?;
     spec.hostname = Some(name.to_owned());

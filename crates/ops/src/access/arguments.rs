@@ -52,13 +52,11 @@ pub struct Arguments {
 
 impl Arguments {
     /// Starts an empty command line.
-    #[must_use]
     pub fn new(audience: Audience) -> Self {
         Self { audience, words: Vec::new() }
     }
 
     /// The arguments that were added.
-    #[must_use]
     pub fn into_words(self) -> Vec<OsString> {
         self.words
     }

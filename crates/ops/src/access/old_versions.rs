@@ -15,7 +15,6 @@ use rekindle_protocol::exit::Code;
 
 /// Adds advice to a failure if deleted or overwritten objects of an archive can explain it. The
 /// exit code stays the same.
-#[must_use]
 pub(crate) fn explain(context: &Context, failure: Failure) -> Failure {
     // A location without archive.json is taken for a snapshot, which can be a usage error.
     if !matches!(failure.code, Code::NotFound | Code::BadData | Code::Usage | Code::Refused) {

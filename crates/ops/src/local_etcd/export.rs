@@ -42,7 +42,6 @@ pub fn export(root: &Path, directory: &Path, advice: &str) -> Result<String, Fai
 }
 
 /// Whether the directories below each of two roots give the same endpoints, flags and certificates.
-#[must_use]
 pub fn exports_are_equal(one: &Path, other: &Path) -> bool {
     let contents = |root: &Path| {
         let host = Host::mounted_at(root);

@@ -24,19 +24,16 @@ pub const HOLD_DROP_IN: &str = "90-rekindle-held.conf";
 pub const SAVED_DROP_IN: &str = "80-rekindle.conf.before";
 
 /// The directory of a unit's drop-ins.
-#[must_use]
 pub fn drop_in_dir(unit: &str) -> PathBuf {
     Path::new(UNIT_DIR).join(format!("{unit}.d"))
 }
 
 /// Path of the copy of a manifest that an unfinished recovery or replacement keeps.
-#[must_use]
 pub fn original_path(manifest: &Path) -> PathBuf {
     held_path(manifest).with_added_extension("before")
 }
 
 /// Whether `data_dir` certainly has no member data. That includes a fenced directory.
-#[must_use]
 pub fn lacks_data(data_dir: &Path) -> bool {
     match std::fs::read_dir(data_dir.join("member")) {
         Ok(mut entries) => entries.next().is_none(),
@@ -46,7 +43,6 @@ pub fn lacks_data(data_dir: &Path) -> bool {
 
 /// The commands that move the manifest at `now` to the directory of stopped pods. `manifest` is its
 /// path in the kubelet's directory.
-#[must_use]
 pub fn hold_commands(now: &Path, manifest: &Path) -> Vec<ShellCommand> {
     let held = held_path(manifest);
     vec![

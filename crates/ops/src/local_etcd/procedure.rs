@@ -77,19 +77,16 @@ pub static ALL: [&Procedure; 6] = [&K3S, &RKE2, &K0S, &OPENSHIFT, &KOPS, &TALOS]
 
 impl Procedure {
     /// The procedure of the distribution with this name, in any case.
-    #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         ALL.into_iter().find(|procedure| procedure.name.eq_ignore_ascii_case(name))
     }
 
     /// The numbered steps that restore the whole cluster, as Markdown.
-    #[must_use]
     pub fn restore_steps(&self, values: &ProcedureValues) -> String {
         self.render(self.restore, values)
     }
 
     /// The numbered steps that replace one member while the others have a quorum, as Markdown.
-    #[must_use]
     pub fn replace_steps(&self, values: &ProcedureValues) -> String {
         self.render(self.replace, values)
     }
@@ -126,7 +123,6 @@ impl Procedure {
     }
 
     /// Where a path below the distribution's default directory is if etcd's data is in `data_dir`.
-    #[must_use]
     pub fn relocate(&self, path: &str, data_dir: Option<&Path>) -> Option<PathBuf> {
         let inside = Path::new(path).strip_prefix(self.root).ok().filter(|it| it.is_relative())?;
         Some(self.root_of(data_dir).join(inside))

@@ -59,7 +59,6 @@ pub struct Delivery {
 
 impl Journals {
     /// Lists the journals in the configuration's spool, or else in the default one.
-    #[must_use]
     pub fn find(context: &Context) -> Self {
         let spool = Spool::new(context, None, "any").map(|spool| spool.directory().to_owned());
         let found = spool.iter().flat_map(|spool| recent_journals(spool, now()));
@@ -68,14 +67,12 @@ impl Journals {
     }
 
     /// The last revision of the most recently written journal.
-    #[must_use]
     pub fn last_revision(&self) -> Option<Revision> {
         self.found.first().map(|(_, last)| *last)
     }
 
     /// Whether a configured archive lacks writes of these journals. An archive that does not answer
     /// in time counts as lacking them.
-    #[must_use]
     pub fn has_undelivered(&self) -> bool {
         if self.found.is_empty() {
             return false;

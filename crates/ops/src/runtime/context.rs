@@ -119,7 +119,6 @@ impl Context {
 
     /// A context in which an archive's restore points are those of the history that these members
     /// continue.
-    #[must_use]
     pub fn with_evidence(&self, evidence: impl IntoIterator<Item = MemberEvidence>) -> Self {
         Self { evidence: evidence.into_iter().collect(), ..self.clone() }
     }
@@ -188,7 +187,6 @@ impl Context {
     }
 
     /// The same user interface without a configuration.
-    #[must_use]
     pub fn without_config(&self) -> Self {
         Self { selection: None, ..self.clone() }
     }
@@ -278,7 +276,6 @@ impl Context {
     }
 
     /// A context that logs each message only once, for work that opens a backup several times.
-    #[must_use]
     pub fn without_repeats(&self) -> Self {
         Self { logged: Some(Arc::default()), ..self.clone() }
     }

@@ -42,7 +42,6 @@ pub struct RecordingUi {
 
 impl RecordingUi {
     /// A recorder, and a context without a configuration that reports to it.
-    #[must_use]
     pub fn with_context(answer: Answer) -> (Arc<Self>, Context) {
         let ui = Arc::new(Self { answer, events: Mutex::default(), stop: Arc::default() });
         (Arc::clone(&ui), Context::new(ui))

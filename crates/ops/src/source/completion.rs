@@ -10,7 +10,6 @@ use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::suggestion::{Argument, Suggestion};
 
 /// Adds the advice that depends on the opened backups, and makes each suggestion ready to run.
-#[must_use]
 pub fn complete_failure(context: &Context, failure: Failure) -> Failure {
     let source = failed_source(context, &failure);
     let failure = suggest_salvage(source.as_ref(), failure);

@@ -29,7 +29,6 @@ macro_rules! findings {
 
         impl FindingKind {
             /// The released name.
-            #[must_use]
             pub fn as_str(&self) -> &str {
                 match self {
                     $(Self::$name => stringify!($name),)+
@@ -38,7 +37,6 @@ macro_rules! findings {
             }
 
             /// The usual severity. A check may choose another one from its evidence.
-            #[must_use]
             pub fn severity(&self) -> Severity {
                 match self {
                     $(Self::$name => Severity::$severity,)+
@@ -207,7 +205,6 @@ findings! {
 impl FindingKind {
     /// Whether the endpoints lead to other data than before, so that their member list is not
     /// trusted.
-    #[must_use]
     pub fn is_replaced_cluster(&self) -> bool {
         matches!(self, Self::Split | Self::WentBack)
     }

@@ -42,7 +42,6 @@ pub enum JobOutput {
 
 impl JobOutput {
     /// Decodes the output of a job's first command. Returns `None` if it is not recognised.
-    #[must_use]
     pub fn decode(json: &Value) -> Option<Self> {
         // Each output is identified by a key that none of the outputs tested after it has.
         let has = |key: &str| json.get(key).is_some();
@@ -77,7 +76,6 @@ impl JobOutput {
     }
 
     /// Name of the file or object that a snapshot or host file backup was written to.
-    #[must_use]
     pub fn file(&self) -> Option<&str> {
         match self {
             Self::Snapshot(snapshot) => Some(&snapshot.file),
@@ -87,7 +85,6 @@ impl JobOutput {
     }
 
     /// The revision that was saved or drilled.
-    #[must_use]
     pub fn revision(&self) -> Option<i64> {
         match self {
             Self::Snapshot(snapshot) => Some(snapshot.revision),
@@ -99,7 +96,6 @@ impl JobOutput {
     }
 
     /// Bytes added to archives, or the size of the snapshot file.
-    #[must_use]
     pub fn bytes(&self) -> Option<u64> {
         match self {
             Self::Snapshot(snapshot) => Some(snapshot.file_size),

@@ -47,7 +47,6 @@ pub struct SnapshotOutput {
 
 impl SnapshotOutput {
     /// The file and the revision of the snapshot that advice names for a restore.
-    #[must_use]
     pub fn into_recommended(self) -> (String, i64) {
         self.recommended_file.zip(self.recommended_revision).unwrap_or((self.file, self.revision))
     }

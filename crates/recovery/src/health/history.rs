@@ -117,14 +117,12 @@ impl Streak {
 
 impl HealthHistory {
     /// Parses a state file. `None` if it is corrupt or has another format version.
-    #[must_use]
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let read: Self = serde_json::from_slice(bytes).ok()?;
         (read.format == FORMAT_VERSION).then_some(read)
     }
 
     /// Serializes the history for a state file.
-    #[must_use]
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec_pretty(self).unwrap_or_default()
     }
@@ -218,7 +216,6 @@ impl HealthHistory {
     }
 
     /// The state of the member with this label.
-    #[must_use]
     pub(crate) fn streak(&self, member: &str) -> Streak {
         self.streaks.get(member).cloned().unwrap_or_default()
     }

@@ -60,7 +60,6 @@ pub struct Health {
 }
 
 /// Evaluates one observation of a cluster.
-#[must_use]
 pub(crate) fn evaluate(observed: &ObservedCluster) -> Health {
     let voters: Vec<_> = observed.members.iter().filter(|member| member.is_voter).collect();
     let serving = voters.iter().filter(|member| member.is_serving()).count();

@@ -101,7 +101,6 @@ pub(crate) enum HashError {
 
 impl ObservedCluster {
     /// The highest revision of an available member. `None` if no available member reported one.
-    #[must_use]
     pub(crate) fn revision(&self) -> Option<i64> {
         let serving = self.members.iter().filter(|member| member.is_serving());
         serving.filter_map(|member| Some(member.status()?.header.revision)).max()
@@ -109,7 +108,6 @@ impl ObservedCluster {
 
     /// Whether `status`, which is of one of the members, proves that the cluster was restored from
     /// a backup.
-    #[must_use]
     pub(crate) fn shows_restore(&self, status: &Status) -> bool {
         let listed = self.members.iter().filter(|member| member.is_listed());
         let entries = listed.map(|member| if member.client_urls.is_empty() { 1 } else { 2 }).sum();
@@ -119,7 +117,6 @@ impl ObservedCluster {
     /// Whether the cluster may be serving although no member answers. This is so if a quorum cannot
     /// be checked from this host, if only one endpoint is known, or if another cluster answers at
     /// the members' endpoints, as after a restore.
-    #[must_use]
     pub(crate) fn may_serve_undetected(&self) -> bool {
         let voters = || self.members.iter().filter(|member| member.is_voter);
         let mut seen = self.members.iter().flat_map(|member| &member.probes);
@@ -131,14 +128,12 @@ impl ObservedCluster {
     }
 
     /// Whether the members are unknown because the endpoints that respond are gRPC proxies.
-    #[must_use]
     pub(crate) fn is_behind_proxy(&self) -> bool {
         self.is_unlisted_with(|probe| probe.is_proxy)
     }
 
     /// Whether the members are unknown because every given endpoint is a learner. A learner can
     /// neither list the members nor tell whether they have a quorum.
-    #[must_use]
     pub(crate) fn has_only_learners(&self) -> bool {
         let is_learner =
             |probe: &EndpointProbe| probe.status.as_ref().is_ok_and(|it| it.is_learner);
@@ -159,7 +154,6 @@ impl ObservedCluster {
     }
 
     /// Whether no member answers, not even with a member list.
-    #[must_use]
     pub(crate) fn is_unreachable(&self) -> bool {
         self.list_error.is_some() && !self.members.iter().any(ObservedMember::has_responded)
     }
@@ -192,7 +186,6 @@ impl EndpointProbe {
 impl ObservedMember {
     /// Whether this entry comes from a member list. Otherwise it represents an endpoint that the
     /// user gave.
-    #[must_use]
     pub(crate) fn is_listed(&self) -> bool {
         !self.peer_urls.is_empty()
     }
@@ -203,7 +196,6 @@ impl ObservedMember {
 
     /// The best endpoint's result: one that served a read, else one that returned a status. A proxy
     /// counts only if the member does not respond directly.
-    #[must_use]
     pub(crate) fn best_probe(&self) -> Option<&EndpointProbe> {
         self.probes.iter().min_by_key(|seen| {
             (!seen.has_responded(), seen.is_proxy, seen.read.is_err(), seen.status.is_err())
@@ -211,33 +203,28 @@ impl ObservedMember {
     }
 
     /// The member's status, if any endpoint returned it.
-    #[must_use]
     pub(crate) fn status(&self) -> Option<&Status> {
         self.best_probe()?.status.as_ref().ok()
     }
 
     /// Whether the member served a linearizable read.
-    #[must_use]
     pub(crate) fn is_serving(&self) -> bool {
         self.best_probe().is_some_and(|seen| seen.read.is_ok())
     }
 
     /// Whether the member could not be asked, so that its silence does not mean that it is down:
     /// no endpoint leads to it, or it rejects this client.
-    #[must_use]
     pub(crate) fn is_state_unknown(&self) -> bool {
         !self.has_responded()
             && (self.is_unchecked || self.probes.iter().any(|probe| probe.is_rejected))
     }
 
     /// Whether the member is listed, was asked, and did not respond.
-    #[must_use]
     pub(crate) fn is_down(&self) -> bool {
         self.is_listed() && !self.has_responded() && !self.is_state_unknown()
     }
 
     /// The member's name, else its ID, else its endpoint.
-    #[must_use]
     pub(crate) fn label(&self) -> String {
         match (&*self.name, self.id) {
             ("", Some(id)) => format!("{id:x}"),

@@ -95,7 +95,6 @@ pub enum HostError {
 
 impl ServiceManager {
     /// The unit that `systemctl` means by this name.
-    #[must_use]
     pub(crate) fn systemd(unit: &str) -> Self {
         Self::Systemd { unit: systemd::full_name(unit) }
     }
@@ -268,7 +267,6 @@ impl ServiceManager {
     }
 
     /// Whether [`Self::stop`] was called without a later [`Self::finish`].
-    #[must_use]
     pub(crate) fn is_unfinished(&self) -> bool {
         match self {
             Self::Command { .. } => false,
@@ -278,13 +276,11 @@ impl ServiceManager {
     }
 
     /// Whether Kubernetes's control-plane components are stopped and started together with etcd.
-    #[must_use]
     pub(crate) fn restarts_control_plane(&self) -> bool {
         matches!(self, Self::StaticPod { manifest } if static_pod::has_dependents(manifest))
     }
 
     /// Descriptions of the stop action and the start action, for plans.
-    #[must_use]
     pub(crate) fn describe_actions(&self) -> (String, String) {
         match self {
             Self::Command { start, stop } => (stop.clone(), start.clone()),

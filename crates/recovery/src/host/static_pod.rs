@@ -14,7 +14,6 @@ const DEPENDENT_MANIFESTS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
 
 /// The control-plane manifests that are currently in the directory of stopped pods.
-#[must_use]
 pub(crate) fn held_manifests(manifest: &Path) -> Vec<PathBuf> {
     control_plane_manifests(manifest)
         .iter()

@@ -25,7 +25,6 @@ pub(crate) const MUST_MATCH_FLAGS: [&str; 6] = [
 ];
 
 /// Reports the flags whose values differ between the sources.
-#[must_use]
 pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
     let mut found = Vec::new();
     for flag in MUST_MATCH_FLAGS {

@@ -119,7 +119,6 @@ pub(crate) fn compare_data_remedy() -> Remedy {
 /// Describes the problem if a member's data has a higher revision than the running cluster. The
 /// cluster was then started empty or from older data, and the member would stay inconsistent with
 /// it forever.
-#[must_use]
 pub(crate) fn describe_if_ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
     let (own, serving) = own.zip(serving).filter(|(own, serving)| own > serving)?;
     Some(format!(
@@ -130,7 +129,6 @@ pub(crate) fn describe_if_ahead(own: Option<i64>, serving: Option<i64>) -> Optio
 
 /// Decides how the member with these peer URLs starts. `allow_fresh` is the user's assurance that
 /// no cluster existed, and applies only without an archive.
-#[must_use]
 pub(crate) fn decide_start(
     local: &LocalData,
     answer: &ClusterAnswer,
@@ -279,7 +277,6 @@ impl HostNote {
     }
 
     /// The note's object name, relative to the notes directory. The name encodes the whole note.
-    #[must_use]
     pub(crate) fn name(&self) -> String {
         let Self { member, at_ms: at, state: said } = self;
         match said {
@@ -293,7 +290,6 @@ impl HostNote {
     }
 
     /// Parses an object name. `None` if it is not a valid note.
-    #[must_use]
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (member, rest) = name.rsplit_once('/')?;
         let (at, said) = rest.split_once('-')?;
@@ -314,7 +310,6 @@ impl HostNote {
 /// The note that a host with data of `cluster` must write, unless its last note already says so.
 /// Otherwise other hosts could count its data as lost, and after a total loss the cluster ID would
 /// be unknown.
-#[must_use]
 pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Option<NoteState> {
     let last = last_note(notes, own);
     match last.map(|note| note.state) {
@@ -331,7 +326,6 @@ pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Op
 
 /// Whether the member's last note in shared storage equals `said` and is recent enough not to need
 /// repeating.
-#[must_use]
 pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
     let last = last_note(notes, own);
     last.is_some_and(|last| {
@@ -341,7 +335,6 @@ pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, n
 
 /// The cluster ID that these hosts reported most recently. Each restore creates a new ID, so an
 /// archive may hold several.
-#[must_use]
 pub(crate) fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
     let of = |note: &HostNote| match note.state {
         NoteState::HasData(cluster) | NoteState::Restored { cluster, .. } => {
@@ -355,7 +348,6 @@ pub(crate) fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
 
 /// The revisions of `cluster` that hosts other than `own` are restoring or have just restored. The
 /// first is the one to adopt: that of a finished restore, or else the one that was chosen first.
-#[must_use]
 pub(crate) fn chosen_revisions(
     notes: &[HostNote],
     own: &str,
@@ -385,7 +377,6 @@ fn last_note<'a>(notes: &'a [HostNote], member: &str) -> Option<&'a HostNote> {
 /// Counts the hosts, including this one, that report lost data or a restore from `revision`.
 /// Returns 0 if this host was already restored from that point, because a second restore would
 /// discard writes that it has acknowledged since.
-#[must_use]
 pub(crate) fn count_lost_hosts(
     notes: &[HostNote],
     own: &str,

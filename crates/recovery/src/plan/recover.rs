@@ -28,14 +28,12 @@ pub struct Voter {
 
 impl Voter {
     /// The name, else the first peer URL, else the ID.
-    #[must_use]
     pub fn label(&self) -> String {
         let name = Some(&self.name).filter(|name| !name.is_empty());
         name.or(self.peer_urls.first()).cloned().unwrap_or_else(|| format!("{:x}", self.id))
     }
 
     /// Whether `word` is this voter's name, one of its peer URLs, or its hexadecimal ID.
-    #[must_use]
     pub(crate) fn matches_name(&self, word: &str) -> bool {
         word == self.label()
             || word == format!("{:x}", self.id)
@@ -262,7 +260,6 @@ fn intact_data(host: &HostFacts) -> Option<&MemberData> {
 
 /// Indexes of the hosts whose data is intact and shares the most advanced history. Only these may
 /// start with their existing data.
-#[must_use]
 pub(crate) fn startable_hosts(hosts: &[HostFacts]) -> Vec<usize> {
     // Compare revisions first, because an isolated member keeps raising its term.
     let furthest = hosts
@@ -280,7 +277,6 @@ pub(crate) fn startable_hosts(hosts: &[HostFacts]) -> Vec<usize> {
 
 /// Whether all intact data is older than the backup, which means that the members were started
 /// empty or restored from older data.
-#[must_use]
 pub(crate) fn is_older_than_backup(hosts: &[HostFacts], backup: Option<BackupFacts>) -> bool {
     let most = hosts.iter().filter_map(intact_data).map(MemberData::revision_max).max();
     most.zip(backup).is_some_and(|(most, backup)| most < backup.revision)

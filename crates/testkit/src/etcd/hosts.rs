@@ -43,7 +43,6 @@ pub struct Certificates {
 
 impl Certificates {
     /// The TLS flags for client tools.
-    #[must_use]
     pub fn flags(&self) -> [String; 3] {
         let Self { ca, own: CertFiles { cert, key, .. } } = self;
         [("cacert", ca), ("cert", cert), ("key", key)]
@@ -95,7 +94,6 @@ impl HostsSetup {
     /// # Panics
     ///
     /// If a member does not become healthy in time.
-    #[must_use]
     pub fn start(self) -> Hosts {
         let Self { version, members, supervised, certificates, .. } = self;
         let directory = scratch("rekindle-hosts-");
@@ -142,7 +140,6 @@ impl Hosts {
     /// # Panics
     ///
     /// If a member does not become healthy in time.
-    #[must_use]
     pub fn start(version: Version, members: Members, supervised: bool) -> Self {
         Self::start_with(version, members, supervised, None)
     }
@@ -152,7 +149,6 @@ impl Hosts {
     /// # Panics
     ///
     /// If a member does not become healthy in time.
-    #[must_use]
     pub fn start_with(
         version: Version,
         members: Members,
@@ -163,7 +159,6 @@ impl Hosts {
     }
 
     /// Begins the description of a cluster: unsupervised members that start together, over plain HTTP.
-    #[must_use]
     pub fn with(version: Version, members: Members) -> HostsSetup {
         HostsSetup {
             version,
@@ -219,7 +214,6 @@ impl Hosts {
     }
 
     /// The host with this index.
-    #[must_use]
     pub fn host(&self, number: usize) -> &Host {
         &self.hosts[number]
     }
@@ -230,7 +224,6 @@ impl Hosts {
     }
 
     /// The client URLs of all members, separated by commas.
-    #[must_use]
     pub fn endpoints(&self) -> String {
         self.hosts.iter().map(|host| &*host.client_url).collect::<Vec<_>>().join(",")
     }
@@ -315,7 +308,6 @@ impl Hosts {
     }
 
     /// The `--initial-cluster` that lists all hosts.
-    #[must_use]
     pub fn initial_cluster(&self) -> String {
         self.hosts.iter().map(Host::initial).collect::<Vec<_>>().join(",")
     }
@@ -494,7 +486,6 @@ impl Host {
     }
 
     /// The member's entry in `--initial-cluster`.
-    #[must_use]
     pub fn initial(&self) -> String {
         format!("{}={}", self.name, self.peer_url)
     }
@@ -533,7 +524,6 @@ impl Host {
     }
 
     /// Whether an etcd has its database open.
-    #[must_use]
     pub fn runs(&self) -> bool {
         let database = fs::File::open(self.data_dir.join("member/snap/db"));
         database.is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))

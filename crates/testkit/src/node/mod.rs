@@ -39,7 +39,6 @@ impl SshKey {
     ///
     /// # Panics
     /// If `ssh-keygen` fails.
-    #[must_use]
     pub fn generate() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
@@ -68,7 +67,6 @@ impl Node {
     ///
     /// # Panics
     /// If its files cannot be written.
-    #[must_use]
     pub fn new(name: &str, key: &SshKey, mounts: Vec<(PathBuf, &'static str)>) -> Self {
         let root = tempfile::tempdir().unwrap();
         let node = Self { name: name.to_owned(), mounts, owner: Mutex::default(), root };
@@ -123,7 +121,6 @@ impl Node {
     ///
     /// # Panics
     /// If another thread has panicked while it switched the node.
-    #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.owner.lock().unwrap().as_ref().map(Child::id)
     }
@@ -162,7 +159,6 @@ impl Node {
     }
 
     /// Where the test sees one of the node's files.
-    #[must_use]
     pub fn path(&self, inside: &str) -> PathBuf {
         self.root.path().join(inside.trim_start_matches('/'))
     }
@@ -184,7 +180,6 @@ impl Node {
     ///
     /// # Panics
     /// If the node is off.
-    #[must_use]
     pub fn shell(&self, script: &str) -> Command {
         let owner = self.pid().unwrap_or_else(|| panic!("{} is off", self.name));
         let mut command = Command::new("nsenter");
@@ -221,7 +216,6 @@ impl Node {
     }
 
     /// The last `count` lines of a log, without etcd's lines of the level `info`.
-    #[must_use]
     pub fn log_tail(&self, log: &str, count: usize) -> String {
         let text =
             String::from_utf8_lossy(&fs::read(self.path(log)).unwrap_or_default()).into_owned();
@@ -254,14 +248,12 @@ pub fn succeed(command: &mut Command) -> String {
 }
 
 /// The exit status and all output of a command.
-#[must_use]
 pub fn describe(output: &Output) -> String {
     let text = String::from_utf8_lossy;
     format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
 /// A static pod manifest with one container. Each mount is a host path and a container path.
-#[must_use]
 pub fn manifest(name: &str, command: &[String], mounts: &[(&str, &str)]) -> String {
     let mut text = format!(
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\n  namespace: kube-system\nspec:\n  \

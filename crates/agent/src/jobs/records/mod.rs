@@ -31,7 +31,6 @@ const DAYS_MAX: usize = 400;
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the current time, truncated to milliseconds.
-#[must_use]
 pub fn now() -> Timestamp {
     let now = Timestamp::now();
     Timestamp::from_millisecond(now.as_millisecond()).unwrap_or(now)

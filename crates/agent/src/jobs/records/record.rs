@@ -31,7 +31,6 @@ pub enum Outcome {
 impl Outcome {
     /// Maps the exit code of a `rekindle` command to a result. `None` means that a signal killed
     /// the process.
-    #[must_use]
     pub(crate) fn from_exit_code(code: Option<i32>) -> Self {
         match code {
             Some(0) => Self::Done,
@@ -43,7 +42,6 @@ impl Outcome {
     }
 
     /// The result as used in JSON, CSV and metric labels.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -55,7 +53,6 @@ impl Outcome {
     }
 
     /// The result as shown to users. [`Self::name`] is the value for programs.
-    #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Self::Done => "Succeeded",
@@ -131,7 +128,6 @@ impl Record {
     }
 
     /// Creates a record in the current format, without a command, reason or output.
-    #[must_use]
     pub fn new(
         run: &JobRun,
         agent: &AgentIdentity,
@@ -188,7 +184,6 @@ impl Record {
 
     /// Summarizes the run's output: the file, the revision, the verification result or the number
     /// of removed items.
-    #[must_use]
     pub fn summary(&self) -> Option<String> {
         Some(match self.decoded_output()? {
             JobOutput::Snapshot(snapshot) => snapshot.file,
@@ -227,7 +222,6 @@ impl Record {
     }
 
     /// Returns the bytes that the run added to an archive, or the size of its snapshot file.
-    #[must_use]
     pub fn bytes(&self) -> Option<u64> {
         self.decoded_output()?.bytes()
     }

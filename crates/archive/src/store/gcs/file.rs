@@ -80,7 +80,6 @@ impl Credentials {
 
 impl StoreOptions {
     /// The file of `gcloud auth application-default login`, if it exists.
-    #[must_use]
     pub fn gcloud_credentials_path(&self) -> Option<PathBuf> {
         let configured = self.variable("CLOUDSDK_CONFIG").map(PathBuf::from);
         let default = self.variable("HOME").map(|home| Path::new(home).join(".config/gcloud"));

@@ -63,7 +63,6 @@ pub enum StoreCapability {
 
 impl StoreCapability {
     /// The capability's name. JSON output includes this name, so it must not change.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Create => "create",
@@ -85,7 +84,6 @@ impl StoreCapability {
 
     /// Whether only plain snapshots require this capability. An archive can take and restore
     /// backups without it.
-    #[must_use]
     pub fn is_for_snapshots(self) -> bool {
         matches!(self, Self::Overwrite | Self::ConditionalReads | Self::MultipartUpload)
     }
@@ -104,7 +102,6 @@ pub enum StorageMode {
 
 impl StorageMode {
     /// Whether this mode depends on `capability`.
-    #[must_use]
     pub fn requires(self, capability: StoreCapability) -> bool {
         use StoreCapability as C;
         match capability {
@@ -117,13 +114,11 @@ impl StorageMode {
 
 impl Probe {
     /// Whether the store passed every test.
-    #[must_use]
     pub fn is_ok(&self) -> bool {
         self.findings.iter().all(|finding| finding.error.is_none())
     }
 
     /// The reason why the test of `capability` failed, or `None` if it passed or did not run.
-    #[must_use]
     pub fn error(&self, capability: StoreCapability) -> Option<&str> {
         let finding = self.findings.iter().find(|finding| finding.capability == capability)?;
         finding.error.as_deref()
@@ -172,7 +167,6 @@ impl Probe {
     }
 
     /// Whether the store passed every test that `mode` requires.
-    #[must_use]
     pub fn supports(&self, mode: StorageMode) -> bool {
         self.findings.iter().all(|it| it.error.is_none() || !mode.requires(it.capability))
     }

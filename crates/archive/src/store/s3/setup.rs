@@ -120,7 +120,6 @@ fn select_source(
 impl StoreOptions {
     /// The existing AWS profile files that an S3 store takes settings from, each with the variable
     /// that names it. A process with another home directory needs these variables.
-    #[must_use]
     pub fn aws_profile_files(&self) -> Vec<(&'static str, PathBuf)> {
         let is_used = AwsSetup::resolve(&mut self.clone()).is_ok_and(|setup| setup.uses_profile);
         let files = profile::paths(self).into_iter().filter_map(|(name, path)| Some((name, path?)));

@@ -153,7 +153,6 @@ fn refusal(cause: String) -> object_store::Error {
 
 impl Store {
     /// Whether the store shows old versions, so that every write fails.
-    #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.inner.view.is_some()
     }

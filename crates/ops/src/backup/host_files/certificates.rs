@@ -13,7 +13,6 @@ const KUBECONFIG_FIELDS: [&str; 2] = ["client-certificate-data:", "certificate-a
 const PER_FILE_MAX: usize = 4;
 
 /// Returns the certificates in PEM files and kubeconfigs. Data that cannot be parsed is skipped.
-#[must_use]
 pub fn certificates(files: &HostFilesBackup) -> Vec<Certificate> {
     let mut found = Vec::new();
     for entry in &files.entries {
@@ -24,7 +23,6 @@ pub fn certificates(files: &HostFilesBackup) -> Vec<Certificate> {
 }
 
 /// Returns the certificates in the contents of the PEM file or kubeconfig at `path`.
-#[must_use]
 pub fn certificates_in_file(path: &str, bytes: &[u8]) -> Vec<Certificate> {
     let all = parse_pems(bytes).into_iter().take(PER_FILE_MAX);
     all.filter_map(|pem| parse_certificate(path, &pem)).collect()

@@ -17,7 +17,6 @@ pub use restore::{RestoreFilesOptions, restore};
 pub use save::{SaveFilesOptions, save};
 
 /// This machine's host name, under which its files are saved by default.
-#[must_use]
 pub fn local_hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -24,7 +24,6 @@ pub enum Difference {
 
 impl Difference {
     /// The difference as used in JSON output.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Missing => "missing",
@@ -35,7 +34,6 @@ impl Difference {
     }
 
     /// The difference as shown in tables. [`Self::as_str`] is the value for programs.
-    #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Self::Permissions => "permissions",

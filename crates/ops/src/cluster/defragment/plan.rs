@@ -34,7 +34,6 @@ pub(super) struct DefragmentPlan {
 }
 
 /// Returns the unused bytes in the member's database file.
-#[must_use]
 fn unused_bytes(status: &Status) -> u64 {
     status.db_size.saturating_sub(status.db_size_in_use)
 }

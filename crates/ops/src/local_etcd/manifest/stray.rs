@@ -14,7 +14,6 @@ const REGULAR_ENDINGS: [&str; 3] = [".yaml", "-pod.yaml", ".manifest"];
 
 /// The other files beside etcd's `manifest` that define the same etcd or a control-plane component.
 /// A second etcd with its own pod name and data directory is not a stray.
-#[must_use]
 pub fn stray_manifests(manifest: &Path) -> Vec<PathBuf> {
     let mut strays = stray_etcd_manifests(manifest);
     let copies = neighbors(manifest).filter(|(path, pod)| {
@@ -29,7 +28,6 @@ pub fn stray_manifests(manifest: &Path) -> Vec<PathBuf> {
 }
 
 /// The files of [`stray_manifests`] that define etcd. They keep it running when `manifest` is moved.
-#[must_use]
 pub fn stray_etcd_manifests(manifest: &Path) -> Vec<PathBuf> {
     let own = PodSummary::read(&current_manifest_path(manifest));
     let copies = neighbors(manifest).filter(|(_, pod)| {

@@ -5,7 +5,6 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 /// Whether two URLs lead to the same peer. Names are resolved only if the URLs differ in nothing
 /// but the host. A name that cannot be resolved equals only itself.
-#[must_use]
 pub fn is_same_peer(one: &str, other: &str) -> bool {
     let (Some(first), Some(second)) = (EtcdUrl::parse(one), EtcdUrl::parse(other)) else {
         return one == other;
@@ -19,7 +18,6 @@ pub fn is_same_peer(one: &str, other: &str) -> bool {
 }
 
 /// Whether two lists have the same peers, in any order.
-#[must_use]
 pub fn are_same_peers<U: AsRef<str>>(one: &[U], other: &[U]) -> bool {
     let covers = |all: &[U], wanted: &[U]| {
         wanted.iter().all(|url| all.iter().any(|found| is_same_peer(url.as_ref(), found.as_ref())))

@@ -56,7 +56,6 @@ impl Report for Summary {
 
 impl Summary {
     /// The report without the output file and the advice, for a caller that restores the result.
-    #[must_use]
     pub fn findings(&self) -> String {
         self.sections("")
     }

@@ -17,19 +17,16 @@ fn on_archive(subcommand: &'static str) -> ShellCommand {
 }
 
 /// `rekindle archive list`.
-#[must_use]
 pub fn list_points() -> Suggestion {
     on_archive("archive list").purpose("list the restore points")
 }
 
 /// `rekindle archive verify`.
-#[must_use]
 pub fn verify_archive() -> Suggestion {
     on_archive("archive verify").purpose("find the corrupt and missing objects")
 }
 
 /// `rekindle archive verify --level proven`.
-#[must_use]
 pub fn prove_archive() -> Suggestion {
     on_archive("archive verify")
         .args(["--level", "proven"])
@@ -37,7 +34,6 @@ pub fn prove_archive() -> Suggestion {
 }
 
 /// `rekindle archive repair`.
-#[must_use]
 pub fn repair_archive() -> Suggestion {
     on_archive("archive repair")
         .input_flag("--from", Input::COPY)
@@ -45,7 +41,6 @@ pub fn repair_archive() -> Suggestion {
 }
 
 /// `rekindle archive init`, for another archive than the one in use.
-#[must_use]
 pub fn create_archive() -> Suggestion {
     ShellCommand::rekindle("archive init")
         .input(NEW_ARCHIVE)
@@ -54,19 +49,16 @@ pub fn create_archive() -> Suggestion {
 }
 
 /// `rekindle save ARCHIVE --full`.
-#[must_use]
 pub fn save_base_backup() -> Suggestion {
     on_archive("save").arg("--full").purpose("take a base backup that needs no earlier object")
 }
 
 /// `rekindle save NEW_FILE`.
-#[must_use]
 pub fn save_snapshot() -> Suggestion {
     ShellCommand::rekindle("save").input(NEW_SNAPSHOT).purpose("take a snapshot")
 }
 
 /// `rekindle save NEW_FILE --allow-no-quorum`.
-#[must_use]
 pub fn save_without_quorum() -> Suggestion {
     ShellCommand::rekindle("save")
         .input(NEW_SNAPSHOT)
@@ -75,7 +67,6 @@ pub fn save_without_quorum() -> Suggestion {
 }
 
 /// `rekindle status`.
-#[must_use]
 pub fn inspect_backup() -> Suggestion {
     ShellCommand::rekindle("status")
         .input(Input::BACKUP)
@@ -83,13 +74,11 @@ pub fn inspect_backup() -> Suggestion {
 }
 
 /// `rekindle check`.
-#[must_use]
 pub fn check_cluster() -> Suggestion {
     ShellCommand::rekindle("check").purpose("show the state of each member")
 }
 
 /// `rekindle replace`.
-#[must_use]
 pub fn replace_member() -> Suggestion {
     ShellCommand::rekindle("replace").purpose("rebuild this host's member from the other members")
 }

@@ -38,7 +38,6 @@ const STALE_AFTER: SignedDuration = SignedDuration::from_hours(25);
 const VERIFY_OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(8 * 24);
 
 /// Returns the findings for one archive. `revision` is the cluster's current revision.
-#[must_use]
 pub(crate) fn check_archive(
     archive: &ArchiveFacts,
     revision: Option<i64>,

@@ -26,7 +26,6 @@ pub(crate) struct KeyPair {
 
 /// Checks the key's permissions, and the certificate's validity period, names, key usage and
 /// issuers.
-#[must_use]
 pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &pair.cert.0;

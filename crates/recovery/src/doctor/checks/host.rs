@@ -12,7 +12,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Reports files that the kubelet runs in addition to etcd's manifest.
-#[must_use]
 pub(crate) fn check_stray_manifests(strays: &[PathBuf]) -> Vec<Finding> {
     let report = |path: &PathBuf| {
         let message = format!(
@@ -68,7 +67,6 @@ pub(crate) struct DataDirFacts {
 const FREE_BYTES_MIN: u64 = 2 * 64 * 1000 * 1000;
 
 /// Returns the findings for a data directory. `listed` has the running cluster's ID and member IDs.
-#[must_use]
 pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) -> Vec<Finding> {
     let repair = repair_remedy(dir);
     let mut found = check_startup(dir, &repair);
@@ -283,7 +281,6 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
 }
 
 /// Reports a database with so much unused space that defragmentation is worthwhile.
-#[must_use]
 pub(crate) fn check_fragmentation(member: &str, status: &Status) -> Option<Finding> {
     /// Unused space below this many bytes is not reported.
     const BYTES_MIN: u64 = 100 << 20;
@@ -298,7 +295,6 @@ pub(crate) fn check_fragmentation(member: &str, status: &Status) -> Option<Findi
 }
 
 /// Reports a slow disk, given the durations of repeated fsync calls near the data directory.
-#[must_use]
 pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Option<Finding> {
     /// etcd's recommended limit for WAL fsync latency ("Hardware recommendations" in its docs).
     const SLOW: Duration = Duration::from_millis(10);

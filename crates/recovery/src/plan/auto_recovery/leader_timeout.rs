@@ -34,7 +34,6 @@ pub(crate) struct LeaderlessTimer {
 
 impl LeaderlessTimer {
     /// Creates a timer that reports the cluster as stuck once it has had no leader for `after`.
-    #[must_use]
     pub(crate) fn new(after: Duration) -> Self {
         Self { timeout: after, leaderless_since: None, last_progress: (0, 0) }
     }
@@ -66,7 +65,6 @@ impl LeaderlessTimer {
     }
 
     /// Length of the current leaderless period at the time `at`.
-    #[must_use]
     pub(crate) fn leaderless_for(&self, at: Duration) -> Duration {
         self.leaderless_since.map_or(Duration::ZERO, |(since, _)| at.saturating_sub(since))
     }

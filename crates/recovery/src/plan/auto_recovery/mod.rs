@@ -188,7 +188,6 @@ pub enum Escalation<N> {
 impl<N: Ord> LedgerView<N> {
     /// The newest restore plan, with the number and the records of the recovery attempt that
     /// decided it.
-    #[must_use]
     pub(crate) fn newest_plan(&self) -> Option<(Epoch, &Plan<N>, &Round<N>)> {
         let plans =
             self.rounds.iter().zip(0..).filter_map(|(round, epoch)| match &round.decision {
@@ -200,7 +199,6 @@ impl<N: Ord> LedgerView<N> {
 
     /// The hosts that must all report their data (vote) before a restore: the newest plan's members
     /// and those that joined later, or all configured hosts if there is no plan.
-    #[must_use]
     pub(crate) fn required_hosts(&self) -> BTreeSet<N>
     where
         N: Clone,
@@ -214,7 +212,6 @@ impl<N: Ord> LedgerView<N> {
     }
 
     /// The current recovery attempt: the first one without a decision.
-    #[must_use]
     pub(crate) fn open_epoch(&self) -> Epoch {
         let decided = self.rounds.iter().take_while(|round| round.decision.is_some()).count();
         Epoch(u16::try_from(decided).unwrap_or(u16::MAX))
@@ -222,7 +219,6 @@ impl<N: Ord> LedgerView<N> {
 
     /// The required hosts that, in the current recovery attempt, have neither reported a leaderless
     /// cluster nor been declared dead.
-    #[must_use]
     pub(crate) fn unreported_hosts(&self) -> BTreeSet<N>
     where
         N: Clone,
@@ -250,7 +246,6 @@ impl<N: Ord> LedgerView<N> {
 }
 
 /// Computes a host's next step in automatic recovery from its local state and the shared ledger.
-#[must_use]
 pub fn next_step<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> Step<N> {
     if let Some((epoch, plan, round)) = view.newest_plan()
         && let Some(step) = next_plan_step(own, epoch, plan, round)
@@ -267,7 +262,6 @@ pub fn next_step<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> Ste
 }
 
 /// Whether a host's etcd may start. This is checked after each boot, before etcd starts.
-#[must_use]
 pub fn may_start<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> bool {
     let is_free = own.data.is_some() && own.fenced_epoch.is_none();
     is_free && !matches!(next_step(own, view), Step::Fence(_) | Step::Begin(_) | Step::Join)

@@ -23,7 +23,6 @@ pub(crate) enum VoteOutcome<N: Ord> {
 /// A restore needs the data reports (votes) of all hosts, not just a quorum. A lost disk may have
 /// held the only record of a membership change, so the cluster may be running elsewhere without
 /// these hosts.
-#[must_use]
 pub(crate) fn tally_votes<N: Ord + Clone>(
     view: &LedgerView<N>,
     round: &Round<N>,

@@ -111,7 +111,6 @@ impl MemberFacts {
 const UNCONFIRMED: &str = "the problem has not yet been seen in enough consecutive checks";
 
 /// Chooses the next repair step. A fault counts after `failure_threshold` consecutive checks.
-#[must_use]
 pub fn decide(inputs: &RepairInputs, failure_threshold: u32) -> RepairDecision {
     let members = &inputs.members;
     let voters = members.iter().filter(|member| member.is_voter).count();
