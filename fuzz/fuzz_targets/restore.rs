@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 use rekindle_bolt::{BulkError, Layout};
 use rekindle_etcd::restore::{
-    AlarmFate, BumpRequest, Content, LeaseFate, Plan, RebuildError, Request, SourceFacts,
+    AlarmAction, BumpRequest, Content, LeaseAction, Plan, RebuildError, Request, SourceFacts,
     directory, plan, rebuild,
 };
 use rekindle_etcd::wal::{Chain, SegmentReader};
@@ -27,9 +27,9 @@ fuzz_target!(|bytes: &[u8]| {
     let said = SourceFacts { facts: &facts, kubernetes, highest };
     let (cluster, bump) = (CLUSTER.clone(), bump(bytes));
     let leases = match bytes.len() % 3 {
-        0 => LeaseFate::Restore,
-        1 => LeaseFate::Expire,
-        _ => LeaseFate::Detach,
+        0 => LeaseAction::Restore,
+        1 => LeaseAction::Expire,
+        _ => LeaseAction::Detach,
     };
     let request = Request { cluster, bump, leases };
     let Ok(plan) = plan(&said, &request) else { return };
@@ -41,7 +41,7 @@ fuzz_target!(|bytes: &[u8]| {
     let mut file = rebuilt.file.out;
     file[..rebuilt.file.metas.len()].copy_from_slice(&rebuilt.file.metas);
     let restored = Backend::open(file.as_slice()).expect("a database");
-    let status = restored.status(KeyCount::Reckoned).expect("memory does not fail");
+    let status = restored.status(KeyCount::Computed).expect("memory does not fail");
     assert!(status.is_sound(), "{:?} {:?}", status.report.findings, status.record_damage);
     assert_eq!((status.records, status.report.usage.free_bytes()), (rebuilt.records, 0));
     check_facts(&plan, &facts, &restored.facts().expect("facts"));
@@ -78,8 +78,8 @@ fn check_facts(plan: &Plan, source: &Facts, restored: &Facts) {
     assert_eq!(restored.term, Some(plan.hard_state().term));
     assert_eq!(restored.downgrade, None);
     let kept = plan.alarms.iter().filter_map(|fate| match fate {
-        AlarmFate::Kept(alarm) => Some(*alarm),
-        AlarmFate::Cleared(_) => None,
+        AlarmAction::Kept(alarm) => Some(*alarm),
+        AlarmAction::Cleared(_) => None,
     });
     assert_eq!(restored.alarms, kept.collect::<Vec<_>>());
     assert_eq!((restored.auth, restored.marks.storage), (source.auth, source.marks.storage));

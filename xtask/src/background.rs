@@ -37,15 +37,19 @@ impl Background {
     pub fn wait_for(&mut self, text: &str, interrupt: &Interrupt) -> Result<String> {
         let deadline = Instant::now() + WITHIN;
         loop {
-            let said = fs::read_to_string(&self.log)?;
-            if let Some(line) = said.lines().find(|line| line.contains(text)) {
+            let printed = fs::read_to_string(&self.log)?;
+            if let Some(line) = printed.lines().find(|line| line.contains(text)) {
                 return Ok(line.to_owned());
             }
             interrupt.check()?;
             if let Some(status) = self.child.try_wait()? {
-                bail!("{} exited ({status}):\n{said}", self.name);
+                bail!("{} exited ({status}):\n{printed}", self.name);
             }
-            ensure!(Instant::now() < deadline, "{} did not print \"{text}\":\n{said}", self.name);
+            ensure!(
+                Instant::now() < deadline,
+                "{} did not print \"{text}\":\n{printed}",
+                self.name
+            );
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -56,7 +60,7 @@ impl Background {
     }
 
     /// Returns the process's output so far.
-    pub fn said(&self) -> Result<String> {
+    pub fn printed(&self) -> Result<String> {
         Ok(fs::read_to_string(&self.log)?)
     }
 
@@ -80,9 +84,9 @@ impl Background {
     /// Waits for the process to exit successfully, and returns its last output line.
     pub fn finish(mut self) -> Result<String> {
         let status = self.child.wait()?;
-        let said = fs::read_to_string(&self.log)?;
-        ensure!(status.success(), "{} exited ({status}):\n{said}", self.name);
-        Ok(said.lines().last().unwrap_or_default().to_owned())
+        let printed = fs::read_to_string(&self.log)?;
+        ensure!(status.success(), "{} exited ({status}):\n{printed}", self.name);
+        Ok(printed.lines().last().unwrap_or_default().to_owned())
     }
 }
 

@@ -23,10 +23,10 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     }
     let mut build = Process::new(tools::folder("mdbook")?.join("mdbook"));
     build.arg("build").arg(checkout::root().join("docs"));
-    let said = checkout::run_quietly(&mut build)?;
-    let said = String::from_utf8_lossy(&said.stderr).into_owned();
+    let printed = checkout::run_quietly(&mut build)?;
+    let printed = String::from_utf8_lossy(&printed.stderr).into_owned();
     // mdBook reports a broken link only as a warning.
-    ensure!(!said.contains("WARN"), "{said}");
+    ensure!(!printed.contains("WARN"), "{printed}");
     println!("{}", checkout::root().join("target/book/index.html").display());
     Ok(ExitCode::SUCCESS)
 }

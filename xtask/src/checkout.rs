@@ -123,8 +123,8 @@ pub fn run_quietly(command: &mut Command) -> Result<Output> {
     let shown = show(command);
     let output = command.output().with_context(|| missing(command))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        bail!("`{shown}` failed ({}):\n{}", output.status, said.trim_end());
+        let printed = String::from_utf8_lossy(&output.stderr);
+        bail!("`{shown}` failed ({}):\n{}", output.status, printed.trim_end());
     }
     Ok(output)
 }

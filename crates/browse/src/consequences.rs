@@ -95,13 +95,13 @@ pub fn describe_consequences(changes: &[ChangedObject]) -> Vec<String> {
     let named = named.into_iter().map(|((_, title), names)| (title.to_owned(), names));
     let counted = counted.into_iter().map(|((is_built_in, change), kinds)| {
         let subject = if is_built_in { "other objects" } else { "custom resources" };
-        let fate = match change {
+        let action = match change {
             LaterChange::Created => "be missing",
             LaterChange::Deleted => "exist again",
             LaterChange::Modified => "revert",
         };
         let kinds = kinds.into_iter().map(|(kind, count)| format!("{count} {kind}"));
-        (format!("{subject} that will {fate}"), kinds.collect::<Vec<_>>())
+        (format!("{subject} that will {action}"), kinds.collect::<Vec<_>>())
     });
     let line = |(title, names): (String, Vec<String>)| {
         let shown = names.iter().take(NAMES_SHOWN_MAX).map(String::as_str).collect::<Vec<_>>();

@@ -8,7 +8,7 @@ use rekindle_datadir::{
     Disk, Ended, Error, Job, NewSnapshot, Place, Progress, Restored, Target, check_target, restore,
     resume, roll_back,
 };
-use rekindle_etcd::restore::{BumpRequest, LeaseFate, Plan, Request, SourceFacts, plan};
+use rekindle_etcd::restore::{BumpRequest, LeaseAction, Plan, Request, SourceFacts, plan};
 use rekindle_etcd::wal::{Chain, SegmentReader};
 use rekindle_etcd::{Backend, InitialCluster, KeyCount, KeyValue, RecordKey, Revision, snap};
 use rekindle_testkit::sim_disk::SimDisk;
@@ -69,7 +69,7 @@ impl Scene {
         let facts = Backend::open(&source).unwrap().facts().unwrap();
         let highest = facts.revision();
         let facts = SourceFacts { facts: &facts, kubernetes: false, highest };
-        let request = Request { cluster, bump: BumpRequest::Never, leases: LeaseFate::Restore };
+        let request = Request { cluster, bump: BumpRequest::Never, leases: LeaseAction::Restore };
         let plan = plan(&facts, &request).unwrap();
         let mounts: Vec<_> = mounts.iter().map(PathBuf::from).collect();
         let place = Place::new(Path::new(DATA), wal.map(Path::new), &mounts);
@@ -139,7 +139,7 @@ impl Scene {
         let Some(Some(db)) = data.get("/member/snap/db") else { return false };
         let sound = Backend::open(db).is_ok_and(|backend| {
             backend
-                .status(KeyCount::Reckoned)
+                .status(KeyCount::Computed)
                 .is_ok_and(|status| status.is_sound() && status.records == 38)
         });
         let logs: Vec<_> = wal

@@ -22,7 +22,7 @@ pub struct Status {
     pub hash: u32,
     /// The revision of the last record, or 0 if there is none: etcdutl's `REVISION`.
     pub revision: Revision,
-    /// Number of live keys: etcdutl 3.6's `TOTAL KEYS`. `None` if [`KeyCount::Reckoned`] cannot
+    /// Number of live keys: etcdutl 3.6's `TOTAL KEYS`. `None` if [`KeyCount::Computed`] cannot
     /// determine it.
     pub live_keys: Option<u64>,
     /// Logical size in bytes: etcdutl's `TOTAL SIZE`.
@@ -58,7 +58,7 @@ impl Status {
 /// The size of a part of the keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// Number of live keys, or `None` if [`KeyCount::Reckoned`] cannot determine it.
+    /// Number of live keys, or `None` if [`KeyCount::Computed`] cannot determine it.
     pub live_keys: Option<u64>,
     /// Number of records, including old versions and tombstones.
     pub records: u64,
@@ -85,7 +85,7 @@ pub enum KeyCount {
     /// Derives the count from the records, in constant memory. Each put that compaction has kept
     /// counts as one key. After the compact revision, a first version adds a key and a tombstone
     /// removes one. This gives no result while a compaction is in progress.
-    Reckoned,
+    Computed,
 }
 
 impl<S: ReadAt> Backend<S> {
@@ -209,7 +209,7 @@ impl<V: Visit> Visit for CombinedVisitor<'_, '_, V> {
 /// Counts the live keys during a walk.
 enum KeyCounter {
     Remembered(KeyTable),
-    Reckoned {
+    Computed {
         /// Up to this revision, only live keys remain, with one record each.
         compacted: Revision,
         count: i64,
@@ -221,12 +221,12 @@ impl KeyCounter {
     fn new(count: KeyCount, compaction: Option<Compaction>) -> Self {
         match (count, compaction) {
             (KeyCount::Remembered, _) => Self::Remembered(KeyTable::new()),
-            (KeyCount::Reckoned, Some(Compaction { scheduled, finished }))
+            (KeyCount::Computed, Some(Compaction { scheduled, finished }))
                 if scheduled <= finished =>
             {
-                Self::Reckoned { compacted: finished.unwrap_or_default(), count: 0 }
+                Self::Computed { compacted: finished.unwrap_or_default(), count: 0 }
             }
-            (KeyCount::Reckoned, _) => Self::Unknown,
+            (KeyCount::Computed, _) => Self::Unknown,
         }
     }
 
@@ -236,7 +236,7 @@ impl KeyCounter {
             Self::Remembered(keys) => {
                 keys.insert(kv.key, 0).map_err(|_| Error::TooManyRecords)?;
             }
-            Self::Reckoned { compacted, count } => {
+            Self::Computed { compacted, count } => {
                 let survived_compaction = key.revision <= *compacted;
                 *count += match (key.tombstone, survived_compaction) {
                     (true, true) => 0,
@@ -253,7 +253,7 @@ impl KeyCounter {
         match self {
             Self::Remembered(keys) => Some(keys.len()),
             // The count is negative only if the records contradict each other.
-            Self::Reckoned { count, .. } => u64::try_from(count).ok(),
+            Self::Computed { count, .. } => u64::try_from(count).ok(),
             Self::Unknown => None,
         }
     }
@@ -406,7 +406,7 @@ mod tests {
 
     /// Counts the live keys. Each record is given as (revision, is tombstone, version).
     fn derived_count(compaction: Compaction, records: &[(i64, bool, i64)]) -> Option<u64> {
-        let mut keys = KeyCounter::new(KeyCount::Reckoned, Some(compaction));
+        let mut keys = KeyCounter::new(KeyCount::Computed, Some(compaction));
         for (number, tombstone, version) in records {
             let key = RecordKey::first_of(revision(*number).unwrap());
             let kv = KeyValue { version: *version, ..KeyValue::default() };

@@ -163,7 +163,7 @@ fn member_row(
         _ => "unavailable".to_owned(),
     };
     let failing = history.map(|history| history.streak(&member.label()));
-    let latency = match failing.filter(|streak| streak.fate == DebouncedState::Fails) {
+    let latency = match failing.filter(|streak| streak.state == DebouncedState::Fails) {
         Some(_) => format!("{latency}, marked as failed"),
         None => latency,
     };
@@ -238,7 +238,8 @@ fn member_json(member: &ObservedMember, history: Option<&HealthHistory>) -> Memb
         certificate_expires: best.and_then(|probe| probe.cert_expiry),
         clock_ahead_seconds: best.and_then(|probe| Some(probe.clock_skew?.as_secs_f64())),
         hash: best.and_then(|probe| Some(probe.hash.clone()?.ok()?.hash)),
-        fails: history.map(|history| history.streak(&member.label()).fate == DebouncedState::Fails),
+        fails: history
+            .map(|history| history.streak(&member.label()).state == DebouncedState::Fails),
         witness: None,
     }
 }

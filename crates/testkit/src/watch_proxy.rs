@@ -177,7 +177,7 @@ impl Liar {
 
     fn hear(&mut self, data: &[u8]) -> Bytes {
         self.heard.extend_from_slice(data);
-        let mut said = BytesMut::new();
+        let mut printed = BytesMut::new();
         while let Some(length) = self.heard.get(1..PREFIX) {
             let length = u32::from_be_bytes(length.try_into().expect("four bytes")) as usize;
             if self.heard.len() < PREFIX + length {
@@ -185,12 +185,12 @@ impl Liar {
             }
             let message = self.heard.split_to(PREFIX + length).freeze().slice(PREFIX..);
             for message in self.say(message) {
-                said.put_u8(0);
-                said.put_u32(u32::try_from(message.len()).expect("as long as one that came"));
-                said.put(message);
+                printed.put_u8(0);
+                printed.put_u32(u32::try_from(message.len()).expect("as long as one that came"));
+                printed.put(message);
             }
         }
-        said.freeze()
+        printed.freeze()
     }
 
     /// Returns the messages to send in place of `message`.

@@ -28,10 +28,10 @@ pub fn check(project: &Project) -> Vec<Finding> {
         for (number, line, test) in source.lines() {
             let mut named = use_group.modules_named(line);
             named.extend(MODULES.iter().filter(|m| has_word(line, &format!("std::{m}"))));
-            let mut said: Vec<String> =
+            let mut printed: Vec<String> =
                 named.iter().map(|module| format!("std::{module}")).collect();
-            said.extend(NAMES.iter().filter(|n| has_word(line, n)).map(|&n| n.to_owned()));
-            for what in said.into_iter().filter(|_| !test) {
+            printed.extend(NAMES.iter().filter(|n| has_word(line, n)).map(|&n| n.to_owned()));
+            for what in printed.into_iter().filter(|_| !test) {
                 let message = format!("`{name}` is pure: `{what}` must be left to the caller");
                 findings.push(Finding::new(path, number, "pure", message));
             }

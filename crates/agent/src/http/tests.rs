@@ -111,8 +111,8 @@ fn serve_with_runner(
     let mut agent_state = AgentState::new(minutes_ago(200));
     agent_state.clusters.insert("prod".to_owned(), cluster());
     agent_state.http = Arc::new(serde_saphyr::from_str::<Http>(access).unwrap());
-    let (shared, said) = (SharedState::new(agent_state), Arc::<Mutex<Vec<_>>>::default());
-    let heard = Arc::clone(&said);
+    let (shared, printed) = (SharedState::new(agent_state), Arc::<Mutex<Vec<_>>>::default());
+    let heard = Arc::clone(&printed);
     let settings = ServerSettings {
         listen: "127.0.0.1:0".parse().unwrap(),
         tls,
@@ -124,7 +124,7 @@ fn serve_with_runner(
         remote_agents: others,
     };
     let address = start(settings, shared.clone()).unwrap();
-    TestServer { address, log_lines: said, shared, state }
+    TestServer { address, log_lines: printed, shared, state }
 }
 
 /// Sends a request and returns the status, the lower-cased headers and the body. Event streams
@@ -373,10 +373,10 @@ fn secrets_require_role_and_explicit_request() {
         assert_eq!([status(&sees, object), status(&sees, &shown(object))], [200, 200], "{page}");
         assert_eq!([status(&sees, other), status(&sees, &shown(other))], [403, 200], "{page}");
     }
-    let said = served.log_lines.lock();
+    let printed = served.log_lines.lock();
     let audit = format!("used role {}: \"/app/password\"", Role::SeeSecrets.name());
-    let told = said.iter().filter(|line| line.text.contains(&audit));
-    assert_eq!(told.count(), 2, "{said:?}");
+    let told = printed.iter().filter(|line| line.text.contains(&audit));
+    assert_eq!(told.count(), 2, "{printed:?}");
 }
 
 #[test]
@@ -398,9 +398,9 @@ fn a_browser_signs_in_and_out() {
     assert!(status == 200 && page.contains("Sign out operate"), "{page}");
     assert_eq!(send_request(&served, "POST", "/sign-out", &[&cookie], "").0, 303);
     assert_eq!(send_request(&served, "GET", "/clusters/prod", &[&cookie], "").0, 401);
-    let said = served.log_lines.lock();
-    assert!(said.iter().any(|line| line.text.contains("operate at 127.0.0.1 signed in")));
-    assert!(!said.iter().any(|line| line.text.contains("0123456789")), "{said:?}");
+    let printed = served.log_lines.lock();
+    assert!(printed.iter().any(|line| line.text.contains("operate at 127.0.0.1 signed in")));
+    assert!(!printed.iter().any(|line| line.text.contains("0123456789")), "{printed:?}");
 }
 
 /// Jobs that delete data cannot be started over HTTP by any user.
@@ -426,9 +426,9 @@ fn run_now_queues_only_non_destructive_jobs() {
     assert_eq!(request["job"], "drill-main");
     assert_eq!([run("prune-main").0, run("other").0, run("").0], [404; 3]);
     assert_eq!(std::fs::read_dir(&requests).unwrap().count(), 1);
-    let said = served.log_lines.lock();
+    let printed = served.log_lines.lock();
     let audit = "user operate at 127.0.0.1 used role operate: POST /api/v1/clusters/prod/runs";
-    assert!(said.iter().any(|line| line.text == audit), "{said:?}");
+    assert!(printed.iter().any(|line| line.text == audit), "{printed:?}");
 }
 
 /// A reloaded configuration revokes a token immediately.
@@ -490,7 +490,7 @@ impl RemoteAgents for FakeAgents {
     }
 
     fn forward(&self, cluster: Option<&str>, request: Request<Bytes>) -> ForwardFuture {
-        let said =
+        let printed =
             format!("{cluster:?} {} {} {:?}", request.method(), request.uri(), request.body());
         let missing = ForwardError {
             status: 404,
@@ -498,7 +498,9 @@ impl RemoteAgents for FakeAgents {
             remedy: "wait",
         };
         let is_gone = cluster == Some("gone");
-        Box::pin(async move { if is_gone { Err(missing) } else { Ok(Response::new(said.into())) } })
+        Box::pin(
+            async move { if is_gone { Err(missing) } else { Ok(Response::new(printed.into())) } },
+        )
     }
 }
 

@@ -362,17 +362,17 @@ impl Archive {
         }
         let replaced: BTreeSet<_> = files.values().flat_map(|file| &file.replaces).collect();
         let valid = files.iter().filter(|(name, _)| !replaced.contains(name));
-        let said = valid.flat_map(|(_, file)| &file.points);
-        let said = said.filter_map(|(name, point)| Some((point.parse()?, name)));
+        let records = valid.flat_map(|(_, file)| &file.points);
+        let records = records.filter_map(|(name, point)| Some((point.parse()?, name)));
         // Cap future timestamps, or a result from a fast clock would override newer ones until that
         // time.
         let now = now();
-        let dated =
-            said.map(|(point, name)| (VerificationRecord { at: point.at.min(now), ..point }, name));
-        let mut said: Vec<_> = dated.collect();
-        said.sort_by_key(|(point, _)| point.at);
+        let dated = records
+            .map(|(point, name)| (VerificationRecord { at: point.at.min(now), ..point }, name));
+        let mut records: Vec<_> = dated.collect();
+        records.sort_by_key(|(point, _)| point.at);
         let mut points = BTreeMap::new();
-        for (point, name) in said {
+        for (point, name) in records {
             let known = points.entry(name.clone()).or_insert(point);
             *known = known.merge(point);
         }

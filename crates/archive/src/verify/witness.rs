@@ -44,7 +44,7 @@ pub(super) fn compare(
                     verdict.newest_witness = verdict.newest_witness.max(entry.facts.last);
                 }
                 WitnessOutcome::Unknown => verdict.incomparable_witnesses += 1,
-                WitnessOutcome::Contradicts { said: reported, got } => {
+                WitnessOutcome::Contradicts { recorded: reported, got } => {
                     verdict.findings.push(contradiction(entry, reported, got));
                     verdict.contradicted.insert(base.name.clone());
                     let point = verdict.points.iter_mut().find(|point| point.entry == *base);
@@ -107,10 +107,10 @@ fn closest_base(
 /// the archive lacks that state.
 type HashCache = BTreeMap<(Option<Revision>, TombstonesAtCompaction), Option<u32>>;
 
-fn contradiction(entry: &WitnessEntry, said: u32, got: u32) -> Finding {
+fn contradiction(entry: &WitnessEntry, recorded: u32, got: u32) -> Finding {
     let (member, revision) = (entry.facts.member, entry.facts.last);
     let reason = format!(
-        "HashKV mismatch: member {member} reported {said} at revision {revision}, but the \
+        "HashKV mismatch: member {member} reported {recorded} at revision {revision}, but the \
          archived data has hash {got}"
     );
     Finding {
@@ -129,7 +129,7 @@ enum WitnessOutcome {
     /// erased. Also used if the member hash is unreadable, which is reported separately.
     Unknown,
     Contradicts {
-        said: u32,
+        recorded: u32,
         got: u32,
     },
 }
@@ -162,7 +162,7 @@ fn check(
             None => break,
         }
     }
-    let contradicts = |got| WitnessOutcome::Contradicts { said: reported, got };
+    let contradicts = |got| WitnessOutcome::Contradicts { recorded: reported, got };
     Ok(first.map_or(WitnessOutcome::Unknown, contradicts))
 }
 

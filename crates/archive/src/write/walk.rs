@@ -72,7 +72,7 @@ impl<'a> SnapshotWalker<'a> {
         self.hasher = Some(HashKvHasher::new(&HashRequest::default(), &facts)?);
         self.last = facts.last_record;
         // Estimating the key count keeps memory use constant.
-        let status = backend.status_along(KeyCount::Reckoned, self);
+        let status = backend.status_along(KeyCount::Computed, self);
         let status = status.map_err(|ended| match ended {
             Ended::Status(error) => Error::InvalidSnapshot(error),
             Ended::Along(error) => error,

@@ -174,7 +174,7 @@ impl CaptureContext {
     ) -> Result<(Driver, Channels), Error> {
         let writer = journal.writer_id()?;
         let (reports, reported) = mpsc::unbounded_channel();
-        let (said, saying) = mpsc::channel(WATCH_QUEUE_CAPACITY);
+        let (message, saying) = mpsc::channel(WATCH_QUEUE_CAPACITY);
         let members =
             Arc::new(MemberTracker::new(cluster, Arc::clone(&self.cluster), reports.clone()));
         let (is_over, over) = watch::channel(false);
@@ -207,7 +207,8 @@ impl CaptureContext {
         }
         let bases =
             BaseSpawner { members: Arc::clone(&members), spool: self.spool.clone(), now: self.now };
-        let watcher = Watcher::new(members, self.settings.max_lag_revisions, said, reports.clone());
+        let watcher =
+            Watcher::new(members, self.settings.max_lag_revisions, message, reports.clone());
         let driver = Driver {
             machine,
             cluster_id: current,

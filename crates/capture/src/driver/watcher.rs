@@ -56,7 +56,7 @@ impl Watcher {
     pub(super) fn new(
         members: Arc<MemberTracker>,
         max_lag_revisions: i64,
-        said: mpsc::Sender<WorkerReport>,
+        watch_tx: mpsc::Sender<WorkerReport>,
         reports: ReportSender,
     ) -> Self {
         let (member_index, lookup_permits) =
@@ -64,7 +64,7 @@ impl Watcher {
         Self {
             members,
             max_lag_revisions,
-            watch_tx: said,
+            watch_tx,
             reports,
             member_index,
             current: None,
@@ -86,11 +86,11 @@ impl Watcher {
         }
         let (progress_tx, progress_rx) = mpsc::channel(PROGRESS_QUEUE_CAPACITY);
         let (members, member_index) = (Arc::clone(&self.members), Arc::clone(&self.member_index));
-        let said_again = i64::try_from(REPLAY_REVISIONS_MAX).unwrap_or_default();
+        let replayed = i64::try_from(REPLAY_REVISIONS_MAX).unwrap_or_default();
         let params = WatchParams {
             member_index: Arc::clone(&member_index),
             from,
-            max_lag_revisions: self.max_lag_revisions + said_again,
+            max_lag_revisions: self.max_lag_revisions + replayed,
         };
         let sender = WatchSender { watch, watch_tx: self.watch_tx.clone(), changed: Notify::new() };
         let reports = self.reports.clone();
@@ -211,9 +211,9 @@ impl Watcher {
         runtime.spawn(async move {
             let asking =
                 tokio::spawn(async move { collector.collect(&members, &compactions).await });
-            let said =
+            let hashes =
                 asking.await.unwrap_or_else(|failed| Err(NoHashes::Failed(failed.to_string())));
-            let _ = reports.send(WorkerReport::Hashed(said));
+            let _ = reports.send(WorkerReport::Hashed(hashes));
         });
     }
 
@@ -246,14 +246,14 @@ struct WatchSender {
 }
 
 impl WatchSender {
-    async fn send(&self, said: WatchUpdate) {
-        if matches!(said, WatchUpdate::Changes { .. }) {
+    async fn send(&self, update: WatchUpdate) {
+        if matches!(update, WatchUpdate::Changes { .. }) {
             self.changed.notify_one();
         }
         // The receiver is gone only when capture ends.
         let _ = self
             .watch_tx
-            .send(WorkerReport::Event(Event::Watch { watch: self.watch, message: said }))
+            .send(WorkerReport::Event(Event::Watch { watch: self.watch, message: update }))
             .await;
     }
 }
@@ -300,7 +300,7 @@ async fn run_watch(
                 return WatchError::ForeignCluster;
             }
             Ok(None) => {}
-            Ok(Some(message)) => sender.send(said(message)).await,
+            Ok(Some(message)) => sender.send(watch_update(message)).await,
             Err(error) => return error.into(),
         }
     }
@@ -393,7 +393,7 @@ async fn read_committed(known: &MemberTracker) -> Result<Header, WatchError> {
     known.is_captured_cluster(answer).then_some(answer).ok_or(WatchError::ForeignCluster)
 }
 
-fn said(message: WatchMessage) -> WatchUpdate {
+fn watch_update(message: WatchMessage) -> WatchUpdate {
     match message {
         WatchMessage::Progress { revision: it } => WatchUpdate::Progress { revision: revision(it) },
         WatchMessage::Changes(changes) => WatchUpdate::Changes {

@@ -46,8 +46,8 @@ impl Scene {
         self.say(watch, WatchUpdate::Progress { revision: from })
     }
 
-    fn say(&mut self, watch: u64, said: WatchUpdate) -> Vec<Action> {
-        self.hear(Event::Watch { watch, message: said })
+    fn say(&mut self, watch: u64, update: WatchUpdate) -> Vec<Action> {
+        self.hear(Event::Watch { watch, message: update })
     }
 }
 

@@ -12,7 +12,7 @@ pub use crate::records::{Records, RecordsFault};
 pub use compact::{Compactor, Survivors};
 pub use directory::{Content, Directory, PlannedFile, Root, directory};
 pub use plan::{
-    AlarmFate, Bump, BumpRequest, DEFAULT_BUMP, DEFAULT_QUOTA, LeaseFate, Plan, Request,
+    AlarmAction, Bump, BumpRequest, DEFAULT_BUMP, DEFAULT_QUOTA, LeaseAction, Plan, Request,
     SourceFacts, bump_above, default_token, plan,
 };
 pub use rebuild::{RebuildError, Rebuilt, Source, copy, rebuild};

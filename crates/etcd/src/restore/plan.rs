@@ -25,12 +25,12 @@ pub struct Request {
     /// Whether to bump the revision, and by how much.
     pub bump: BumpRequest,
     /// How to treat the leases.
-    pub leases: LeaseFate,
+    pub leases: LeaseAction,
 }
 
 /// How a restore treats the source's leases and the keys attached to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LeaseFate {
+pub enum LeaseAction {
     /// The leases are restored, and their TTLs start again.
     #[default]
     Restore,
@@ -110,7 +110,7 @@ impl Bump {
 
 /// How a restore treats an alarm of the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AlarmFate {
+pub enum AlarmAction {
     /// The alarm is removed, because its cause no longer applies.
     Cleared(Alarm),
     /// The alarm is kept. An operator must disarm it after fixing its cause.
@@ -129,14 +129,14 @@ pub struct Plan {
     /// The highest known revision, if the requested bump is too small to exceed it.
     pub not_above: Option<Revision>,
     /// How each alarm of the source is treated.
-    pub alarms: Vec<AlarmFate>,
+    pub alarms: Vec<AlarmAction>,
     /// Whether the bump was omitted only because no Kubernetes keys were found. The restore then
     /// fails if it finds one.
     pub kubernetes_unexpected: bool,
     /// The target version of a downgrade that was in progress in the source, and is cancelled.
     pub downgrade_dropped: Option<String>,
     /// How the leases are treated.
-    pub leases: LeaseFate,
+    pub leases: LeaseAction,
     /// The bcrypt hash that replaces the password of the user `root`, if that user exists.
     pub root_password_hash: Option<String>,
 }
@@ -155,11 +155,11 @@ pub struct BumpTooFar {
 pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpTooFar> {
     let revision = source.facts.revision();
     let bump = request.bump.amount(source).map(|amount| Bump::new(revision, amount)).transpose()?;
-    let fate = |alarm: &Alarm| match alarm.kind {
+    let action = |alarm: &Alarm| match alarm.kind {
         // The caller refuses a database that exceeds the quota.
-        AlarmKind::NoSpace => AlarmFate::Cleared(*alarm),
+        AlarmKind::NoSpace => AlarmAction::Cleared(*alarm),
         // The source may hold the inconsistent data that caused a CORRUPT alarm.
-        _ => AlarmFate::Kept(*alarm),
+        _ => AlarmAction::Kept(*alarm),
     };
     let downgrade = source.facts.downgrade.as_ref().filter(|downgrade| downgrade.enabled);
     Ok(Plan {
@@ -167,7 +167,7 @@ pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpToo
         revision,
         bump,
         not_above: bump.filter(|bump| bump.to <= source.highest).map(|_| source.highest),
-        alarms: source.facts.alarms.iter().map(fate).collect(),
+        alarms: source.facts.alarms.iter().map(action).collect(),
         kubernetes_unexpected: request.bump == BumpRequest::IfKubernetes && !source.kubernetes,
         downgrade_dropped: downgrade.map(|downgrade| downgrade.target.clone()),
         leases: request.leases,
@@ -186,7 +186,7 @@ impl Plan {
             alarms: Vec::new(),
             kubernetes_unexpected: false,
             downgrade_dropped: None,
-            leases: LeaseFate::Restore,
+            leases: LeaseAction::Restore,
             root_password_hash: None,
         }
     }
@@ -227,7 +227,7 @@ pub fn default_token(
     source: &Sha256Digest,
     revision: Revision,
     raised_by: Option<u64>,
-    leases: LeaseFate,
+    leases: LeaseAction,
     initial_cluster: &InitialCluster,
 ) -> String {
     let mut hash = Sha256::new();
@@ -265,7 +265,7 @@ mod tests {
 
     fn request(bump: BumpRequest) -> Request {
         let cluster = InitialCluster::parse("a=http://h:1,b=http://h:2,c=http://h:3").unwrap();
-        Request { cluster: cluster.with_token("t").unwrap(), bump, leases: LeaseFate::Restore }
+        Request { cluster: cluster.with_token("t").unwrap(), bump, leases: LeaseAction::Restore }
     }
 
     fn planned(facts: &Facts, kubernetes: bool, bump: BumpRequest) -> Plan {
@@ -336,8 +336,8 @@ mod tests {
         let alarm = |kind| Alarm { member: MemberId(1), kind };
         let (space, corrupt) = (alarm(AlarmKind::NoSpace), alarm(AlarmKind::Corrupt));
         let facts = Facts { alarms: vec![space, corrupt], ..facts() };
-        let fates = planned(&facts, false, BumpRequest::Never).alarms;
-        assert_eq!(fates, [AlarmFate::Cleared(space), AlarmFate::Kept(corrupt)]);
+        let actions = planned(&facts, false, BumpRequest::Never).alarms;
+        assert_eq!(actions, [AlarmAction::Cleared(space), AlarmAction::Kept(corrupt)]);
     }
 
     #[test]
@@ -359,7 +359,7 @@ mod tests {
             let source = Sha256Digest([digest; 32]);
             default_token(&source, revision(rev), by, leases, &cluster(text))
         };
-        let raised = |by, digest, rev, text| with(LeaseFate::Restore, by, digest, rev, text);
+        let raised = |by, digest, rev, text| with(LeaseAction::Restore, by, digest, rev, text);
         let token = |digest, rev, text| raised(None, digest, rev, text);
         let one = token(1, 5, "a=http://h:1,b=http://h:2");
         assert_eq!(one, token(1, 5, "b=http://h:2,a=http://h:1"));
@@ -370,8 +370,8 @@ mod tests {
             token(1, 5, "a=http://h:1"),
             // A host that bumps the revision and one that does not must not form a cluster.
             raised(Some(7), 1, 5, "a=http://h:1,b=http://h:2"),
-            with(LeaseFate::Expire, None, 1, 5, "a=http://h:1,b=http://h:2"),
-            with(LeaseFate::Detach, None, 1, 5, "a=http://h:1,b=http://h:2"),
+            with(LeaseAction::Expire, None, 1, 5, "a=http://h:1,b=http://h:2"),
+            with(LeaseAction::Detach, None, 1, 5, "a=http://h:1,b=http://h:2"),
         ] {
             assert_ne!(one, other);
         }

@@ -16,7 +16,7 @@
 //! With [`Source::survivors`], `key` has only those records, and `meta` records the finished compaction.
 
 use super::compact::Survivors;
-use super::plan::{AlarmFate, Bump, LeaseFate, Plan};
+use super::plan::{AlarmAction, Bump, LeaseAction, Plan};
 use super::unknown_leases::{AttachedLeases, KnownLeases, LeaseKey, UNKNOWN_LEASE_S};
 use crate::backend::{Alarm, AlarmKind};
 use crate::error::{Error, RecordDamage, RecordFault};
@@ -147,7 +147,7 @@ fn write<S: ReadAt, W: Write>(
     layout: Layout,
     out: W,
 ) -> Result<Rebuilt<W>, RebuildError> {
-    let restores_leases = plan.is_none_or(|plan| plan.leases != LeaseFate::Detach);
+    let restores_leases = plan.is_none_or(|plan| plan.leases != LeaseAction::Detach);
     let mut rebuild = Rebuild {
         plan,
         bump,
@@ -242,9 +242,9 @@ impl Treatment {
         match bucket {
             schema::KEY => Self::Records,
             schema::LEASE => match plan.leases {
-                LeaseFate::Restore => Self::Copy,
-                LeaseFate::Expire => Self::Expire,
-                LeaseFate::Detach => Self::Replace,
+                LeaseAction::Restore => Self::Copy,
+                LeaseAction::Expire => Self::Expire,
+                LeaseAction::Detach => Self::Replace,
             },
             schema::META | schema::CLUSTER | schema::ALARM => Self::Edit,
             schema::AUTH | schema::AUTH_USERS if plan.root_password_hash.is_some() => Self::Edit,
@@ -471,9 +471,9 @@ impl<W: Write> Rebuild<'_, '_, W> {
     }
 
     fn clear_alarms(&mut self, plan: &Plan) {
-        let cleared = |fate: &AlarmFate| match fate {
-            AlarmFate::Cleared(alarm) => Some(*alarm),
-            AlarmFate::Kept(_) => None,
+        let cleared = |action: &AlarmAction| match action {
+            AlarmAction::Cleared(alarm) => Some(*alarm),
+            AlarmAction::Kept(_) => None,
         };
         let cleared: HashSet<_> = plan.alarms.iter().filter_map(cleared).collect();
         // Compare parsed alarms, because one alarm has several valid encodings.
@@ -603,14 +603,14 @@ mod tests {
         let source = Backend::open(source).unwrap();
         let facts = source.facts().unwrap();
         let cluster = InitialCluster::parse("a=http://h:1").unwrap().with_token("t").unwrap();
-        let leases = LeaseFate::Restore;
+        let leases = LeaseAction::Restore;
         let request = Request { cluster, bump: BumpRequest::Never, leases };
         let source_facts = a_source(&facts, false);
         let plan = plan(&source_facts, &request).unwrap();
         assert_eq!(plan.alarms.len(), 3);
         let rebuilt = rebuild(source.db().into(), &plan, layout(), Vec::new()).unwrap();
         let restored = Backend::open(whole(rebuilt.file)).unwrap();
-        assert!(restored.status(KeyCount::Reckoned).unwrap().is_sound());
+        assert!(restored.status(KeyCount::Computed).unwrap().is_sound());
         assert_eq!(restored.facts().unwrap().alarms, []);
     }
 
@@ -632,7 +632,7 @@ mod tests {
         let facts = source.facts().unwrap();
         let cluster = InitialCluster::parse("a=http://h:1,b=http://i:1").unwrap();
         let cluster = cluster.with_token("t").unwrap();
-        let leases = LeaseFate::Restore;
+        let leases = LeaseAction::Restore;
         let request = Request { cluster, bump, leases };
         plan(&a_source(&facts, kubernetes), &request).unwrap()
     }
@@ -665,7 +665,7 @@ mod tests {
         let leases: Vec<KeyAndValue<'_>> =
             known.iter().map(|(key, it)| (&key[..], &it[..])).collect();
         let source = pairs(&[(schema::KEY, &[]), (schema::LEASE, &leases)]);
-        let check = |fate: Option<LeaseFate>, want: &[(i64, i64)], unknown| {
+        let check = |action: Option<LeaseAction>, want: &[(i64, i64)], unknown| {
             let records = vec![
                 // A user who detached these keys from their leases intends them to stay.
                 record(2, b"stays", 1),
@@ -678,7 +678,7 @@ mod tests {
             let mut records = ExternalPairs(records.into_iter(), Default::default());
             let (db, plain) = (Db::open(source.clone()).unwrap(), a_keyspace(200));
             let a_plan = a_plan(&plain, false, BumpRequest::Never);
-            let plan = fate.map(|leases| Plan { leases, ..a_plan });
+            let plan = action.map(|leases| Plan { leases, ..a_plan });
             let leased_from = Revision::new(3);
             // No live key uses lease 4, so it is not added.
             let known = [4, 9].map(|id| Lease { id, ttl_s: 30 });
@@ -690,7 +690,7 @@ mod tests {
                 ..(&db).into()
             };
             let rebuilt = write(source, plan.as_ref(), None, layout(), Vec::new()).unwrap();
-            assert_eq!(rebuilt.unknown_leases, unknown, "{fate:?}");
+            assert_eq!(rebuilt.unknown_leases, unknown, "{action:?}");
             let want = want.iter().map(|(id, ttl_s)| Lease { id: *id, ttl_s: *ttl_s });
             let want: Vec<_> = want.map(|it| (it.key().to_vec(), it.to_bytes())).collect();
             let restored = Backend::open(whole(rebuilt.file)).unwrap();
@@ -699,15 +699,15 @@ mod tests {
             while let Some(leaf) = scan.next_leaf().unwrap() {
                 there.extend(leaf.pairs().map(|pair| (pair.key.to_vec(), pair.value.to_vec())));
             }
-            assert_eq!(there, want, "{fate:?}");
+            assert_eq!(there, want, "{action:?}");
         };
         let hour = i64::from(UNKNOWN_LEASE_S);
         // A plain copy gets the missing leases too.
-        for fate in [None, Some(LeaseFate::Restore)] {
-            check(fate, &[(3, 60), (5, hour), (7, 60), (9, 30)], 1);
+        for action in [None, Some(LeaseAction::Restore)] {
+            check(action, &[(3, 60), (5, hour), (7, 60), (9, 30)], 1);
         }
-        check(Some(LeaseFate::Expire), &[(3, 1), (5, 1), (7, 1), (9, 1)], 0);
-        check(Some(LeaseFate::Detach), &[], 0);
+        check(Some(LeaseAction::Expire), &[(3, 1), (5, 1), (7, 1), (9, 1)], 0);
+        check(Some(LeaseAction::Detach), &[], 0);
     }
 
     #[test]

@@ -267,7 +267,7 @@ fn verify_export(part: &Path, history: &CompactedSource<'_>) -> Result<HashKv, F
     let point = archive_point(history.source);
     let file = FileSource::open(part).map_err(|error| Failure::io("reading", part, &error))?;
     let backend = Backend::open(file)?;
-    let status = backend.status(KeyCount::Reckoned)?;
+    let status = backend.status(KeyCount::Computed)?;
     let hash = backend.hash_kv(&history.hash_request())?;
     let known = match point.filter(|_| history.compact_revision.is_none()) {
         None => Some(history.expected_hash()?.hash),
@@ -301,7 +301,8 @@ struct ExportJson<'a> {
     object: Option<&'a str>,
     revision: i64,
     time: Option<String>,
-    reckoned: bool,
+    #[serde(rename = "reckoned")]
+    is_time_estimated: bool,
     records: u64,
     unknown_leases: u64,
     total_size: u64,
@@ -358,7 +359,7 @@ impl Report for ExportedSnapshot<'_> {
             object: point.map(|point| &*point.entry.name),
             revision: self.revision.get(),
             time: point.map(ArchivePoint::time).or(self.source.taken_at).map(format_time),
-            reckoned: point.is_some_and(|point| point.is_time_estimated),
+            is_time_estimated: point.is_some_and(|point| point.is_time_estimated),
             records: self.database.records,
             unknown_leases: self.database.unknown_leases,
             total_size: self.database.size,

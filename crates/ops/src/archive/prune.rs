@@ -184,9 +184,9 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
     let to_delete = plan.bases_to_delete().count();
     let row = |(base, reason): &(BaseEntry, RetentionReason)| {
         let facts = &base.header.facts;
-        let fate = if reason.is_kept() { "keep" } else { "delete" };
+        let action = if reason.is_kept() { "keep" } else { "delete" };
         let (time, revision) = (format_time(facts.state_at), facts.last.get().to_string());
-        vec![time, revision, facts.cluster.to_string(), fate.to_owned(), reason.to_string()]
+        vec![time, revision, facts.cluster.to_string(), action.to_owned(), reason.to_string()]
     };
     let rows: Vec<_> = plan.bases.iter().map(row).collect();
     let table = text::table(&["TIME", "REVISION", "CLUSTER", "ACTION", "REASON"], &rows);

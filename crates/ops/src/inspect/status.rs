@@ -117,7 +117,7 @@ fn verify_hash(source: &Source, is_requested: bool) -> Option<Result<Sha256Diges
 /// Fails if the integrity check finds any corruption in `source`.
 pub fn ensure_intact(source: &Source) -> Result<(), Failure> {
     let backend = source.backend()?;
-    let status = backend.status(KeyCount::Reckoned);
+    let status = backend.status(KeyCount::Computed);
     let status = status.map_err(|error| Failure::from(error).with_path(&source.path))?;
     let (facts, length_fault) =
         (backend.facts(), unusable_length(source, backend.db().page_size()));

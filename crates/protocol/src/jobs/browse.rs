@@ -124,7 +124,7 @@ pub struct Version {
     /// Time at which the version was written, if known.
     #[schemars(with = "Option<Timestamp>")]
     pub time: Option<String>,
-    /// Accuracy of `time`: `seen` (observed), `reckoned` (estimated), `notAfter` (upper bound) or
+    /// Accuracy of `time`: `seen` (observed), `is_time_estimated` (estimated), `notAfter` (upper bound) or
     /// `unknown`.
     pub time_is: String,
     /// Whether this version is a deletion.

@@ -10,7 +10,7 @@
 
 use super::messages::LedgerContents;
 use super::steps::{MARKER_FILE, read_mark};
-use super::{Participant, local_state, random_bytes, restore_point};
+use super::{AutoRecoveryHost, local_state, random_bytes, restore_point};
 use crate::member::data_dir;
 use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
@@ -27,7 +27,7 @@ const ACCIDENT_WINDOW: Duration = Duration::from_secs(600);
 /// marker file. A clock that is earlier than the recorded time is wrong.
 const MARKER_RECORD_INTERVAL_MS: i64 = 300_000;
 
-impl Participant<'_> {
+impl AutoRecoveryHost<'_> {
     /// Whether etcd started on an empty directory although this host had data before.
     pub(super) fn is_emptied(&mut self) -> Result<bool, Failure> {
         let paths = &self.local.paths;

@@ -1,6 +1,6 @@
 //! Checks from this host whether the cluster has a leader.
 
-use super::Participant;
+use super::AutoRecoveryHost;
 use crate::plan::auto_recovery::{Epoch, LeaderCheck};
 use rekindle_client::{Client, Error, Member, Role, Status};
 use rekindle_ops::runtime::error::Failure;
@@ -37,7 +37,7 @@ impl LeaderTracker {
     }
 }
 
-impl Participant<'_> {
+impl AutoRecoveryHost<'_> {
     /// Queries all members, and returns whether the cluster has been leaderless for the whole
     /// timeout. A leader that any member reports counts, because this host may be cut off.
     pub(super) fn check_leaderless(&mut self) -> Result<bool, Failure> {
@@ -72,7 +72,7 @@ impl Participant<'_> {
                         versions.join(", ")
                     )
                 });
-                self.observation.pending_unrest = Some(joining.or(upgrading));
+                self.observation.pending_maintenance = Some(joining.or(upgrading));
             }
         }
         Ok(self.observation.record_check(check))

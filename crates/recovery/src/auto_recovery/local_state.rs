@@ -43,7 +43,8 @@ pub(super) struct DurableState {
     pub emptied: Option<i64>,
     /// Describes a membership change or upgrade that was in progress when the cluster last had a
     /// leader.
-    pub unrest: Option<String>,
+    #[serde(rename = "unrest")]
+    pub maintenance: Option<String>,
 }
 
 /// This host's promise to keep etcd stopped until the recovery attempt (epoch) is decided.

@@ -78,7 +78,7 @@ const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// Automatic recovery is not configured or cannot work on this host, or the process is interrupted.
 pub fn participate(context: &Context, connect: &ConnectOptions) -> Result<(), Failure> {
-    Participant::new(context, connect)?.run_loop()
+    AutoRecoveryHost::new(context, connect)?.run_loop()
 }
 
 /// Checks at startup that this host has a private key for each encrypted archive, so that a missing
@@ -119,7 +119,7 @@ fn random_bytes<const N: usize>() -> Result<[u8; N], Failure> {
 }
 
 /// The state of this host's automatic recovery process.
-struct Participant<'a> {
+struct AutoRecoveryHost<'a> {
     context: &'a Context,
     cluster: &'a Cluster,
     settings: &'a AutoRecovery,
@@ -140,7 +140,7 @@ struct Participant<'a> {
     _process_lock: std::fs::File,
 }
 
-impl<'a> Participant<'a> {
+impl<'a> AutoRecoveryHost<'a> {
     fn new(context: &'a Context, options: &'a ConnectOptions) -> Result<Self, Failure> {
         // Read the parent first, because the agent may exit during the slower setup below.
         let agent_pid = getppid();
@@ -242,7 +242,7 @@ impl<'a> Participant<'a> {
         }
         // A manual command may have changed the saved state.
         self.durable = DurableState::load(self.context)?;
-        self.save_pending_unrest()?;
+        self.save_pending_maintenance()?;
         self.reload_etcd_settings();
         let contents = self.ledger.read()?;
         local_state::remember_superseded(self.context, &contents.superseded_clusters());
@@ -321,10 +321,10 @@ impl<'a> Participant<'a> {
         .remedy("remove that flag from etcd's settings. Automatic recovery then continues"))
     }
 
-    fn save_pending_unrest(&mut self) -> Result<(), Failure> {
-        match self.observation.pending_unrest.take() {
-            Some(unrest) if unrest != self.durable.unrest => {
-                self.durable.unrest = unrest;
+    fn save_pending_maintenance(&mut self) -> Result<(), Failure> {
+        match self.observation.pending_maintenance.take() {
+            Some(maintenance) if maintenance != self.durable.maintenance => {
+                self.durable.maintenance = maintenance;
                 self.durable.save(self.context)
             }
             _ => Ok(()),
@@ -524,7 +524,7 @@ impl<'a> Participant<'a> {
             return Some(format!("the agent is paused: {why}"));
         }
         leader_probe::boot_grace_remaining(self.settings.after_boot.0)
-            .or_else(|| self.durable.unrest.clone())
+            .or_else(|| self.durable.maintenance.clone())
     }
 
     /// Whether this host has waited too long for the other hosts. The timer restarts whenever this

@@ -25,9 +25,9 @@ pub(super) struct Observation {
     /// Modification time of the local database at the last check.
     db_modified: Option<SystemTime>,
     pub leaders: LeaderTracker,
-    /// A new value for `DurableState::unrest` (a membership change or upgrade in progress) that has
+    /// A new value for `DurableState::maintenance` (a membership change or upgrade in progress) that has
     /// not been saved yet.
-    pub pending_unrest: Option<Option<String>>,
+    pub pending_maintenance: Option<Option<String>>,
 }
 
 impl Observation {
@@ -38,7 +38,7 @@ impl Observation {
             waiting_since: None,
             db_modified: None,
             leaders: LeaderTracker::default(),
-            pending_unrest: None,
+            pending_maintenance: None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Checks the cluster after a recovery attempt, as `recover` does. This host reports that it is ready
 //! only after that check has passed.
 
-use super::Participant;
+use super::AutoRecoveryHost;
 use super::advice::advise;
 use super::messages::LedgerContents;
 use crate::acceptance::{accept, failure_remedy, serving_voters};
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Timeout for querying the members, and for the test write. A failed check is repeated.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Participant<'_> {
+impl AutoRecoveryHost<'_> {
     /// Whether the cluster has passed the acceptance since the last decision. If not, the published
     /// status gives the reason.
     pub(super) fn check_outcome(

@@ -11,7 +11,7 @@ use super::messages::{
     BeginRecord, ClusterOrigin, DecisionRecord, DiskSummary, EpochRecords, LedgerContents,
     LedgerPoint, PlanRecord, Succession, Suspicion, Vote, invalid_object, origin_only,
 };
-use super::{Participant, empty_start, restore_point};
+use super::{AutoRecoveryHost, empty_start, restore_point};
 use crate::member::steps::{self, StateAfterUndo};
 use crate::member::{StagedSummary, data_dir};
 use crate::plan::auto_recovery::{
@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Marker file that identifies one copy of the data, and is lost together with it.
 pub(super) const MARKER_FILE: &str = "member/rekindle-mark";
 
-impl Participant<'_> {
+impl AutoRecoveryHost<'_> {
     /// The fence ID of a recovery attempt (epoch), which is also the token of the cluster that the
     /// attempt creates.
     pub(super) fn fence_id(&self, epoch: Epoch) -> String {

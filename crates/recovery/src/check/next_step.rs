@@ -141,7 +141,7 @@ fn listed_member_facts(
     let quorum_is_hidden = (1..health.quorum).contains(&health.serving);
     let members = listed().map(|member| {
         let streak = history.streak(&member.label());
-        let checks = match streak.fate {
+        let checks = match streak.state {
             DebouncedState::Fails => thresholds.failures,
             DebouncedState::Well => streak.against,
         };

@@ -78,7 +78,7 @@ fn inspect(place: &Place) -> Result<Option<Corruption>, Failure> {
 /// Checks the whole database, and returns its consistent index and any corruption of its freelist.
 fn check_database(source: &Source) -> Result<(RaftIndex, Option<Corruption>), Corruption> {
     let backend = Backend::open(source).map_err(classify)?;
-    let status = backend.status(KeyCount::Reckoned).map_err(classify)?;
+    let status = backend.status(KeyCount::Computed).map_err(classify)?;
     let damage = status.report.findings.first();
     if let Some(damage) = damage.filter(|_| status.report.content_damage > 0) {
         return Err(classify(Error::Bolt(damage.clone().into())));

@@ -49,10 +49,11 @@ pub(crate) enum DebouncedState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Streak {
     /// The current state.
-    pub fate: DebouncedState,
-    /// Number of consecutive checks that contradicted the current state, `fate`.
+    #[serde(rename = "fate")]
+    pub state: DebouncedState,
+    /// Number of consecutive checks that contradicted the current state.
     pub against: u32,
-    /// When the state (`fate`) last changed. `None` if it has never changed.
+    /// When the state last changed. `None` if it has never changed.
     pub since: Option<Timestamp>,
 }
 
@@ -108,9 +109,9 @@ impl Streak {
             true => (DebouncedState::Fails, thresholds.failures),
             false => (DebouncedState::Well, thresholds.successes),
         };
-        self.against = if seen == self.fate { 0 } else { self.against.saturating_add(1) };
+        self.against = if seen == self.state { 0 } else { self.against.saturating_add(1) };
         if self.against >= needed.max(1) {
-            *self = Self { fate: seen, against: 0, since: Some(at) };
+            *self = Self { state: seen, against: 0, since: Some(at) };
         }
     }
 }
@@ -186,7 +187,7 @@ impl HealthHistory {
         self.record_leader(health, at);
         let of_cluster =
             |finding: &Finding| finding.severity == Severity::Urgent && finding.member.is_none();
-        let fails = |name: &str| self.streak(name).fate == DebouncedState::Fails;
+        let fails = |name: &str| self.streak(name).state == DebouncedState::Fails;
         let degraded = self.streaks.keys().any(|name| name != CLUSTER_KEY && fails(name));
         health.verdict = match (fails(CLUSTER_KEY), health.verdict) {
             (_, Verdict::Unreached) => Verdict::Unreached,

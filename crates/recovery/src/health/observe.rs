@@ -431,18 +431,18 @@ fn is_outdated_cert_error(error: &rekindle_client::Error) -> bool {
 async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
     let left = deadline.saturating_duration_since(Instant::now());
     let began = Instant::now();
-    let ((status, identity), (read, barred, certificate_outdated, is_learner), introduction) = tokio::join!(
+    let ((status, identity), (read, rejected, certificate_outdated, is_learner), introduction) = tokio::join!(
         status_and_identity(&member, deadline),
         async {
-            let (mut barred, mut outdated, mut is_learner) = (false, false, false);
+            let (mut rejected, mut outdated, mut is_learner) = (false, false, false);
             let read = async {
                 let read = member.read_as_of_now().await.map(|()| began.elapsed());
                 read.inspect_err(|error| {
-                    (barred, outdated) = (!error.is_transient(), is_outdated_cert_error(error));
+                    (rejected, outdated) = (!error.is_transient(), is_outdated_cert_error(error));
                     is_learner = error.etcd_fault() == Some(EtcdFault::LearnerCannot);
                 })
             };
-            (with_timeout(left, read).await, barred, outdated, is_learner)
+            (with_timeout(left, read).await, rejected, outdated, is_learner)
         },
         with_timeout(left, async {
             let introduction = member.introduction().await?;
@@ -457,7 +457,7 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
     match status {
         Err(why) if !is_verified => EndpointProbe {
             identity,
-            is_rejected: barred && identity.is_none(),
+            is_rejected: rejected && identity.is_none(),
             is_learner,
             is_cert_outdated: certificate_outdated,
             ..EndpointProbe::failed(endpoint, why)
@@ -470,7 +470,7 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
             identity,
             status,
             read,
-            is_rejected: barred,
+            is_rejected: rejected,
             is_learner,
             is_cert_outdated: certificate_outdated,
             cert_expiry: certificate,

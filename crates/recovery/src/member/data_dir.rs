@@ -332,7 +332,7 @@ fn inspect_source(
         return Err(corrupt(FailureKind::CorruptWal, message));
     };
     let backend = Backend::open(&source).map_err(Failure::from)?;
-    let status = backend.status(KeyCount::Reckoned).map_err(Failure::from)?;
+    let status = backend.status(KeyCount::Computed).map_err(Failure::from)?;
     let facts = backend.facts().map_err(Failure::from)?;
     let (term, index) = log.state.last_entry.unwrap_or_default();
     let fault = if status.is_sound() {

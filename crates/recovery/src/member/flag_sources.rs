@@ -28,12 +28,12 @@ pub(crate) const MUST_MATCH_FLAGS: [&str; 6] = [
 pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
     let mut found = Vec::new();
     for flag in MUST_MATCH_FLAGS {
-        let said: Vec<_> = claims
+        let described: Vec<_> = claims
             .iter()
             .filter_map(|it| Some((&it.description, normalize(flag, it.flags.get(flag)?))))
             .collect();
-        let Some((first, value)) = said.first() else { continue };
-        if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
+        let Some((first, value)) = described.first() else { continue };
+        if let Some((other, differs)) = described.iter().find(|(_, it)| it != value) {
             let message =
                 format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
             let remedy = remedy![

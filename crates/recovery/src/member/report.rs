@@ -33,7 +33,8 @@ pub enum Availability {
     /// The cluster is available at this revision.
     Serves(i64),
     /// The query was rejected for this reason, so availability is unknown.
-    Barred(String),
+    #[serde(rename = "barred")]
+    Rejected(String),
 }
 
 impl Availability {
@@ -387,7 +388,7 @@ pub(super) fn query_availability(
 ) -> Result<Availability, Failure> {
     let client = match connect(context, options) {
         Ok(connection) => connection.client,
-        Err(failure) => return Ok(Availability::Barred(failure.message)),
+        Err(failure) => return Ok(Availability::Rejected(failure.message)),
     };
     let calls = context.calls()?;
     let observed = observe(&client, QUERY_TIMEOUT);
@@ -397,9 +398,9 @@ pub(super) fn query_availability(
         return Ok(Availability::Serves(revision));
     }
     if observed.members.iter().any(ObservedMember::is_serving) {
-        return Ok(Availability::Barred(Availability::NEEDS_PASSWORD.to_owned()));
+        return Ok(Availability::Rejected(Availability::NEEDS_PASSWORD.to_owned()));
     }
     let mut probes = observed.members.iter().flat_map(|it| &it.probes);
     let rejection = probes.find(|it| it.is_rejected).and_then(|it| it.read.clone().err());
-    Ok(rejection.map_or(Availability::Silent, Availability::Barred))
+    Ok(rejection.map_or(Availability::Silent, Availability::Rejected))
 }

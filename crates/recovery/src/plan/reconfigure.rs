@@ -278,8 +278,8 @@ impl HostNote {
 
     /// The note's object name, relative to the notes directory. The name encodes the whole note.
     pub(crate) fn name(&self) -> String {
-        let Self { member, at_ms: at, state: said } = self;
-        match said {
+        let Self { member, at_ms: at, state: noted } = self;
+        match noted {
             NoteState::DataLost => format!("{member}/{at:020}-gone"),
             NoteState::HasData(cluster) => format!("{member}/{at:020}-here-{cluster:x}"),
             NoteState::Restoring(revision) => format!("{member}/{at:020}-restoring-{revision}"),
@@ -292,9 +292,9 @@ impl HostNote {
     /// Parses an object name. `None` if it is not a valid note.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (member, rest) = name.rsplit_once('/')?;
-        let (at, said) = rest.split_once('-')?;
+        let (at, noted) = rest.split_once('-')?;
         let cluster = |text| u64::from_str_radix(text, 16).ok();
-        let said = match *said.split('-').collect::<Vec<_>>() {
+        let noted = match *noted.split('-').collect::<Vec<_>>() {
             ["gone"] => NoteState::DataLost,
             ["here", of] => NoteState::HasData(cluster(of)?),
             ["restoring", revision] => NoteState::Restoring(revision.parse().ok()?),
@@ -303,7 +303,7 @@ impl HostNote {
             }
             _ => return None,
         };
-        Some(Self { member: member.to_owned(), at_ms: at.parse().ok()?, state: said })
+        Some(Self { member: member.to_owned(), at_ms: at.parse().ok()?, state: noted })
     }
 }
 
@@ -315,8 +315,8 @@ pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Op
     match last.map(|note| note.state) {
         // The restore succeeded, but was interrupted before it wrote its note.
         Some(NoteState::Restoring(revision)) => Some(NoteState::Restored { revision, cluster }),
-        Some(NoteState::HasData(said) | NoteState::Restored { cluster: said, .. })
-            if said == cluster =>
+        Some(NoteState::HasData(noted) | NoteState::Restored { cluster: noted, .. })
+            if noted == cluster =>
         {
             None
         }
@@ -324,12 +324,12 @@ pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Op
     }
 }
 
-/// Whether the member's last note in shared storage equals `said` and is recent enough not to need
+/// Whether the member's last note in shared storage equals `noted` and is recent enough not to need
 /// repeating.
-pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
+pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, noted: NoteState, now: i64) -> bool {
     let last = last_note(notes, own);
     last.is_some_and(|last| {
-        last.state == said && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
+        last.state == noted && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
     })
 }
 
@@ -390,7 +390,8 @@ pub(crate) fn count_lost_hosts(
     }
     let is_gone = |name: &&String| {
         let last = last_note(notes, name).filter(|note| note.is_recent(now));
-        let is_gone = |said| said == NoteState::DataLost || said == NoteState::Restoring(revision);
+        let is_gone =
+            |noted| noted == NoteState::DataLost || noted == NoteState::Restoring(revision);
         last.is_some_and(|note| is_gone(note.state) || is_restored(note))
     };
     all.iter().filter(is_gone).count()
@@ -502,8 +503,8 @@ mod tests {
         }
     }
 
-    fn note(member: &str, at: i64, said: NoteState) -> HostNote {
-        HostNote { member: member.to_owned(), at_ms: at, state: said }
+    fn note(member: &str, at: i64, noted: NoteState) -> HostNote {
+        HostNote { member: member.to_owned(), at_ms: at, state: noted }
     }
 
     #[test]
@@ -558,8 +559,8 @@ mod tests {
     #[test]
     fn host_with_data_reports_its_cluster() {
         let restored = |cluster| NoteState::Restored { revision: 5, cluster };
-        let amended = |said: &[NoteState]| {
-            let notes = said.iter().zip(0..).map(|(said, at)| note("a", at, *said));
+        let amended = |noted: &[NoteState]| {
+            let notes = noted.iter().zip(0..).map(|(noted, at)| note("a", at, *noted));
             let others = [note("b", 99, NoteState::DataLost)];
             correcting_note(&notes.chain(others).collect::<Vec<_>>(), "a", 7)
         };
@@ -575,24 +576,24 @@ mod tests {
 
     #[test]
     fn recent_note_is_not_repeated() {
-        let said = [note("a", 0, NoteState::DataLost), note("b", 9, NoteState::HasData(7))];
-        assert!(is_already_noted(&said, "a", NoteState::DataLost, NOTE_REFRESH_MS - 1));
-        assert!(!is_already_noted(&said, "a", NoteState::DataLost, NOTE_REFRESH_MS));
-        assert!(!is_already_noted(&said, "b", NoteState::DataLost, 10));
-        assert!(!is_already_noted(&said, "c", NoteState::DataLost, 10));
+        let noted = [note("a", 0, NoteState::DataLost), note("b", 9, NoteState::HasData(7))];
+        assert!(is_already_noted(&noted, "a", NoteState::DataLost, NOTE_REFRESH_MS - 1));
+        assert!(!is_already_noted(&noted, "a", NoteState::DataLost, NOTE_REFRESH_MS));
+        assert!(!is_already_noted(&noted, "b", NoteState::DataLost, 10));
+        assert!(!is_already_noted(&noted, "c", NoteState::DataLost, 10));
     }
 
     #[test]
     fn last_cluster_is_the_most_recently_reported() {
         let all = ["a", "b"].map(str::to_owned);
-        let said = [
+        let noted = [
             note("a", 3, NoteState::HasData(1)),
             note("a", 5, NoteState::Restored { revision: 9, cluster: 2 }),
             note("b", 4, NoteState::HasData(1)),
             note("b", 6, NoteState::DataLost),
             note("other", 9, NoteState::HasData(3)),
         ];
-        assert_eq!(last_cluster(&said, &all), Some(2));
-        assert_eq!(last_cluster(&said[3..], &all), None);
+        assert_eq!(last_cluster(&noted, &all), Some(2));
+        assert_eq!(last_cluster(&noted[3..], &all), None);
     }
 }

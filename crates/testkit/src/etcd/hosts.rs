@@ -267,7 +267,7 @@ impl Hosts {
     /// If etcdctl fails.
     #[track_caller]
     pub fn etcdctl(&self, words: &[&str]) -> String {
-        self.try_etcdctl(words).unwrap_or_else(|said| panic!("etcdctl {words:?}: {said}"))
+        self.try_etcdctl(words).unwrap_or_else(|printed| panic!("etcdctl {words:?}: {printed}"))
     }
 
     /// Writes a key through the first member that accepts it.
@@ -415,9 +415,9 @@ impl Hosts {
         loop {
             match self.try_etcdctl_at(endpoints, &["endpoint", "health"]) {
                 Ok(_) => return,
-                Err(said) => {
+                Err(printed) => {
                     let logs: Vec<_> = self.hosts.iter().map(Host::log_tail).collect();
-                    assert!(poll_again(deadline), "{said}\n{}", logs.join("\n"));
+                    assert!(poll_again(deadline), "{printed}\n{}", logs.join("\n"));
                 }
             }
         }

@@ -126,12 +126,12 @@ impl Minio {
             .filter(|(name, _)| *name != "host")
             .map(|(name, value)| (name.as_str(), value.to_str().expect("a text")))
             .collect();
-        let said = self.server.ask("POST", "/", &headers, &body).expect("it answers");
+        let printed = self.server.ask("POST", "/", &headers, &body).expect("it answers");
         let field = |name: &str| {
-            let (_, rest) = said
+            let (_, rest) = printed
                 .text
                 .split_once(&format!("<{name}>"))
-                .unwrap_or_else(|| panic!("{}", said.text));
+                .unwrap_or_else(|| panic!("{}", printed.text));
             rest.split('<').next().unwrap_or_default().to_owned()
         };
         let variables = [
@@ -192,9 +192,9 @@ impl Minio {
 
     /// The number of API requests served, excluding requests for this metric.
     pub fn requests(&self) -> u64 {
-        let said = self.server.ask("GET", "/minio/metrics/v3/api/requests", &[], "");
-        let said = said.expect("it answers").text;
-        let counts = said.lines().filter(|line| line.starts_with("minio_api_requests_total{"));
+        let printed = self.server.ask("GET", "/minio/metrics/v3/api/requests", &[], "");
+        let printed = printed.expect("it answers").text;
+        let counts = printed.lines().filter(|line| line.starts_with("minio_api_requests_total{"));
         let count = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
         counts.filter_map(count).sum::<f64>() as u64
     }

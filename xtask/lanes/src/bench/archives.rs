@@ -160,9 +160,10 @@ impl Bench<'_> {
     fn fill(&self, kept: &Kept, server: &Server) -> Result<u64> {
         self.init(kept)?;
         let save = kept.save(&self.programs.rekindle, &server.endpoint());
-        let said = checkout::run_quietly(&mut etcd::command(&save))?.stdout;
-        let said: Value = serde_json::from_slice(&said).context("`save` did not print JSON")?;
-        said["size"].as_u64().context("`save` did not print a size")
+        let printed = checkout::run_quietly(&mut etcd::command(&save))?.stdout;
+        let printed: Value =
+            serde_json::from_slice(&printed).context("`save` did not print JSON")?;
+        printed["size"].as_u64().context("`save` did not print a size")
     }
 
     pub fn init(&self, kept: &Kept) -> Result<()> {

@@ -117,8 +117,8 @@ impl Bench<'_> {
 
     fn until_it_says(&self, stage: &Stage, capture: &Background, text: &str) -> Result<Vec<Pair>> {
         let mut pairs = Vec::new();
-        while !capture.said()?.contains(text) {
-            ensure!(pairs.len() < TURNS_MAX, "no base backup was created:\n{}", capture.said()?);
+        while !capture.printed()?.contains(text) {
+            ensure!(pairs.len() < TURNS_MAX, "no base backup was created:\n{}", capture.printed()?);
             pairs.push(self.pair(stage, &stage.followed, capture)?);
         }
         Ok(pairs)
@@ -164,7 +164,7 @@ impl Bench<'_> {
     fn turn(&self, server: &Server) -> Result<Load> {
         let mut load = self.puts(server, STEADY_RATE, TURN)?;
         self.wait_until_over(&mut load)?;
-        Load::parse(&load.said()?)
+        Load::parse(&load.printed()?)
     }
 }
 

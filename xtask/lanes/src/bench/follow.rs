@@ -124,12 +124,12 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn parse(said: &str) -> Result<Self> {
-        let said: Value = serde_json::from_str(said.trim())
-            .with_context(|| format!("invalid puts output: {said}"))?;
-        let number = |name: &str| said[name].as_f64().with_context(|| format!("{name} of puts"));
-        let revision = said["revision"].as_i64().context("revision of puts")?;
-        let took = serde_json::from_value(said["tenthsOfMs"].clone())?;
+    pub fn parse(printed: &str) -> Result<Self> {
+        let printed: Value = serde_json::from_str(printed.trim())
+            .with_context(|| format!("invalid puts output: {printed}"))?;
+        let number = |name: &str| printed[name].as_f64().with_context(|| format!("{name} of puts"));
+        let revision = printed["revision"].as_i64().context("revision of puts")?;
+        let took = serde_json::from_value(printed["tenthsOfMs"].clone())?;
         Ok(Self { per_second: number("perSecond")?, took, revision })
     }
 }
@@ -173,12 +173,13 @@ impl Bench<'_> {
             checkout::run_quietly(&mut etcd::command(&load))?;
             words.push(file);
         }
-        let said = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
-        let said: Value = serde_json::from_slice(&said)?;
+        let printed = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
+        let printed: Value = serde_json::from_slice(&printed)?;
         for path in [archive, spool, records] {
             data::remove(Path::new(&path))?;
         }
-        let number = |name: &str| said[name].as_f64().with_context(|| format!("{name} of a_log"));
+        let number =
+            |name: &str| printed[name].as_f64().with_context(|| format!("{name} of a_log"));
         let (updates, gzipped) = (number("updates")?, number("gzippedBytes")?);
         let megabytes = |bytes: f64| format!("{:.1} MB", bytes / 1e6);
         let of_json = |share: f64| format!("{share:.2} of the gzipped JSON");
@@ -208,8 +209,8 @@ impl Bench<'_> {
         let follower = self.follow(&server, "busy", &[])?;
         let mut load = self.puts_together(&server, rate, together, BUSY_SECONDS)?;
         let used = measure::watch(follower.pid(), || load.has_ended())?;
-        let load = Load::parse(&load.said()?)?;
-        let given_up = follower.said()?.matches("catching up from a snapshot").count();
+        let load = Load::parse(&load.printed()?)?;
+        let given_up = follower.printed()?.matches("catching up from a snapshot").count();
         if given_up == 0 {
             follower.stop()?;
             let last = self.newest_of("busy")?;
@@ -246,8 +247,8 @@ impl Bench<'_> {
         let watch = self.drain(&server)?;
         let mut load = self.puts_together(&server, rate, together, BUSY_SECONDS)?;
         self.wait_until_over(&mut load)?;
-        let said = watch.said()?;
-        let last = said.lines().last().and_then(|line| line.strip_suffix(" revisions behind"));
+        let printed = watch.printed()?;
+        let last = printed.lines().last().and_then(|line| line.strip_suffix(" revisions behind"));
         Ok(last.and_then(|count| count.parse().ok()).unwrap_or_default())
     }
 
@@ -359,7 +360,7 @@ impl Bench<'_> {
             // Vary the time of the kill between two flushes.
             thread::sleep(Duration::from_millis(2000 + kill * 137 % 1000));
             follower.signal("-KILL")?;
-            let acknowledged = acknowledged(&follower.said()?).context("nothing was written")?;
+            let acknowledged = acknowledged(&follower.printed()?).context("nothing was written")?;
             drop((follower, load));
             server = self.store.killed(server)?;
             let (written, kept) = (self.revision(&server)?, self.newest_of("loss")?);
@@ -477,9 +478,9 @@ impl Bench<'_> {
     pub fn revision(&self, server: &Server) -> Result<i64> {
         let words =
             [&self.programs.etcdctl, "--endpoints", &server.endpoint(), "get", "x", "-w=json"];
-        let said = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
-        let said: Value = serde_json::from_slice(&said)?;
-        said["header"]["revision"].as_i64().context("etcdctl printed no revision")
+        let printed = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
+        let printed: Value = serde_json::from_slice(&printed)?;
+        printed["header"]["revision"].as_i64().context("etcdctl printed no revision")
     }
 
     /// Waits until the archive has caught up to `revision`, for example after a kill.
@@ -497,10 +498,10 @@ impl Bench<'_> {
     fn newest_of(&self, name: &str) -> Result<i64> {
         let archive = self.store.kept(name).display().to_string();
         let words = [&self.programs.rekindle, "archive", "list", "-w=json", &archive];
-        let said = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
-        let said: Value = serde_json::from_slice(&said)?;
+        let printed = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
+        let printed: Value = serde_json::from_slice(&printed)?;
         let ends = |list: &str, end: &str| {
-            let all = said[list].as_array().into_iter().flatten();
+            let all = printed[list].as_array().into_iter().flatten();
             all.filter_map(|it| it[end].as_i64()).max().unwrap_or_default()
         };
         Ok(ends("log", "last").max(ends("restorePoints", "revision")))
@@ -508,8 +509,8 @@ impl Bench<'_> {
 }
 
 /// Returns the last revision that capture reported as written in its JSON output.
-fn acknowledged(said: &str) -> Option<i64> {
-    let lines = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+fn acknowledged(printed: &str) -> Option<i64> {
+    let lines = printed.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     lines.filter_map(|line| line["archives"][0]["written"].as_i64()).max()
 }
 

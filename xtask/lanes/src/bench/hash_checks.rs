@@ -87,7 +87,7 @@ impl Bench<'_> {
         let before = Objects::count(&archive);
         let latency = self.compact_regularly(server, load, MEASURED_COMPACTIONS)?;
         let hashes = Objects::count(&archive).since(before).witnesses;
-        ensure!(hashes > 0, "no hash was recorded during the measurement:\n{}", capture.said()?);
+        ensure!(hashes > 0, "no hash was recorded during the measurement:\n{}", capture.printed()?);
         capture.stop()?;
         let verify =
             [&self.programs.rekindle, "archive", "verify", &archive.place, "--level=proven"];

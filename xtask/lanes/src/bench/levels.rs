@@ -57,15 +57,15 @@ fn cells(load: &str, line: &str) -> Result<Vec<String>> {
 
 /// Returns the size of a file's key versions when compressed in pack blocks at level 1.
 pub fn bytes_at_1(programs: &Programs, file: &str) -> Result<u64> {
-    let said = lines(programs, file, &["1"])?;
-    let bytes = said.trim_end().strip_suffix(" bytes").and_then(|rest| rest.rsplit(' ').next());
-    bytes.and_then(|bytes| bytes.parse().ok()).with_context(|| format!("no bytes in: {said}"))
+    let printed = lines(programs, file, &["1"])?;
+    let bytes = printed.trim_end().strip_suffix(" bytes").and_then(|rest| rest.rsplit(' ').next());
+    bytes.and_then(|bytes| bytes.parse().ok()).with_context(|| format!("no bytes in: {printed}"))
 }
 
 fn lines(programs: &Programs, file: &str, levels: &[&str]) -> Result<String> {
     let words = [&[programs.levels.as_str(), file], levels].concat();
-    let said = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
-    String::from_utf8(said).context("not UTF-8")
+    let printed = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
+    String::from_utf8(printed).context("not UTF-8")
 }
 
 #[cfg(test)]

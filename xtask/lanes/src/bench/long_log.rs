@@ -42,8 +42,8 @@ impl Bench<'_> {
         self.init(&kept)?;
         let words =
             [&self.programs.a_log, &kept.place, LOG_KEYS, &MERGED_UPDATES.to_string(), "--merged"];
-        let said = checkout::run_quietly(etcd::command(&words).args(&kept.identity))?.stdout;
-        let objects = String::from_utf8(said)?.trim().parse()?;
+        let printed = checkout::run_quietly(etcd::command(&words).args(&kept.identity))?.stdout;
+        let objects = String::from_utf8(printed)?.trim().parse()?;
         eprintln!("  {}", Verdict::amount(objects, MERGED_OBJECTS, |n| format!("{n:.0} objects")));
         for row in [maker.restore_log(RESTORE_MERGED, &kept, MERGED_UPDATES), maker.history(&kept)]
         {

@@ -51,7 +51,7 @@ impl Bench<'_> {
         let words = [&*self.programs.rekindle, "agent", "--config", &file.display().to_string()];
         let agent = Background::start(etcd::command(&words), &self.store.kept("agent.log"))?;
         self.runner.interrupt.until("a cluster has no base backup", 5 * MINUTE, || {
-            Ok((agent.said()?.matches("saved base backup").count() >= CLUSTERS).then_some(()))
+            Ok((agent.printed()?.matches("saved base backup").count() >= CLUSTERS).then_some(()))
         })?;
         self.pause(STARTUP)?;
         let before = measure::cpu_seconds(agent.pid())?;

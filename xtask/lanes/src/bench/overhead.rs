@@ -70,7 +70,8 @@ impl Bench<'_> {
 
     /// Requests a base backup and waits until it is stored.
     pub fn take_base_backup(&self, capture: &Background) -> Result<()> {
-        let saved = || Ok::<_, anyhow::Error>(capture.said()?.matches("saved base backup").count());
+        let saved =
+            || Ok::<_, anyhow::Error>(capture.printed()?.matches("saved base backup").count());
         let before = saved()?;
         capture.signal("-USR1")?;
         let is_saved = || Ok((saved()? > before).then_some(()));

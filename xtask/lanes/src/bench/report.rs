@@ -145,7 +145,7 @@ fn with_rates(outcome: &Outcome, ours: &Series) -> String {
 
 /// One number of Rekindle's JSON output as a percentage of another.
 pub fn percent(outcome: &Outcome, part: &str, of: &str) -> Option<f64> {
-    let output: Value = serde_json::from_str(&outcome.said).ok()?;
+    let output: Value = serde_json::from_str(&outcome.printed).ok()?;
     Some(100.0 * output[part].as_f64()? / output[of].as_f64()?)
 }
 
@@ -240,7 +240,13 @@ pub mod tests {
         let times = [vec![1.0, 1.2, 1.1], vec![3.3], vec![1.0]].map(Series::of).to_vec();
         let memory = vec![(Who::Us, 20 << 20), (Who::Peer, 90 << 20)];
         let cores = vec![1.8, 1.5, 1.0];
-        Outcome { row, times, cores, memory, said: r#"{"newBytes": 15, "size": 1000}"#.to_owned() }
+        Outcome {
+            row,
+            times,
+            cores,
+            memory,
+            printed: r#"{"newBytes": 15, "size": 1000}"#.to_owned(),
+        }
     }
 
     #[test]

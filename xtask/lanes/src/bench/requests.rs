@@ -122,9 +122,9 @@ impl Deployment {
 
     /// Fails unless all captures still run in their original roles.
     fn check_roles(&mut self) -> Result<()> {
-        ensure!(!self.writer.has_ended()?, "the writer exited:\n{}", self.writer.said()?);
+        ensure!(!self.writer.has_ended()?, "the writer exited:\n{}", self.writer.printed()?);
         for standby in &mut self.standbys {
-            let log = standby.said()?;
+            let log = standby.printed()?;
             let is_standby = !standby.has_ended()? && !log.contains("writing to archive");
             ensure!(is_standby, "a standby exited or took over:\n{log}");
         }
@@ -148,7 +148,7 @@ impl Bench<'_> {
         self.pause(Duration::from_secs(1))?;
         let end = [busy.read()?, idle.read()?];
         let merges = end[0].objects.since(start[0].objects).merged_segments;
-        ensure!(merges > 0, "no segment was merged:\n{}", busy.writer.said()?);
+        ensure!(merges > 0, "no segment was merged:\n{}", busy.writer.printed()?);
         self.take_base_backup(&busy.writer)?;
         self.take_base_backup(&idle.writer)?;
         self.pause(METRICS_LATE)?;

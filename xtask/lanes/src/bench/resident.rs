@@ -52,9 +52,9 @@ impl Bench<'_> {
         let peak = measure::peak_resident(capture.pid())?;
         self.take_base_backup(&capture)?;
         let peaks = [peak, measure::peak_resident(capture.pid())?].map(|bytes| bytes as f64);
-        let abandoned = capture.said()?.matches("catching up from a snapshot").count();
+        let abandoned = capture.printed()?.matches("catching up from a snapshot").count();
         // Updates that arrive in a snapshot are not merged.
-        ensure!(merged > 0 || abandoned > 0, "no segment was merged:\n{}", capture.said()?);
+        ensure!(merged > 0 || abandoned > 0, "no segment was merged:\n{}", capture.printed()?);
         load.stop()?;
         capture.stop()?;
         data::remove(&archive.files)?;

@@ -28,7 +28,7 @@ pub struct Outcome {
     /// Peak anonymous memory in bytes, for Rekindle and the peer.
     pub memory: Vec<(Who, u64)>,
     /// Rekindle's stdout in its last run.
-    pub said: String,
+    pub printed: String,
 }
 
 impl Outcome {
@@ -55,7 +55,7 @@ struct Run {
     seconds: f64,
     cores: f64,
     /// Stdout of the job's last command.
-    said: String,
+    printed: String,
 }
 
 /// Runs rows.
@@ -70,7 +70,7 @@ pub struct Runner<'a> {
 impl Runner<'_> {
     pub fn run(&self, row: Row) -> Result<Outcome> {
         eprintln!("{}", row.name);
-        let mut said = String::new();
+        let mut printed = String::new();
         let mut seconds: Vec<Vec<f64>> = vec![Vec::new(); row.jobs.len()];
         let mut cores = vec![0.0; row.jobs.len()];
         for round in 0..=self.runs {
@@ -86,10 +86,10 @@ impl Runner<'_> {
                 }
                 cores[number] = run.cores;
                 if job.who == Who::Us {
-                    said.clone_from(&run.said);
+                    printed.clone_from(&run.printed);
                 }
                 if job.who == Who::Us || job.who == Who::Peer {
-                    outputs.push(run.said);
+                    outputs.push(run.printed);
                 }
             }
             ensure!(
@@ -100,7 +100,7 @@ impl Runner<'_> {
         }
         let memory = self.memory(&row)?;
         let times = seconds.into_iter().map(Series::of).collect();
-        let outcome = Outcome { times, cores, memory, row, said };
+        let outcome = Outcome { times, cores, memory, row, printed };
         targets::verdicts(&outcome).iter().for_each(|verdict| eprintln!("  {verdict}"));
         Ok(outcome)
     }
@@ -110,18 +110,18 @@ impl Runner<'_> {
         let busy = measure::busy()?;
         let began = Instant::now();
         // Keep the server alive so that stopping it is not timed.
-        let (said, _server) = self.play(job)?;
+        let (printed, _server) = self.play(job)?;
         let seconds = began.elapsed().as_secs_f64();
-        Ok(Run { seconds, cores: (measure::busy()? - busy) / seconds, said })
+        Ok(Run { seconds, cores: (measure::busy()? - busy) / seconds, printed })
     }
 
     /// Runs a job. Returns the stdout of its last command and the server that it started, if any.
     fn play(&self, job: &Job) -> Result<(String, Option<Etcd>)> {
         let mut output = String::new();
         for line in &job.lines {
-            let said = checkout::run_quietly(&mut etcd::command(line))?.stdout;
+            let printed = checkout::run_quietly(&mut etcd::command(line))?.stdout;
             // A value may be any bytes.
-            output = String::from_utf8_lossy(&said).trim().to_owned();
+            output = String::from_utf8_lossy(&printed).trim().to_owned();
         }
         let Some(site) = &job.boots else { return Ok((output, None)) };
         let out = self.store.output();

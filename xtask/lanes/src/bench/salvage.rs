@@ -54,7 +54,7 @@ impl Bench<'_> {
                 pages.into_iter().try_for_each(|page| file.zero(page))?;
                 let outcome = self.runner.run(self.salvage_row(&snapshot, &copy, case))?;
                 data::remove(&self.store.output())?;
-                let report: Value = serde_json::from_str(&outcome.said)?;
+                let report: Value = serde_json::from_str(&outcome.printed)?;
                 let keys = report["keys"].as_f64().context("the report has no `keys`")?;
                 ensure!(keys >= RECOVERED_MIN * snapshot.keys as f64, "only {keys} keys recovered");
                 found(finding(case, gigabytes, &outcome, before).context("a figure is missing")?);

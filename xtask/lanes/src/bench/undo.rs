@@ -76,7 +76,7 @@ impl Bench<'_> {
             ];
             let row = Row { memory_max: Some(MEMORY_MAX), ..row(&format!("{NAME}: {work}"), jobs) };
             let outcome = self.runner.run(row)?;
-            let report: Value = serde_json::from_str(&outcome.said)?;
+            let report: Value = serde_json::from_str(&outcome.printed)?;
             let items = report["items"].as_array().context("the report has no `items`")?;
             let count = items.iter().filter(|item| item["reason"].is_null()).count();
             ensure!(count == OBJECTS, "undo selected {count} objects");

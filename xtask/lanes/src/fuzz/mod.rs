@@ -179,8 +179,9 @@ mod tests {
     #[test]
     fn executions_are_read_from_the_final_statistics() {
         let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
-        let said = "Done 5 runs in 1 second(s)\nstat::number_of_executed_units: 563455\nstat::peak";
-        assert_eq!(executions(&lines(said)), Some(563_455));
+        let printed =
+            "Done 5 runs in 1 second(s)\nstat::number_of_executed_units: 563455\nstat::peak";
+        assert_eq!(executions(&lines(printed)), Some(563_455));
         assert_eq!(executions(&lines("error: could not compile")), None);
     }
 

@@ -221,18 +221,18 @@ impl Scene {
         let mut running = script.spawn().with_context(|| checkout::missing(&script))?;
         let mut answers = running.stdin.take().context("no input")?;
         let mut output = running.stdout.take().context("no output")?;
-        let mut said = read_until(&mut output, "Type yes")?;
+        let mut printed = read_until(&mut output, "Type yes")?;
         set("newer")?;
         answers.write_all(b"yes\n")?;
-        output.read_to_string(&mut said)?;
+        output.read_to_string(&mut printed)?;
         let status = running.wait()?;
         ensure!(
-            said.contains("number: wrong -> 0123"),
-            "the plan does not show the difference:\n{said}"
+            printed.contains("number: wrong -> 0123"),
+            "the plan does not show the difference:\n{printed}"
         );
         ensure!(
-            !status.success() && said.contains("after the plan was created"),
-            "a newer change was not detected:\n{said}"
+            !status.success() && printed.contains("after the plan was created"),
+            "a newer change was not detected:\n{printed}"
         );
         let now = self.server.kubectl(&[
             "-n",
@@ -262,16 +262,16 @@ impl Scene {
 }
 
 fn read_until(output: &mut impl Read, end: &str) -> Result<String> {
-    let (mut said, mut byte) = (Vec::new(), [0]);
-    while !said.ends_with(end.as_bytes()) {
+    let (mut printed, mut byte) = (Vec::new(), [0]);
+    while !printed.ends_with(end.as_bytes()) {
         ensure!(
             output.read(&mut byte)? == 1,
             "output ended early: {}",
-            String::from_utf8_lossy(&said)
+            String::from_utf8_lossy(&printed)
         );
-        said.push(byte[0]);
+        printed.push(byte[0]);
     }
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    Ok(String::from_utf8_lossy(&printed).into_owned())
 }
 
 /// Checks that every object of the namespace exists and equals the original.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::node::said;
+use super::node::output_of;
 use super::steps::{BACKUPS, Trial, WITHIN};
 use crate::runbooks;
 
@@ -64,7 +64,7 @@ impl Trial {
     fn recover(&self, heading: &str, time: &str) -> Result<Duration> {
         let [recover] = documented(heading, time)?;
         let began = Instant::now();
-        let printed = said(&mut self.on_node(&format!("{recover} --yes"))?)?;
+        let printed = output_of(&mut self.on_node(&format!("{recover} --yes"))?)?;
         ensure!(printed.contains("members report this HashKV"), "{printed}");
         let took = began.elapsed();
         self.interrupt.until("kube-apiserver is ready", WITHIN, || {
@@ -80,7 +80,7 @@ impl Trial {
         fs::create_dir(&directory)?;
         let script = documented::<5>("Create the keys", "")?.join("\n");
         let mut shell = self.node.enter(["sh", "-ec", &script]);
-        let printed = said(shell.current_dir(&directory).env("KUBECONFIG", ADMIN))?;
+        let printed = output_of(shell.current_dir(&directory).env("KUBECONFIG", ADMIN))?;
         let recipients: Vec<_> = printed.lines().filter(|line| line.starts_with("age1")).collect();
         ensure!(recipients.len() == 2, "{printed}");
         self.apply(&format!(
@@ -95,7 +95,7 @@ spec:
         ))?;
         let status = format!("rekindle status {BACKUPS}/archive-{ENCRYPTED}");
         self.interrupt.until("the encrypted archive has a restore point", WITHIN, || {
-            Ok(said(&mut self.on_node(&status)?).ok())
+            Ok(output_of(&mut self.on_node(&status)?).ok())
         })?;
         Ok("the node reads the encrypted archive without flags".to_owned())
     }
@@ -106,7 +106,7 @@ spec:
         let database = self.node.path("etcd/member/snap/db");
         fs::remove_file(&database)?;
         fs::write(&database, vec![0xff; 1 << 16])?;
-        said(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
+        output_of(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
         self.doctor_finds_a_problem()?;
         let took = self.recover("If etcd is down", "")?;
         self.is_saved()?;
@@ -115,7 +115,7 @@ spec:
 
     /// Waits until the archive has every write made so far. Returns the time of the call.
     fn is_saved(&self) -> Result<String> {
-        let time = said(Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%S.%3NZ"]))?;
+        let time = output_of(Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%S.%3NZ"]))?;
         let time = time.trim().to_owned();
         let mark =
             format!("mark-{}", time.replace([':', '.', 'T', 'Z'], "-").trim_end_matches('-'));
@@ -125,7 +125,7 @@ spec:
             made["metadata"]["resourceVersion"].as_str().context("no resourceVersion")?;
         let status = format!("rekindle status {BACKUPS}/archive-{ENCRYPTED}@{revision}");
         self.interrupt.until("the archive has the marker", WITHIN, || {
-            Ok(said(&mut self.on_node(&status)?).is_ok().then_some(()))
+            Ok(output_of(&mut self.on_node(&status)?).is_ok().then_some(()))
         })?;
         Ok(time)
     }
@@ -139,7 +139,7 @@ spec:
         self.node.kubectl(&["delete", "namespace", "shop", "--timeout=120s"])?;
         let began = Instant::now();
         let [put_back] = documented("Restore objects", &time)?;
-        said(&mut self.on_node(&format!("{put_back} --yes"))?)?;
+        output_of(&mut self.on_node(&format!("{put_back} --yes"))?)?;
         self.node.kubectl(&["-n", "shop", "rollout", "status", "deploy/web", "--timeout=60s"])?;
         let found = self.node.kubectl(&[
             "-n",
@@ -159,7 +159,7 @@ spec:
         let manifest = self.node.path("kubernetes/manifests/kube-apiserver.yaml");
         let aside = self.node.path("kube-apiserver.yaml");
         let snapshots = || -> Result<Vec<String>> {
-            let files = said(&mut self.node.enter(["ls", BACKUPS]))?;
+            let files = output_of(&mut self.node.enter(["ls", BACKUPS]))?;
             let names = files.lines().filter(|name| name.starts_with("snapshot-"));
             Ok(names.map(str::to_owned).collect())
         };
@@ -188,7 +188,7 @@ spec:
         let etcd = self.node.path("kubernetes/manifests/etcd.yaml");
         let text = fs::read_to_string(&etcd)?;
         fs::write(&etcd, text.replace("    - --initial-cluster-state=existing\n", ""))?;
-        said(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
+        output_of(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
         Ok(format!(
             "{} snapshots taken during the API server outage and reported later; then etcd's data was deleted",
             made.len()
@@ -198,7 +198,7 @@ spec:
     pub fn the_node_has_what_recovers_it(&self) -> Result<String> {
         // The kubelet delays the restart if etcd has crashed recently.
         self.interrupt.until("the kubelet has restarted etcd empty", WITHIN, || {
-            Ok(said(&mut self.on_node("rekindle endpoint health")?).ok())
+            Ok(output_of(&mut self.on_node("rekindle endpoint health")?).ok())
         })?;
         let diagnosis = self.doctor_finds_a_problem()?;
         ensure!(diagnosis.contains("WentBack"), "{diagnosis}");

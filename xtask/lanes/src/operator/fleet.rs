@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::node::said;
+use super::node::output_of;
 use super::steps::Trial;
 
 const ETCDS: usize = 10;
@@ -135,7 +135,8 @@ impl Trial {
                     "jsonpath={.data.config\\.json}",
                 ])?;
                 fs::write(&path, encoded)?;
-                let told = said(std::process::Command::new("base64").arg("--decode").arg(&path))?;
+                let told =
+                    output_of(std::process::Command::new("base64").arg("--decode").arg(&path))?;
                 Ok(told.contains(&schedule).then_some(()))
             })?;
             took.push(began.elapsed().as_secs_f64());
@@ -200,9 +201,9 @@ impl Trial {
 
     /// Returns the operator's resident memory in MiB.
     fn operator_memory(&self) -> Result<u64> {
-        let pids = said(&mut self.node.enter(["pgrep", "-f", "rekindle operator --listen"]))?;
+        let pids = output_of(&mut self.node.enter(["pgrep", "-f", "rekindle operator --listen"]))?;
         let pid = pids.lines().next().context("no operator runs")?.to_owned();
-        let status = said(&mut self.node.enter(["cat", &format!("/proc/{pid}/status")]))?;
+        let status = output_of(&mut self.node.enter(["cat", &format!("/proc/{pid}/status")]))?;
         let line = status.lines().find(|line| line.starts_with("VmRSS")).context("no VmRSS")?;
         let kib: u64 = line.split_whitespace().nth(1).context("no VmRSS")?.parse()?;
         Ok(kib / 1024)

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::interposed::{self, API, HERE};
-use super::node::said;
+use super::node::output_of;
 use super::steps::{BACKUPS, Trial, WITHIN};
 use super::storage;
 
@@ -54,7 +54,7 @@ impl Trial {
         let shown = token.map(|token| format!("Authorization: Bearer {token}"));
         let shown = shown.iter().flat_map(|shown| ["--header", shown]);
         let words = ["curl", "--silent", "--show-error", "--max-time", "20", &url].into_iter();
-        said(&mut self.node.enter(words.chain(shown)))
+        output_of(&mut self.node.enter(words.chain(shown)))
     }
 
     pub fn all_agents_have_one_dashboard(&self) -> Result<String> {
@@ -63,7 +63,7 @@ impl Trial {
             self.kubectl(&["get", "secret", "rekindle-access", "-o", "jsonpath={.data.token}"])?;
         let file = self.node.path("token.base64");
         fs::write(&file, secret)?;
-        let token = said(Command::new("base64").arg("--decode").arg(file))?;
+        let token = output_of(Command::new("base64").arg("--decode").arg(file))?;
         let overview = self.interrupt.until("the overview has the cluster", WITHIN, || {
             Ok(self.ask("/", Some(&token)).ok().filter(|page| page.contains("/clusters/etcd")))
         })?;
@@ -91,7 +91,8 @@ impl Trial {
 
     /// Checks that the monitoring manifests are valid against the Prometheus Operator CRDs.
     fn is_monitored(&self) -> Result<()> {
-        let got = said(Command::new("go").args(["mod", "download", "-json", PROMETHEUS_OPERATOR]))?;
+        let got =
+            output_of(Command::new("go").args(["mod", "download", "-json", PROMETHEUS_OPERATOR]))?;
         let got: Value = serde_json::from_str(&got)?;
         let folder =
             PathBuf::from(got["Dir"].as_str().context("`go mod download` printed no directory")?);
@@ -103,7 +104,7 @@ impl Trial {
             let name = format!("crd/{kind}.monitoring.coreos.com");
             self.node.kubectl(&["wait", "--for=condition=Established", &name, "--timeout=60s"])?;
         }
-        let manifests = said(&mut self.rekindle(&["operator", "manifests", "--monitoring"]))?;
+        let manifests = output_of(&mut self.rekindle(&["operator", "manifests", "--monitoring"]))?;
         self.apply(&manifests).map(drop)
     }
 
@@ -271,8 +272,14 @@ impl Trial {
         self.until_condition("Ready", "True", "Restorable")?;
         self.until_condition("Capturing", "True", "")?;
         let archive = format!("{BACKUPS}/archive-etcd");
-        said(&mut self.rekindle(&["archive", "verify", &archive, "--level", "read"]))?;
-        said(&mut self.of_bucket(&["archive", "verify", &storage::archive(), "--level", "read"]))?;
+        output_of(&mut self.rekindle(&["archive", "verify", &archive, "--level", "read"]))?;
+        output_of(&mut self.of_bucket(&[
+            "archive",
+            "verify",
+            &storage::archive(),
+            "--level",
+            "read",
+        ]))?;
         Ok(format!(
             "the API server is back after {:.0} s, backups after {:.0} s, both archives are intact",
             ready.as_secs_f64(),

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use xtask::checkout;
 
-use super::node::said;
+use super::node::output_of;
 use super::steps::{BACKUPS, Trial, WITHIN};
 
 /// The name of the release and of its namespace.
@@ -74,13 +74,13 @@ impl Trial {
         let after = self.backup_files()?;
         let deleted: Vec<&String> = before.difference(&after).collect();
         ensure!(deleted.is_empty(), "backups were deleted: {deleted:?}");
-        said(&mut self.node.enter(["test", "-s", "/var/lib/rekindle/config.yaml"]))?;
+        output_of(&mut self.node.enter(["test", "-s", "/var/lib/rekindle/config.yaml"]))?;
         Ok(format!("all {} backups remain, and the agent continues: {file}", before.len()))
     }
 
     fn helm(&self, args: &[&str]) -> Result<String> {
         let helm = ["helm", "--kubeconfig=/etc/kubernetes/admin.conf", "--namespace", RELEASE];
-        said(&mut self.node.enter([&helm[..], args].concat()))
+        output_of(&mut self.node.enter([&helm[..], args].concat()))
     }
 
     fn chart_values(&self, schedule: &str) -> Result<Value> {
@@ -102,7 +102,7 @@ impl Trial {
 
     /// Returns the names of the complete snapshots and the archives in the backup directory.
     fn backup_files(&self) -> Result<BTreeSet<String>> {
-        let listed = said(&mut self.node.enter(["ls", BACKUPS]))?;
+        let listed = output_of(&mut self.node.enter(["ls", BACKUPS]))?;
         let is_backup =
             |name: &&str| name.starts_with("archive-") || name.rsplit('.').next() == Some("db");
         Ok(listed.lines().filter(is_backup).map(str::to_owned).collect())
@@ -114,7 +114,7 @@ impl Trial {
         let file = self.interrupt.until("a new snapshot", WITHIN, || {
             Ok(self.backup_files()?.difference(&before).next().cloned())
         })?;
-        said(&mut self.rekindle(&["status", &format!("{BACKUPS}/{file}")]))?;
+        output_of(&mut self.rekindle(&["status", &format!("{BACKUPS}/{file}")]))?;
         Ok(file)
     }
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::node::{Node, said};
+use super::node::{Node, output_of};
 
 /// Name of the image built from the local binary.
 pub const BUILT: &str = "localhost/rekindle:tried";
@@ -44,7 +44,7 @@ pub fn like_bitnami(tools: &Path, scratch: &Path) -> Result<String> {
 /// The shared libraries of a program, as arguments for an image's line.
 fn libraries(program: &Path) -> Result<String> {
     let mut words = String::new();
-    let linked = said(Command::new("ldd").arg(program))?;
+    let linked = output_of(Command::new("ldd").arg(program))?;
     for line in linked.lines() {
         let path = line.split_whitespace().find(|word| word.starts_with('/'));
         let Some(path) = path else { continue };
@@ -66,8 +66,8 @@ impl Packaged {
         let archive = fs::canonicalize(archive).with_context(|| format!("cannot find {shown}"))?;
         let mut tar = Command::new("tar");
         tar.args(["--extract", "--to-stdout", "--file"]).arg(&archive).arg("./index.json");
-        let index =
-            said(&mut tar).with_context(|| format!("{shown} is not a rekindle image archive"))?;
+        let index = output_of(&mut tar)
+            .with_context(|| format!("{shown} is not a rekindle image archive"))?;
         let index: Value = serde_json::from_str(&index)?;
         let name = &index["manifests"][0]["annotations"]["io.containerd.image.name"];
         let name = name.as_str().with_context(|| format!("{shown} has no image name"))?;
@@ -77,7 +77,7 @@ impl Packaged {
     /// Imports the image into the node, as a user without a registry would. Returns the image name.
     pub fn import(self, node: &Node) -> Result<String> {
         let archive = self.archive.display().to_string();
-        said(&mut node.enter(["ctr", "-n", "k8s.io", "images", "import", &archive]))?;
+        output_of(&mut node.enter(["ctr", "-n", "k8s.io", "images", "import", &archive]))?;
         Ok(self.name)
     }
 }

@@ -130,7 +130,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         trial.run()
     };
     let Err(error) = result else { return Ok(ExitCode::SUCCESS) };
-    eprintln!("{}", trial.said());
+    eprintln!("{}", trial.logs());
     if of_statefulset {
         eprintln!("{}", statefulset::diagnostics(&trial));
     }

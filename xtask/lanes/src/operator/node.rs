@@ -92,7 +92,7 @@ impl Node {
     /// Simulates a power loss and boots the node again. Only data on disk survives.
     pub fn reboot(&self) -> Result<()> {
         self.end();
-        said(Command::new(self.path("boot")).stdin(Stdio::null()).process_group(0)).map(drop)
+        output_of(Command::new(self.path("boot")).stdin(Stdio::null()).process_group(0)).map(drop)
     }
 
     /// Kills all of the node's processes at once.
@@ -111,12 +111,12 @@ impl Node {
     pub fn kubectl(&self, words: &[&str]) -> Result<String> {
         let mut command = Command::new(self.path("kubectl"));
         command.args(words).stdin(Stdio::null()).process_group(0);
-        said(&mut command)
+        output_of(&mut command)
     }
 }
 
 /// Runs a command and returns its stdout. Fails if the command fails.
-pub fn said(command: &mut Command) -> Result<String> {
+pub fn output_of(command: &mut Command) -> Result<String> {
     let Output { status, stdout, stderr } =
         command.output().with_context(|| checkout::missing(command))?;
     if !status.success() {

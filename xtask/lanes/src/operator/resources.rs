@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use xtask::checkout;
 
-use super::node::said;
+use super::node::output_of;
 use super::steps::{Trial, WITHIN, condition};
 
 /// Invalid specs, each with the expected error from the API server. Errors that the schema cannot detect are reported
@@ -77,7 +77,7 @@ impl Trial {
                 continue;
             }
             let sample = path.display().to_string();
-            let made = said(&mut self.rekindle(&["convert", &sample, "--as", "resource"]))?;
+            let made = output_of(&mut self.rekindle(&["convert", &sample, "--as", "resource"]))?;
             // Fill in what the user must choose: who can decrypt archives, and where backups of an external etcd are
             // stored.
             let made = made.replace("recipients: []", "unencrypted: true");
@@ -138,7 +138,7 @@ impl Trial {
         let file = self.node.path("config.base64");
         std::fs::write(&file, encoded)?;
         let mut decode = std::process::Command::new("base64");
-        said(decode.arg("--decode").arg(file))
+        output_of(decode.arg("--decode").arg(file))
     }
 
     pub fn one_of_two_operators_works(&self) -> Result<String> {

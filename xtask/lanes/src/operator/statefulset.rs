@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::node::said;
+use super::node::output_of;
 use super::statefulset_cluster::{Cluster, DATA, MEMBERS, NAMESPACE, PASSWORD, Shape, USER};
 use super::steps::{Trial, WITHIN};
 use super::storage;
@@ -85,7 +85,7 @@ pub fn diagnostics(trial: &Trial) -> String {
     }
     let mut find = Command::new("find");
     find.arg(trial.node.path("volumes")).args(["-maxdepth", "3", "-printf", "%M %U %P\\n"]);
-    text += &format!("--- volumes\n{}", said(&mut find).unwrap_or_default());
+    text += &format!("--- volumes\n{}", output_of(&mut find).unwrap_or_default());
     if let Ok(log) = fs::read_to_string(trial.node.path(super::statefulset_faults::LOG)) {
         text += &format!("--- the operator that was killed\n{log}");
     }
@@ -106,7 +106,7 @@ pub struct Restores<'a> {
 impl Restores<'_> {
     fn start_cluster(&self) -> Result<String> {
         let node = &self.trial.node;
-        said(&mut node.enter(["sh", "-c", "echo 1 >\"$0\"", BRIDGE_NETFILTER]))
+        output_of(&mut node.enter(["sh", "-c", "echo 1 >\"$0\"", BRIDGE_NETFILTER]))
             .context("pods cannot reach each other's Services without the br_netfilter module")?;
         self.trial.has_a_bucket()?;
         node.kubectl(&["create", "namespace", NAMESPACE])?;
@@ -119,7 +119,7 @@ impl Restores<'_> {
         self.cluster.ensure_keys(&[])?;
         self.cluster.etcdctl(0, &["user", "add", &format!("root:{PASSWORD}")])?;
         self.cluster.etcdctl(0, &["user", "grant-role", "root", "root"])?;
-        said(&mut node.enter([
+        output_of(&mut node.enter([
             "etcdctl",
             "--endpoints",
             &self.cluster.endpoint(0),
@@ -145,7 +145,7 @@ impl Restores<'_> {
         ))?;
         let advice = self.trial.until_condition("Ready", "False", "may not read it")?;
         let grant = advice.split('`').nth(1).context("the message has no command")?;
-        said(&mut self.trial.node.enter([
+        output_of(&mut self.trial.node.enter([
             "env",
             &format!("KUBECONFIG={ADMIN}"),
             "sh",
@@ -162,7 +162,7 @@ impl Restores<'_> {
         self.keys = self.cluster.keys(0)?;
         // The whole second must be after all of those writes and before the following ones.
         thread::sleep(Duration::from_secs(1));
-        let now = said(Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%SZ"]))?;
+        let now = output_of(Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%SZ"]))?;
         self.time = now.trim().to_owned();
         thread::sleep(Duration::from_secs(1));
         self.cluster.put("/keys/00", "changed")?;
@@ -179,7 +179,7 @@ impl Restores<'_> {
     fn create_identity(&self) -> Result<String> {
         let identity = self.path(IDENTITY);
         let init = ["archive", "init", &self.path("unused-archive"), "--generate-keys", &identity];
-        said(&mut self.trial.rekindle(&init))?;
+        output_of(&mut self.trial.rekindle(&init))?;
         let file = format!("--from-file=identity={identity}");
         self.trial.kubectl(&["create", "secret", "generic", "identity", &file])?;
         let text = fs::read_to_string(&identity)?;
@@ -194,7 +194,7 @@ impl Restores<'_> {
         let mut last = String::new();
         let what = format!("the archive has {key}");
         let found = self.trial.interrupt.until(&what, WITHIN, || {
-            match said(&mut self.trial.of_bucket(&words)) {
+            match output_of(&mut self.trial.of_bucket(&words)) {
                 Ok(printed) if printed.contains(key) => return Ok(Some(())),
                 Ok(printed) => last = printed,
                 Err(error) => last = format!("{error:#}"),
@@ -216,7 +216,7 @@ impl Restores<'_> {
         let image = &self.trial.image;
         let words = ["operator", "manifests", "--image", image, "--restore-namespace", NAMESPACE];
         let path = self.path("manifests.yaml");
-        fs::write(&path, said(&mut self.trial.rekindle(&words))?)?;
+        fs::write(&path, output_of(&mut self.trial.rekindle(&words))?)?;
         self.trial.node.kubectl(&["apply", "--server-side", "-f", &path])?;
         self.trial.interrupt.until("the restore has the rights", WITHIN, || {
             Ok((self.status("no-rights")?["phase"] != "Refused").then_some(()))
@@ -402,7 +402,7 @@ impl Restores<'_> {
         let pods: Vec<_> =
             cluster.pods()?.iter().map(|pod| pod["metadata"]["uid"].clone()).collect();
         let mut find = Command::new("find");
-        let files = said(find.arg(self.path("volumes")).args(["-maxdepth", "3"]))?;
+        let files = output_of(find.arg(self.path("volumes")).args(["-maxdepth", "3"]))?;
         Ok(json!([set["metadata"]["generation"], pods, files, cluster.keys(0)?]))
     }
 }
@@ -416,7 +416,7 @@ pub fn message(status: &Value) -> String {
 fn find_inode(volume: &Path, inode: u64) -> Result<PathBuf> {
     let mut find = Command::new("find");
     find.arg(volume).args(["-inum", &inode.to_string(), "-name", "db", "-printf", "%P"]);
-    let path = said(&mut find)?;
+    let path = output_of(&mut find)?;
     ensure!(!path.is_empty(), "the old database is missing from {}", volume.display());
     Ok(path.into())
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::node::said;
+use super::node::output_of;
 use super::steps::{Trial, WITHIN, condition};
 
 /// The namespace of the StatefulSets.
@@ -254,7 +254,9 @@ impl Cluster<'_> {
         let user = format!("--user=root:{PASSWORD}");
         let program =
             ["etcdctl", "--endpoints", &endpoint, &user, "--command-timeout=3s", "-w", "json"];
-        Ok(serde_json::from_str(&said(&mut self.trial.node.enter([&program, words].concat()))?)?)
+        Ok(serde_json::from_str(&output_of(
+            &mut self.trial.node.enter([&program, words].concat()),
+        )?)?)
     }
 
     /// Writes a key. The write is repeated if it fails, as it does during an election.

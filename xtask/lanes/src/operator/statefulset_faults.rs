@@ -7,7 +7,7 @@ use std::process::Child;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::node::said;
+use super::node::output_of;
 use super::statefulset::{Restores, message};
 use super::statefulset_cluster::MEMBERS;
 use super::steps::{Trial, WITHIN};
@@ -49,7 +49,7 @@ impl Drop for Process<'_> {
     fn drop(&mut self) {
         let is_running = matches!(self.parent.try_wait(), Ok(None));
         let kill = ["sh", "-c", "kill -KILL \"$0\"", &self.pid];
-        if is_running && said(&mut self.trial.node.enter(kill)).is_err() {
+        if is_running && output_of(&mut self.trial.node.enter(kill)).is_err() {
             let _ = self.parent.kill();
         }
         let _ = self.parent.wait();

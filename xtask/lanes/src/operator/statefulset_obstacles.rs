@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::node::said;
+use super::node::output_of;
 use super::statefulset::{Restores, message};
 use super::statefulset_cluster::{Cluster, DATA, MEMBERS, Shape};
 
@@ -16,7 +16,7 @@ impl Restores<'_> {
         self.cluster.until_ready(MEMBERS)?;
         let rule = ["FORWARD", "-p", "tcp", "--dport", "2379", "-j", "DROP"];
         let iptables =
-            |verb| said(&mut self.trial.node.enter([&["iptables", verb][..], &rule].concat()));
+            |verb| output_of(&mut self.trial.node.enter([&["iptables", verb][..], &rule].concat()));
         iptables("-I")?;
         self.create("unreachable", &json!({}))?;
         let message = message(&self.until_phase("unreachable", "Refused")?);
@@ -106,7 +106,7 @@ impl Restores<'_> {
             fs::remove_file(&database)?;
             fs::write(&database, "not a database")?;
             let process = format!("--name={} ", cluster.pod(member));
-            said(&mut self.trial.node.enter(["pkill", "-KILL", "-f", "--", &process]))?;
+            output_of(&mut self.trial.node.enter(["pkill", "-KILL", "-f", "--", &process]))?;
         }
         cluster.until_ready(0)?;
         self.kubectl_restore(cluster, &["--yes"])?;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use xtask::interrupt::Interrupt;
 
-use super::node::{Node, said};
+use super::node::{Node, output_of};
 use super::storage::Minio;
 
 pub const WITHIN: Duration = Duration::from_secs(180);
@@ -90,7 +90,7 @@ impl Trial {
     }
 
     /// Returns resource status and pod logs, for diagnosing a failure.
-    pub fn said(&self) -> String {
+    pub fn logs(&self) -> String {
         let mut text = String::new();
         for words in [
             &["get", "pods,ebc,eb,ed,events", "-o", "wide"][..],
@@ -155,7 +155,7 @@ impl Trial {
 
     pub fn is_installed(&self) -> Result<String> {
         let manifests = ["operator", "manifests", "--image", &self.image];
-        let manifests = said(&mut self.rekindle(&manifests))?;
+        let manifests = output_of(&mut self.rekindle(&manifests))?;
         let began = Instant::now();
         let path = self.node.path("manifests.yaml");
         fs::write(&path, manifests)?;
@@ -187,7 +187,7 @@ impl Trial {
             "{file}"
         );
         self.until_condition("Ready", "True", "Restorable")?;
-        said(&mut self.rekindle(&["status", &format!("{BACKUPS}/{file}")]))?;
+        output_of(&mut self.rekindle(&["status", &format!("{BACKUPS}/{file}")]))?;
         Ok(format!("after {:.1} s: {file}, which is intact", took.as_secs_f64()))
     }
 
@@ -237,8 +237,10 @@ impl Trial {
             "--for=jsonpath={.status.phase}=Done",
             "--timeout=120s",
         ])?;
-        said(&mut self.rekindle(&["status", &format!("{BACKUPS}/archive-etcd@before-upgrade")]))?;
-        said(
+        output_of(
+            &mut self.rekindle(&["status", &format!("{BACKUPS}/archive-etcd@before-upgrade")]),
+        )?;
+        output_of(
             &mut self
                 .of_bucket(&["status", &format!("{}@before-upgrade", super::storage::archive())]),
         )?;
@@ -264,7 +266,7 @@ impl Trial {
         let pods = self.json(&["get", "pods", "-l", "app.kubernetes.io/name=rekindle-operator"])?;
         let address =
             pods["items"][0]["status"]["podIP"].as_str().context("the operator has no address")?;
-        let page = said(&mut self.node.enter([
+        let page = output_of(&mut self.node.enter([
             "curl",
             "-fsS",
             "--noproxy",

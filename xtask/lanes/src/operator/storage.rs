@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::node::said;
+use super::node::output_of;
 use super::steps::{BACKUPS, Trial, WITHIN};
 
 /// The MinIO endpoint. MinIO uses the certificate of the node's API server.
@@ -182,20 +182,20 @@ impl Trial {
         })?;
         let installed = self.node.path("manifests.yaml").display().to_string();
         self.node.kubectl(&["delete", "-f", &installed, "--timeout=120s"])?;
-        let files = said(&mut self.node.enter(["ls", BACKUPS]))?;
+        let files = output_of(&mut self.node.enter(["ls", BACKUPS]))?;
         let snapshot = files
             .lines()
             .rfind(|name| name.starts_with("snapshot-"))
             .context("no snapshot is left")?;
-        said(&mut self.rekindle(&["status", &format!("{BACKUPS}/{snapshot}")]))?;
-        said(&mut self.rekindle(&[
+        output_of(&mut self.rekindle(&["status", &format!("{BACKUPS}/{snapshot}")]))?;
+        output_of(&mut self.rekindle(&[
             "archive",
             "verify",
             &format!("{BACKUPS}/archive-etcd"),
             "--level",
             "proven",
         ]))?;
-        said(&mut self.of_bucket(&["archive", "verify", &archive(), "--level", "proven"]))?;
+        output_of(&mut self.of_bucket(&["archive", "verify", &archive(), "--level", "proven"]))?;
         Ok("configuration, CRDs and namespace deleted; the backups remain and are verified"
             .to_owned())
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::image::EARLIER;
-use super::node::said;
+use super::node::output_of;
 use super::steps::{BACKUPS, Trial, WITHIN};
 
 const AGENTS: &str = "ds/rekindle-control-plane";
@@ -24,7 +24,7 @@ impl Trial {
         let path = self.node.path("manifests.yaml");
         fs::write(
             &path,
-            said(Command::new(earlier).args(["operator", "manifests", "--image", EARLIER]))?,
+            output_of(Command::new(earlier).args(["operator", "manifests", "--image", EARLIER]))?,
         )?;
         self.node.kubectl(&["apply", "--server-side", "-f", &path.display().to_string()])?;
         self.node.kubectl(&[
@@ -57,7 +57,7 @@ impl Trial {
         );
         self.until_condition("Capturing", "True", "")?;
         let archive = format!("{BACKUPS}/archive-etcd");
-        said(&mut self.rekindle(&["archive", "verify", &archive]))
+        output_of(&mut self.rekindle(&["archive", "verify", &archive]))
             .context("verifying the archive")?;
         println!(
             "narrowed      without /etc, the schedule saved {file}; the earlier records remain"

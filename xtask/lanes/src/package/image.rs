@@ -86,7 +86,8 @@ fn config(release: &Release, content: &str) -> Value {
     let created = format!("@{}", release.time);
     let mut date = Process::new("date");
     date.args(["--utc", "--date", &created, "+%Y-%m-%dT%H:%M:%SZ"]);
-    let created = checkout::run_quietly(&mut date).map(|said| said.stdout).unwrap_or_default();
+    let created =
+        checkout::run_quietly(&mut date).map(|printed| printed.stdout).unwrap_or_default();
     let created = String::from_utf8_lossy(&created).trim().to_owned();
     json!({
         "created": created, "architecture": release.architecture.name, "os": "linux",
@@ -110,9 +111,9 @@ fn media(kind: &str) -> String {
 
 /// The SHA-256 of a file, in hex.
 fn digest(path: &Path) -> Result<String> {
-    let said = checkout::run_quietly(Process::new("sha256sum").arg(path))?;
-    let said = String::from_utf8_lossy(&said.stdout).into_owned();
-    said.split_whitespace().next().map(str::to_owned).context("sha256sum printed nothing")
+    let printed = checkout::run_quietly(Process::new("sha256sum").arg(path))?;
+    let printed = String::from_utf8_lossy(&printed.stdout).into_owned();
+    printed.split_whitespace().next().map(str::to_owned).context("sha256sum printed nothing")
 }
 
 /// An OCI image layout under construction.

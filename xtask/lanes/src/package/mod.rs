@@ -136,9 +136,9 @@ impl Release {
         let binary = architecture.build()?;
         let snapshot = checkout::root().join(SNAPSHOT);
         checkout::run_quietly(architecture.command(&binary).arg("status").arg(snapshot))?;
-        let said = checkout::run_quietly(architecture.command(&binary).arg("--version"))?;
-        let said = String::from_utf8_lossy(&said.stdout).into_owned();
-        let version = said.trim().strip_prefix("rekindle ").context("no version in output")?;
+        let printed = checkout::run_quietly(architecture.command(&binary).arg("--version"))?;
+        let printed = String::from_utf8_lossy(&printed.stdout).into_owned();
+        let version = printed.trim().strip_prefix("rekindle ").context("no version in output")?;
         let mut git = Process::new("git");
         git.args(["log", "-1", "--format=%ct"]).current_dir(checkout::root());
         let time = String::from_utf8(checkout::run_quietly(&mut git)?.stdout)?.trim().parse()?;

@@ -166,11 +166,11 @@ fn conforms(url: &str, token: &str) -> Result<Option<String>> {
     asks.env("PYTHONPATH", &folder).env("PYTHONDONTWRITEBYTECODE", "1");
     asks.args(["run", &format!("{url}/api/openapi.json"), "--no-color", "--seed=1"]);
     asks.args(["--header", &format!("Authorization: Bearer {token}"), "--max-examples=30"]);
-    let said = asks.current_dir(std::env::temp_dir()).output()?;
-    let text = String::from_utf8_lossy(&said.stdout).into_owned();
+    let printed = asks.current_dir(std::env::temp_dir()).output()?;
+    let text = String::from_utf8_lossy(&printed.stdout).into_owned();
     let last = text.lines().rev().find(|line| !line.trim_matches(['=', ' ']).is_empty());
     println!("schemathesis   {}", last.unwrap_or_default().trim_matches(['=', ' ']));
-    Ok((!said.status.success()).then_some(text))
+    Ok((!printed.status.success()).then_some(text))
 }
 
 /// Starts the example server with the number of clusters and other arguments. Returns the process,

@@ -230,8 +230,8 @@ impl Round {
         let status = child.wait()?;
         let killed = status.signal().is_some();
         if !killed && !status.success() {
-            let said = fs::read_to_string(path)?;
-            bail!("`{}` failed ({status}):\n{}", checkout::show(&command), said.trim_end());
+            let printed = fs::read_to_string(path)?;
+            bail!("`{}` failed ({status}):\n{}", checkout::show(&command), printed.trim_end());
         }
         Ok(killed)
     }

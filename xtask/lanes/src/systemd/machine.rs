@@ -123,12 +123,17 @@ impl Machine {
     /// Runs a command in the machine and returns its stdout. Fails if the command fails.
     pub fn run(&self, words: &[&str]) -> Result<String> {
         let output = self.command(words).output().context("cannot run `nsenter`")?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         if !output.status.success() {
             let error = String::from_utf8_lossy(&output.stderr);
-            bail!("`{}` failed ({}):\n{said}{}", words.join(" "), output.status, error.trim_end());
+            bail!(
+                "`{}` failed ({}):\n{printed}{}",
+                words.join(" "),
+                output.status,
+                error.trim_end()
+            );
         }
-        Ok(said)
+        Ok(printed)
     }
 
     /// Runs a command in the machine and returns its stdout, ignoring the exit status.

@@ -214,8 +214,8 @@ pub(in super::super) fn members(server: &Server, request: &ApiRequest) -> Result
                 (None, None) => p .quiet { "No health check has run yet, or health checks are \
                                             disabled in the configuration." },
             }
-            @if let Some((at, said)) = &view.compared {
-                p { "Last consistency check (HashKV): " (said) ", " (age(*at, request.rendered_at)) "." }
+            @if let Some((at, message)) = &view.compared {
+                p { "Last consistency check (HashKV): " (message) ", " (age(*at, request.rendered_at)) "." }
             }
             @if let Some(next) = next.filter(|_| card.is_none()) {
                 p { strong { "Next action: " } (advice(&capitalize(next))) }

@@ -8,7 +8,7 @@ use rekindle_archive::{Error, FindingKind, MemberHash, PruneRequest, RetentionPo
 use rekindle_etcd::{HashRequest, MemberId, RaftTerm, Revision};
 
 /// A member's hash of the keyspace at revision `at`, compacted at `compact`.
-fn said(keyspace: &Keyspace, at: i64, compact: i64) -> MemberHash {
+fn member_hash(keyspace: &Keyspace, at: i64, compact: i64) -> MemberHash {
     let mut then = keyspace.clone();
     then.records.retain(|(it, ..), _| *it <= at);
     if compact > 0 {
@@ -43,13 +43,13 @@ fn witnesses() {
     let keyspace = &following.keyspace;
     let prove = || verdict(&archive, now_is()).unwrap();
     for (at, compact) in [(end - 3, 0), (end - 3, end - 7), (end - 3, end - 3)] {
-        archive.add_witness(timeline, &said(keyspace, at, compact), now()).unwrap();
+        archive.add_witness(timeline, &member_hash(keyspace, at, compact), now()).unwrap();
     }
     let proven = prove();
     assert!(proven.findings.is_empty(), "{:?}", proven.findings);
     assert_eq!(proven.matching_witnesses, 3);
     // A hash of a revision that the archive does not have is ignored.
-    let late = MemberHash { revision: revision(end + 9), ..said(keyspace, end, 0) };
+    let late = MemberHash { revision: revision(end + 9), ..member_hash(keyspace, end, 0) };
     archive.add_witness(timeline, &late, now()).unwrap();
     let proven = prove();
     assert!(proven.findings.is_empty(), "{proven:?}");
@@ -58,7 +58,7 @@ fn witnesses() {
     assert_eq!(base.facts.last.get(), end);
 
     let other = WitnessBody { hash: 1, duration_ms: 3 };
-    let wrong = MemberHash { response: other, ..said(keyspace, end - 3, end - 7) };
+    let wrong = MemberHash { response: other, ..member_hash(keyspace, end - 3, end - 7) };
     let name = archive.add_witness(timeline, &wrong, now()).unwrap();
     let proven = prove();
     let [found] = &proven.findings[..] else { panic!("{:?}", proven.findings) };
@@ -105,9 +105,10 @@ fn witness_older_than_every_base_is_compared() {
     following.write(15);
     following.follow();
     let end = following.end;
-    let hash = said(&following.keyspace, end - 3, end - 7);
+    let hash = member_hash(&following.keyspace, end - 3, end - 7);
     let other = WitnessBody { hash: 1, duration_ms: 3 };
-    let compacted = MemberHash { response: other, ..said(&following.keyspace, end - 3, end - 9) };
+    let compacted =
+        MemberHash { response: other, ..member_hash(&following.keyspace, end - 3, end - 9) };
     following.keyspace.compact(end - 7);
     following.try_save(&following.keyspace, Some(&following.view())).unwrap();
     archive.add_new_witnesses(timeline, &[hash.clone(), compacted], now()).unwrap();

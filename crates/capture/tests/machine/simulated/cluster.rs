@@ -148,8 +148,8 @@ impl Cluster {
             }
             watch.asked = false;
             // A watch at a future revision sends nothing.
-            let said = WatchUpdate::Progress { revision: newest };
-            return (next == head + 1).then_some((number, said));
+            let printed = WatchUpdate::Progress { revision: newest };
+            return (next == head + 1).then_some((number, printed));
         }
         if lies(chance, 100) {
             return Some((number, WatchUpdate::Progress { revision: newest }));

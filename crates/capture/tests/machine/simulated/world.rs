@@ -252,9 +252,9 @@ impl World {
         self.archives.iter_mut().for_each(|archive| archive.caught_up = self.passed);
         for _ in 0..SLOW_STEPS {
             if self.chance.once_in(1000)
-                && let Some((watch, said)) = self.cluster.lose_watch()
+                && let Some((watch, printed)) = self.cluster.lose_watch()
             {
-                self.hear(Event::Watch { watch, message: said });
+                self.hear(Event::Watch { watch, message: printed });
             }
             self.step();
             let head = self.cluster.head();
@@ -303,8 +303,8 @@ impl World {
 
     /// Advances the operations in progress, in random order.
     fn go_on(&mut self) {
-        if let Some((watch, said)) = self.cluster.say(&mut self.chance) {
-            self.hear(Event::Watch { watch, message: said });
+        if let Some((watch, printed)) = self.cluster.say(&mut self.chance) {
+            self.hear(Event::Watch { watch, message: printed });
         }
         for archive in 0..ARCHIVES {
             if self.good || self.chance.once_in(2) {

@@ -258,6 +258,6 @@ fn an_emptied_single_member_raises_an_alert_until_the_advice_is_followed() {
     let mut agent = Guarding::start(&config);
     let address = agent.address();
     Guarding::wait_for_metric(&address, "rekindle_member_revision{");
-    let said = agent.stop();
-    assert!(!said.iter().any(|line| line.contains("WentBack")), "{said:#?}");
+    let printed = agent.stop();
+    assert!(!printed.iter().any(|line| line.contains("WentBack")), "{printed:#?}");
 }

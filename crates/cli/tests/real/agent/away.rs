@@ -58,8 +58,8 @@ fn skips_defragmentation_if_agents_cannot_coordinate() {
     let mut agent = Guarding::start(&place.configure("agent", &cluster, "", fields));
     agent.wait_for("defragment: job postponed: cannot coordinate");
     (0..3).for_each(|_| _ = agent.wait_for("snapshot-often: job succeeded"));
-    let said = agent.stop();
-    assert!(!said.iter().any(|line| line.contains("defragment: job succeeded")), "{said:#?}");
+    let printed = agent.stop();
+    assert!(!printed.iter().any(|line| line.contains("defragment: job succeeded")), "{printed:#?}");
     fs::rename(place.path("elsewhere"), place.path("archive")).unwrap();
     let config = place.path("agent.yaml");
     let mut agent = Guarding::start(config.as_ref());

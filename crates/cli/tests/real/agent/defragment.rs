@@ -81,9 +81,9 @@ fn defragments_mostly_empty_members_leader_last() {
         "{}",
         told(&done)
     );
-    let said = String::from_utf8_lossy(&done.stderr).into_owned();
-    let last = said.lines().rfind(|line| line.starts_with("defragmenting")).unwrap();
-    assert!(last.contains(&leader), "{leader}: {said}");
+    let printed = String::from_utf8_lossy(&done.stderr).into_owned();
+    let last = printed.lines().rfind(|line| line.starts_with("defragmenting")).unwrap();
+    assert!(last.contains(&leader), "{leader}: {printed}");
     // No member reaches the thresholds any more.
     let again = defragment(&cluster, &["--yes", "-w=simple"]);
     assert_eq!(String::from_utf8_lossy(&again.stdout), "0, 0\n", "{}", told(&again));

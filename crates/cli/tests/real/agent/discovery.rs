@@ -150,8 +150,8 @@ fn remembered_members_are_used_while_the_only_endpoint_is_down() {
     while !archived().status.success() {
         assert!(poll_again(deadline), "capture did not resume");
     }
-    let said = agent.stop();
-    assert!(!said.iter().any(|line| line.contains("NoQuorum")), "{said:#?}");
+    let printed = agent.stop();
+    assert!(!printed.iter().any(|line| line.contains("NoQuorum")), "{printed:#?}");
     let (code, checked) = run(&["check", "--config", &config]);
     assert_eq!((code, column(&checked["members"], "serves")), (10, json!([false, true, true])));
 

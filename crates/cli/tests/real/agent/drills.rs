@@ -220,7 +220,7 @@ fn witness(place: &Place, hash: u32) {
     let listing = archive.list().unwrap();
     let facts = &listing.bases.last().unwrap().header.facts;
     let at = Moment(facts.state_at.0 + archive.witnesses().unwrap().len() as i64);
-    let said = MemberHash {
+    let printed = MemberHash {
         cluster: facts.cluster,
         member: facts.member,
         term: facts.term,
@@ -230,7 +230,7 @@ fn witness(place: &Place, hash: u32) {
         at,
         response: WitnessBody { hash, duration_ms: 1 },
     };
-    archive.add_witness(facts.timeline, &said, at).unwrap();
+    archive.add_witness(facts.timeline, &printed, at).unwrap();
 }
 
 /// Both `agent --check` and the job run state whether a drill starts etcd.
@@ -314,9 +314,9 @@ fn drill_and_alarm(damages: &[Damage]) {
         }
         agent.wait_for("drill-main: job succeeded");
     }
-    let said = agent.stop();
-    let alarms = said.iter().filter(|line| line.contains("ALERT prod: JobFailed drill-main"));
-    assert!(alarms.count() >= damages.len() / 2, "{said:#?}");
+    let printed = agent.stop();
+    let alarms = printed.iter().filter(|line| line.contains("ALERT prod: JobFailed drill-main"));
+    assert!(alarms.count() >= damages.len() / 2, "{printed:#?}");
 }
 
 /// A description of a corruption, and a function that applies it to an archive.

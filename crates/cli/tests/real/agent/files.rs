@@ -71,12 +71,12 @@ fn host_files_are_saved_on_change_and_restored() {
     fs::write(place.path("etc/pki/new"), "new").unwrap();
     agent.wait_for("files-main: job succeeded");
     agent.wait_for("files-main: job succeeded");
-    let said = agent.stop();
+    let printed = agent.stop();
     assert_eq!(hosts().len(), 2);
     // The unencrypted job history must not reveal the host's file names.
     let kept = place.records_in("sealed");
     assert!(!kept.is_empty() && !format!("{kept:?}").contains("server.crt"), "{kept:#?}");
-    assert!(said.iter().any(|line| line.contains("IdentitiesOnHost")), "{said:#?}");
+    assert!(printed.iter().any(|line| line.contains("IdentitiesOnHost")), "{printed:#?}");
 
     fs::write(place.path("etc/pki/ca.key"), "other").unwrap();
     let different = scene.restore(&["--diff", "-w=simple"]);

@@ -73,12 +73,12 @@ fn without_auto_repair_only_advice_is_given() {
     let mut agent = Guarding::start(&configure(&place, &hosts, false));
     agent.wait_for("agent started");
     hosts.host(0).lose();
-    let said = agent.wait_for("MemberUnwell m0 Down");
-    assert!(said.contains("ALERT"), "{said}");
-    let said = agent.wait_for("RecoveryWanted");
+    let printed = agent.wait_for("MemberUnwell m0 Down");
+    assert!(printed.contains("ALERT"), "{printed}");
+    let printed = agent.wait_for("RecoveryWanted");
     assert!(
-        said.contains("replace member m0") && said.contains("on this host: rekindle replace"),
-        "{said}"
+        printed.contains("replace member m0") && printed.contains("on this host: rekindle replace"),
+        "{printed}"
     );
     hosts.host(1).lose();
     agent.wait_for("NoQuorum");
@@ -110,8 +110,8 @@ fn hung_member_is_not_replaced_automatically() {
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
     agent.wait_for("agent started");
     hosts.host(0).signal(Signal::STOP);
-    let said = agent.wait_for("RecoveryWanted");
-    assert!(said.contains("its data may be intact"), "{said}");
+    let printed = agent.wait_for("RecoveryWanted");
+    assert!(printed.contains("its data may be intact"), "{printed}");
     assert!(!is_set_aside(&hosts) && hosts.host(0).runs());
 }
 

@@ -100,10 +100,10 @@ fn one_machine() {
     agent.wait_for("writing to archive");
     agent.wait_for("snapshot-minutely: job succeeded");
     agent.wait_for("drill-main: job succeeded");
-    let said = agent.stop();
+    let printed = agent.stop();
     // OneDestination is expected, because all backups are on one disk.
     let is_bad = |line: &String| line.contains("ALERT") && !line.contains("OneDestination");
-    assert!(!said.iter().any(is_bad), "{said:#?}");
+    assert!(!printed.iter().any(is_bad), "{printed:#?}");
 }
 
 #[test]

@@ -55,10 +55,10 @@ fn due_jobs_run_and_are_recorded() {
     Guarding::wait_for_metric(&address, "rekindle_archive_revision{cluster=\"prod\",archive=");
     let page = Guarding::metrics(&address);
     assert!(page.contains("rekindle_capture_running{cluster=\"prod\"} 1\n"), "{page}");
-    let said = agent.stop();
+    let printed = agent.stop();
     // OneDestination is expected, because all backups are on one disk.
     let is_bad = |line: &String| line.contains("ALERT") && !line.contains("OneDestination");
-    assert!(!said.iter().any(is_bad), "{said:#?}");
+    assert!(!printed.iter().any(is_bad), "{printed:#?}");
 
     let kept = || {
         let years = fs::read_dir(place.path("snapshots")).unwrap().map(|it| it.unwrap().path());
@@ -190,8 +190,8 @@ fn record_retention_follows_reloaded_config() {
     agent.signal("-HUP");
     agent.wait_for("reloaded the configuration");
     wait_for(1);
-    let said = agent.stop();
-    assert!(!said.iter().any(|line| line.contains("stopping its tasks")), "{said:#?}");
+    let printed = agent.stop();
+    assert!(!printed.iter().any(|line| line.contains("stopping its tasks")), "{printed:#?}");
 }
 
 /// After downtime, the agent runs each missed job once. Expired job runs are deleted locally and in
@@ -319,9 +319,9 @@ fn job_is_not_repeated_if_its_record_cannot_be_written() {
     // The first run may be due at once, but the next two are a period apart.
     let [.., third] = [time(), time(), time()];
     assert!(third.duration_since(began).as_millis() > 4000, "{began} {third}");
-    let said = agent.stop();
+    let printed = agent.stop();
     assert!(
-        said.iter().any(|line| line.contains("cannot save the job run in the local")),
-        "{said:#?}"
+        printed.iter().any(|line| line.contains("cannot save the job run in the local")),
+        "{printed:#?}"
     );
 }

@@ -1,7 +1,7 @@
 //! Alert notifications, configuration reloads and `agent --check`.
 
 use crate::agent::harness::{Guarding, Place};
-use crate::harness::{DEADLINE, done, rekindle, told as said};
+use crate::harness::{DEADLINE, done, rekindle, told as printed};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -65,14 +65,14 @@ clusters:
         let mut command = rekindle(["agent", "test-alert", "--config", config.as_str()]);
         command.env("URL", format!("http://{address}/canary")).env("KEY", "canary");
         let output = command.args(flags).output().unwrap();
-        assert!(!said(&output).contains("canary"), "{}", said(&output));
+        assert!(!printed(&output).contains("canary"), "{}", printed(&output));
         output
     };
     let next = || -> serde_json::Value {
         serde_json::from_str(&requests.recv_timeout(DEADLINE).unwrap().1).unwrap()
     };
     let output = run(&["-w", "json"]);
-    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(1), "{}", printed(&output));
     let result: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let statuses = [0, 1, 2].map(|index| result["webhooks"][index]["status"].clone());
     assert_eq!(statuses, ["failed", "delivered", "delivered"]);
@@ -123,8 +123,8 @@ fn failure_alerts_fire_until_resolved() {
     agent.wait_for("snapshot-often: job succeeded");
     wait_for("resolved");
     wait_for("/alive");
-    let said = agent.stop();
-    assert!(!said.iter().any(|line| line.contains("canary")), "{said:#?}");
+    let printed = agent.stop();
+    assert!(!printed.iter().any(|line| line.contains("canary")), "{printed:#?}");
 }
 
 /// A valid changed configuration is applied, and an invalid one is reported.
@@ -222,7 +222,7 @@ clusters:
     fs::set_permissions(&config, fs::Permissions::from_mode(0o644)).unwrap();
     let words = ["agent", "--check", "--config", config.to_str().unwrap()];
     let output = rekindle(words).output().unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(2), "{}", printed(&output));
     for want in [
         "webhook URL: reading /no/webhook: ",
         "cluster prod: reading /no/ca.crt: ",
@@ -232,9 +232,9 @@ clusters:
         "warning: cluster prod: snapshots daily: /no does not exist",
         "contains secrets and is readable by all users",
     ] {
-        assert!(said(&output).contains(want), "{want}: {}", said(&output));
+        assert!(printed(&output).contains(want), "{want}: {}", printed(&output));
     }
-    assert!(!said(&output).contains("canary"));
+    assert!(!printed(&output).contains("canary"));
     // Files that exist but do not belong together.
     let ca = Ca::new("etcd-ca");
     let (one, other) =
@@ -253,11 +253,11 @@ clusters:
         rekindle(words).output().unwrap()
     };
     let good = check(yaml(&ca.path(), &one.cert, &one.key));
-    assert!(good.status.success(), "{}", said(&good));
+    assert!(good.status.success(), "{}", printed(&good));
     let mixed = check(yaml(&ca.path(), &one.cert, &other.key));
-    assert_eq!(mixed.status.code(), Some(2), "{}", said(&mixed));
+    assert_eq!(mixed.status.code(), Some(2), "{}", printed(&mixed));
     let empty = check(yaml(&one.key, &one.cert, &one.key));
-    assert_eq!(empty.status.code(), Some(2), "{}", said(&empty));
+    assert_eq!(empty.status.code(), Some(2), "{}", printed(&empty));
 }
 
 /// `agent --check` rejects jobs that need a private key if none is configured.
@@ -277,15 +277,19 @@ fn jobs_that_read_encrypted_archive_require_identity() {
         rekindle(words).output().unwrap()
     };
     let refused = check("    prune: {}\n    drill: {}\n");
-    assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
-    assert!(said(&refused).contains("a private key is required for prune, drill"));
+    assert_eq!(refused.status.code(), Some(2), "{}", printed(&refused));
+    assert!(printed(&refused).contains("a private key is required for prune, drill"));
     let good = check("    prune: {}\n    identities: [HERE/keys/one.txt]\n");
-    assert!(good.status.success(), "{}", said(&good));
-    assert!(said(&good).contains("prune-main"), "{}", said(&good));
+    assert!(good.status.success(), "{}", printed(&good));
+    assert!(printed(&good).contains("prune-main"), "{}", printed(&good));
     assert!(check("").status.success(), "continuous backup needs only the public keys");
     // A missing archive is only a warning, because it may be created later.
     let nothing = place.configure("agent", &cluster, "", "  archives: [{place: HERE/nothing}]\n");
     let words = ["agent", "--check", "--config", nothing.to_str().unwrap()];
     let warned = rekindle(words).output().unwrap();
-    assert!(warned.status.success() && said(&warned).contains("warning"), "{}", said(&warned));
+    assert!(
+        warned.status.success() && printed(&warned).contains("warning"),
+        "{}",
+        printed(&warned)
+    );
 }

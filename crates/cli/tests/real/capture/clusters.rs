@@ -26,8 +26,8 @@ fn fails_over_from_silent_member() {
     cluster.wait_until_they_serve();
     let last = put(&cluster, "a", "3");
     capturing.prove();
-    let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("cannot be restored")), "{said:#?}");
+    let printed = capturing.stop();
+    assert!(!printed.iter().any(|line| line.contains("cannot be restored")), "{printed:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
@@ -59,8 +59,8 @@ fn capture_continues_when_database_is_full() {
     cluster.etcdctl(["alarm", "disarm"]);
     let last = put(&cluster, "small", "1");
     capturing.prove();
-    let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("cannot be restored")), "{said:#?}");
+    let printed = capturing.stop();
+    assert!(!printed.iter().any(|line| line.contains("cannot be restored")), "{printed:#?}");
     assert_eq!(archived_hash(&place.at(full)), at_full);
     let verdict = done(["archive", "verify", "--level=proven", place.archive().to_str().unwrap()]);
     assert!(verdict.contains("OK"), "{verdict}");
@@ -100,8 +100,8 @@ fn certificates_are_renewed() {
     let last = put(&cluster, "a", "2");
     place.wait_until_it_has(last);
     capturing.prove();
-    let said = capturing.stop();
-    assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last), "{said:#?}");
+    let printed = capturing.stop();
+    assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last), "{printed:#?}");
 }
 
 /// Revisions compacted while capture was down form a gap. The gap is reported and listed, and a
@@ -300,11 +300,11 @@ fn up_to_date_archive_continues_while_another_is_unreachable() {
     let mut capturing = capture();
     capturing.wait_for("writing to archive");
     hosts.put("/b", "2");
-    let said = capturing.stop_with(5);
+    let printed = capturing.stop_with(5);
     let is_needless = |line: &&String| {
         line.contains("saved base backup") || line.contains("wrote the missing changes")
     };
-    assert_eq!(said.iter().find(is_needless), None, "{said:#?}");
+    assert_eq!(printed.iter().find(is_needless), None, "{printed:#?}");
 }
 
 /// Failover never switches to an endpoint of another cluster.
@@ -352,8 +352,11 @@ fn another_cluster_does_not_take_over_from_one_that_is_down() {
     cluster.member(0).start();
     let last = put(&cluster, "a", "2");
     place.wait_until_it_has(last);
-    let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("differs from what was recorded")), "{said:#?}");
+    let printed = capturing.stop();
+    assert!(
+        !printed.iter().any(|line| line.contains("differs from what was recorded")),
+        "{printed:#?}"
+    );
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 

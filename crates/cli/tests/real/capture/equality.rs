@@ -101,11 +101,11 @@ fn check_every_revision(version: Version) {
     cluster.enable_auth();
     work.go_on_until(revisions);
     work.wait_for_the_end_of_leases();
-    let said = capturing.stop();
+    let printed = capturing.stop();
     // Whether the cluster counts as slow depends on the load of the test machine.
     let is_warning =
         |line: &String| line.contains("warning") && !line.contains("responding slowly");
-    assert!(!said.iter().any(is_warning), "{said:#?}");
+    assert!(!printed.iter().any(is_warning), "{printed:#?}");
     check_restores(&place, &work, &[]);
     check_it_goes_on(&cluster, restored(&place.at(work.last()), &[]));
 }

@@ -65,8 +65,8 @@ fn clean_stop_releases_the_archive() {
     let mut third = place.capture(&cluster, "three", &[]);
     third.wait_for_all(&["writing to archive", "saved base backup"]);
     let last = put(&cluster, "a", "1");
-    let said = third.stop();
-    assert!(!said.iter().any(|line| line.contains("standing by")), "{said:#?}");
+    let printed = third.stop();
+    assert!(!printed.iter().any(|line| line.contains("standing by")), "{printed:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
@@ -273,8 +273,8 @@ fn capture_fails_without_any_archive() {
     let output = command.args(["--archive", &path("one"), "--archive", &path("two")]).output();
     let output = output.unwrap();
     assert_eq!(output.status.code(), Some(6), "{output:?}");
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.starts_with("error: ") && said.contains("what to do: "), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(printed.starts_with("error: ") && printed.contains("what to do: "), "{printed}");
 }
 
 /// A new member replaces all the members that capture was started with.
@@ -314,8 +314,8 @@ fn members_are_replaced() {
     }
     let last = put(&another, "a", "2");
     capturing.prove();
-    let said = capturing.stop();
-    assert_eq!(archived_hash(&place.at(last)), hash(&another, last), "{said:#?}");
+    let printed = capturing.stop();
+    assert_eq!(archived_hash(&place.at(last)), hash(&another, last), "{printed:#?}");
 }
 
 /// A changed byte on a follower's disk never becomes the newest state of the archive.
@@ -350,7 +350,7 @@ fn snapshot_of_diverged_member_is_not_a_base() {
     capturing.make_base();
     capturing.wait_for("conflicts with the changes");
     capturing.wait_for("consistent with the archive");
-    let said = capturing.stop();
+    let printed = capturing.stop();
     // The snapshot is also rejected without a journal to compare it with. The other members
     // identify the diverged one.
     for entry in std::fs::read_dir(place.path().join("host")).unwrap().map(Result::unwrap) {
@@ -372,15 +372,18 @@ fn snapshot_of_diverged_member_is_not_a_base() {
     let alarm = capturing.wait_for("members have inconsistent data");
     assert!(alarm.contains("Do not replace it yet"), "{alarm}");
     capturing.stop();
-    assert_eq!(archived_hash(&place.at("latest")), agreed, "{said:#?}");
+    assert_eq!(archived_hash(&place.at("latest")), agreed, "{printed:#?}");
     let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
     assert!(points.iter().all(|it| it["timeline"] == points[0]["timeline"]), "{listed:#}");
     // Watching the diverged member must not make the cluster look restored.
     let capturing = watching(bad, "--hash-check-interval=0s");
     place.wait_until_it_has(put(&cluster, "b", "later"));
-    let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("differs from what was recorded")), "{said:#?}");
+    let printed = capturing.stop();
+    assert!(
+        !printed.iter().any(|line| line.contains("differs from what was recorded")),
+        "{printed:#?}"
+    );
 }
 
 /// A host can write to an encrypted archive that it cannot decrypt.
@@ -425,15 +428,18 @@ fn reports_unwritten_changes_at_exit() {
     std::fs::rename(place.archive(), &away).unwrap();
     let last = put(&cluster, "a", "1");
     capturing.wait_for("cannot write to archive");
-    let said = capturing.stop_with(5);
-    assert!(said.iter().any(|line| line.contains("changes were not written to")), "{said:#?}");
+    let printed = capturing.stop_with(5);
+    assert!(
+        printed.iter().any(|line| line.contains("changes were not written to")),
+        "{printed:#?}"
+    );
     std::fs::remove_dir_all(place.archive()).unwrap_or_default();
     std::fs::rename(&away, place.archive()).unwrap();
     place.capture(&cluster, "host", &[]).wait_for("writing to archive");
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");
-    let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("saved base backup")), "{said:#?}");
+    let printed = capturing.stop();
+    assert!(!printed.iter().any(|line| line.contains("saved base backup")), "{printed:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
@@ -624,17 +630,17 @@ fn goes_back(is_followed: bool) {
     capturing.wait_for("differs from what was recorded");
     capturing.wait_for("saved base backup");
     let last = (0..5).fold(0, |_, number: i64| put(&cluster, "c", &number.to_string()));
-    let said = capturing.stop();
+    let printed = capturing.stop();
     let archive = place.archive();
     let told = done(["archive", "list", "-w=json", archive.to_str().unwrap()]);
     let told: Value = serde_json::from_str(&told).unwrap();
     let points = told["restorePoints"].as_array().unwrap();
     let timelines: std::collections::BTreeSet<_> =
         points.iter().map(|point| point["timeline"].as_str().unwrap()).collect();
-    assert_eq!(timelines.len(), 2, "{told}: {said:#?}");
+    assert_eq!(timelines.len(), 2, "{told}: {printed:#?}");
     let now = points.last().unwrap()["timeline"].as_str().unwrap();
     let then = timelines.iter().find(|timeline| **timeline != now).unwrap();
-    assert_eq!(archived_hash(&place.at(format!("{then}:{before}"))), was, "{said:#?}");
+    assert_eq!(archived_hash(&place.at(format!("{then}:{before}"))), was, "{printed:#?}");
     assert_eq!(archived_hash(&place.at(format!("{now}:{last}"))), hash(&cluster, last));
     assert_ne!(archived_hash(&place.at(format!("{now}:{before}"))), was);
     // The plan for a restore to the old timeline warns that the newer one will be lost.
@@ -657,8 +663,11 @@ fn interrupted_before_first_change() {
     command.arg("--spool").arg(place.path().join("spool")).arg("--archive").arg(place.archive());
     let capture = Capturing::start(command);
     let _call = member.accept().unwrap();
-    let said = capture.stop_with(130);
-    assert!(said.iter().any(|line| line.contains("interrupted; nothing was changed")), "{said:#?}");
+    let printed = capture.stop_with(130);
+    assert!(
+        printed.iter().any(|line| line.contains("interrupted; nothing was changed")),
+        "{printed:#?}"
+    );
 }
 
 fn copy_directory(from: &std::path::Path, to: &std::path::Path) {

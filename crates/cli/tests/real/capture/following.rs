@@ -48,8 +48,8 @@ fn killed_capture_resumes() {
     }
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");
-    let said = capturing.stop();
-    assert!(!said.iter().any(|line| line.contains("saved base backup")), "{said:#?}");
+    let printed = capturing.stop();
+    assert!(!printed.iter().any(|line| line.contains("saved base backup")), "{printed:#?}");
     for (revision, hash) in &known {
         assert_eq!(archived_hash(&place.at(revision)), *hash, "{revision}");
     }

@@ -211,8 +211,8 @@ fn check_deleted(followed: &Followed) {
     };
     let archive = followed.archive();
     let output = get(&archive);
-    let said = String::from_utf8(output.stderr).unwrap();
-    let command = said.split('`').nth(1).unwrap_or_else(|| panic!("{said}"));
+    let printed = String::from_utf8(output.stderr).unwrap();
+    let command = printed.split('`').nth(1).unwrap_or_else(|| panic!("{printed}"));
     assert_eq!(done(command.split(' ').skip(1)), "x");
 
     // The deletion is dated, and the suggested source still has the key.

@@ -53,8 +53,8 @@ impl Scene {
     /// Runs `put-back`. Returns the exit code, and stdout for a dry run or stderr otherwise.
     fn put_back(&self, what: &[&str]) -> (Option<i32>, String) {
         let output = rekindle(self.words(&self.snapshot(), what)).output().unwrap();
-        let said = if what.contains(&"--dry-run") { output.stdout } else { output.stderr };
-        (output.status.code(), String::from_utf8(said).unwrap())
+        let printed = if what.contains(&"--dry-run") { output.stdout } else { output.stderr };
+        (output.status.code(), String::from_utf8(printed).unwrap())
     }
 
     /// Asserts that keys with a `selected` prefix have their snapshot values, and that all others
@@ -98,24 +98,24 @@ fn restores_only_selected_keys_and_objects() {
     let damaged = scene.records();
 
     let prefix = ["app/", "--prefix"];
-    let (code, said) = scene.put_back(&[&prefix[..], &["--dry-run"]].concat());
+    let (code, printed) = scene.put_back(&[&prefix[..], &["--dry-run"]].concat());
     let into = format!("Plan for {}:\n", cluster.member(0).client_url());
-    assert_eq!((code, said), (Some(0), format!("{into}  create  app/1\n  update  app/2\n")));
-    let (code, said) = scene.put_back(&prefix);
-    assert!(code == Some(4) && said.contains("--yes"), "{said}");
+    assert_eq!((code, printed), (Some(0), format!("{into}  create  app/1\n  update  app/2\n")));
+    let (code, printed) = scene.put_back(&prefix);
+    assert!(code == Some(4) && printed.contains("--yes"), "{printed}");
     assert_eq!(scene.records(), damaged);
-    let (code, said) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
-    assert!(code == Some(0) && said.contains("restored 2 of 2"), "{said}");
+    let (code, printed) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
+    assert!(code == Some(0) && printed.contains("restored 2 of 2"), "{printed}");
     scene.assert_back(&["app/"], &damaged);
     let after = scene.records();
-    let (code, said) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
-    assert_eq!((code, said), (Some(0), format!("{into}nothing to restore\n")));
+    let (code, printed) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
+    assert_eq!((code, printed), (Some(0), format!("{into}nothing to restore\n")));
     assert_eq!(scene.records(), after);
     assert_eq!(scene.put_back(&["app/9", "--yes"]).0, Some(6));
 
     // Select objects by name, including ones that are encrypted at rest.
-    let (code, said) = scene.put_back(&["secret/s", "cm/sealed", "-n=shop", "--yes"]);
-    assert!(code == Some(0) && said.contains("bypasses the Kubernetes API"), "{said}");
+    let (code, printed) = scene.put_back(&["secret/s", "cm/sealed", "-n=shop", "--yes"]);
+    assert!(code == Some(0) && printed.contains("bypasses the Kubernetes API"), "{printed}");
     let objects = ["/registry/secrets/shop/s", "/registry/configmaps/shop/sealed"];
     scene.assert_back(&objects, &after);
     let after = scene.records();
@@ -149,12 +149,12 @@ fn skips_keys_changed_after_planning() {
 const MANY: usize = 1000;
 
 /// Starts `put-back` and waits until it has restored at least one key. Its messages go to the file
-/// `said`.
+/// `printed`.
 fn begin(scene: &Scene) -> (Child, BufReader<ChildStdout>) {
     let snapshot = scene.snapshot();
     let mut command = rekindle(scene.words(&snapshot, &["many/", "--prefix", "--yes"]));
-    let said = File::create(scene.place.path().join("said")).unwrap();
-    let mut child = command.stdout(Stdio::piped()).stderr(said).spawn().unwrap();
+    let printed = File::create(scene.place.path().join("said")).unwrap();
+    let mut child = command.stdout(Stdio::piped()).stderr(printed).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap());
     lines.read_line(&mut String::new()).unwrap();
     (child, lines)
@@ -184,11 +184,11 @@ fn interrupted_run_can_be_repeated() {
     signal("-INT", interrupted.id());
     lines.read_to_end(&mut Vec::new()).unwrap();
     let code = interrupted.wait().unwrap().code();
-    let said = std::fs::read_to_string(scene.place.path().join("said")).unwrap();
-    assert_eq!(code, Some(130), "{said:.2000}");
+    let printed = std::fs::read_to_string(scene.place.path().join("said")).unwrap();
+    assert_eq!(code, Some(130), "{printed:.2000}");
     let done = after_the_first - missing();
     let so_far = format!("interrupted: restored {done} of {after_the_first} keys; run");
-    assert!(said.contains(&so_far), "{so_far}");
+    assert!(printed.contains(&so_far), "{so_far}");
 
     let (code, _) = scene.put_back(&["many/", "--prefix", "--yes"]);
     assert_eq!((code, missing()), (Some(0), 0));
@@ -244,8 +244,8 @@ fn restores_objects_through_the_api() {
     let plan: Value = serde_json::from_str(&plan).unwrap();
     assert_eq!((&plan["planned"], &plan["restored"]), (&3.into(), &0.into()));
     assert_eq!(plan["items"][1]["notRestored"], serde_json::json!(["uid", "resourceVersion"]));
-    let (code, said) = put_back();
-    assert!(code == Some(0) && said.contains("Will not be restored:"), "{said}");
+    let (code, printed) = put_back();
+    assert!(code == Some(0) && printed.contains("Will not be restored:"), "{printed}");
     let shop = "/api/v1/namespaces/shop";
     let (secret, owned) = (format!("{shop}/secrets/owner"), format!("{shop}/configmaps/owned"));
     assert_eq!(kept.lock().unwrap().written, [shop, &secret, &owned], "each after what it needs");
@@ -254,8 +254,8 @@ fn restores_objects_through_the_api() {
         let uid = &objects[&owned]["metadata"]["ownerReferences"][0]["uid"];
         assert_eq!(uid, &objects[&secret]["metadata"]["uid"], "the owner of now");
     }
-    let (code, said) = put_back();
-    assert!(code == Some(0) && said.contains("nothing to restore"), "{said}");
+    let (code, printed) = put_back();
+    assert!(code == Some(0) && printed.contains("nothing to restore"), "{printed}");
 
     let change = |path: &str, value: &str| {
         let mut kept = kept.lock().unwrap();
@@ -296,12 +296,16 @@ fn reports_resources_no_longer_served() {
     let (snapshot, flag) = (scene.snapshot(), format!("--kubeconfig={}", kubeconfig.display()));
     let begun = Instant::now();
     let output = rekindle(["put-back", &snapshot, "-n=shop", "--yes", &flag]).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
     assert!(begun.elapsed() < Duration::from_secs(30), "each was waited for");
-    assert_eq!((output.status.code(), kept.lock().unwrap().written.len()), (Some(1), 1), "{said}");
+    assert_eq!(
+        (output.status.code(), kept.lock().unwrap().written.len()),
+        (Some(1), 1),
+        "{printed}"
+    );
     assert!(
-        said.contains("poddisruptionbudgets.policy/49 -n shop: the server could not"),
-        "{said}"
+        printed.contains("poddisruptionbudgets.policy/49 -n shop: the server could not"),
+        "{printed}"
     );
 }
 
@@ -316,7 +320,14 @@ fn unreadable_object_fails_the_command() {
     let kept = api_server::serve(&kubeconfig);
     let (snapshot, flag) = (scene.snapshot(), format!("--kubeconfig={}", kubeconfig.display()));
     let output = rekindle(["put-back", &snapshot, "-n=shop", "--yes", &flag]).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((output.status.code(), kept.lock().unwrap().written.len()), (Some(3), 1), "{said}");
-    assert!(said.contains("secrets/sealed") && said.contains("--encryption-config"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(
+        (output.status.code(), kept.lock().unwrap().written.len()),
+        (Some(3), 1),
+        "{printed}"
+    );
+    assert!(
+        printed.contains("secrets/sealed") && printed.contains("--encryption-config"),
+        "{printed}"
+    );
 }

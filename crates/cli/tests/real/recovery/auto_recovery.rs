@@ -23,7 +23,7 @@ struct Guards<'a> {
 struct Guard {
     process: Child,
     /// The lines of the process's standard error.
-    said: Receiver<String>,
+    printed: Receiver<String>,
 }
 
 impl Drop for Guard {
@@ -96,9 +96,9 @@ impl<'a> Guards<'a> {
         let mut command = self.command(number, &["unattended"]);
         let mut process = command.stdout(log).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(process.stderr.take().unwrap()).lines().map_while(Result::ok);
-        let (say, said) = channel();
+        let (say, printed) = channel();
         std::thread::spawn(move || lines.for_each(|line| drop(say.send(line))));
-        self.running[number] = Some(Guard { process, said });
+        self.running[number] = Some(Guard { process, printed });
     }
 
     fn end(&mut self, number: usize) {
@@ -134,8 +134,8 @@ impl<'a> Guards<'a> {
         for (number, guard) in self.running.iter().enumerate() {
             let path = self.scene.path(&format!("m{number}.standing"));
             text += &format!("\n--- m{number}\n{}", fs::read_to_string(path).unwrap_or_default());
-            let said = guard.iter().flat_map(|guard| guard.said.try_iter());
-            said.for_each(|line| text += &format!("{line}\n"));
+            let printed = guard.iter().flat_map(|guard| guard.printed.try_iter());
+            printed.for_each(|line| text += &format!("{line}\n"));
         }
         text
     }
@@ -369,8 +369,8 @@ fn unrestorable_backup_lifts_the_fences() {
     scene.hosts.iter().for_each(Host::lose);
     let until = Instant::now() + DEADLINE;
     loop {
-        let said = guards.running.iter().flatten().flat_map(|guard| guard.said.try_iter());
-        if said.into_iter().any(|line| line.contains("the recovery timed out")) {
+        let printed = guards.running.iter().flatten().flat_map(|guard| guard.printed.try_iter());
+        if printed.into_iter().any(|line| line.contains("the recovery timed out")) {
             break;
         }
         assert!(Instant::now() < until, "{}", guards.all());
@@ -435,10 +435,10 @@ fn killed_after(steps: std::ops::Range<usize>) {
     for steps in steps {
         let victim = steps % 3;
         scene.hosts.iter().for_each(Host::lose);
-        let said = &guards.running[victim].as_ref().unwrap().said;
+        let printed = &guards.running[victim].as_ref().unwrap().printed;
         for _ in 0..steps {
             // Another host may execute the last steps.
-            if said.recv_timeout(Duration::from_secs(5)).is_err() {
+            if printed.recv_timeout(Duration::from_secs(5)).is_err() {
                 break;
             }
         }

@@ -356,7 +356,7 @@ fn reports_mismatched_recorded_hashes() {
     let opened = Archive::open(store).unwrap();
     let facts = opened.list().unwrap().bases.remove(0).header.facts;
     for (member, hash) in [(1, 5), (2, 6)] {
-        let said = MemberHash {
+        let printed = MemberHash {
             cluster: facts.cluster,
             member: MemberId(member),
             term: facts.term,
@@ -366,7 +366,7 @@ fn reports_mismatched_recorded_hashes() {
             at: facts.state_at,
             response: WitnessBody { hash, duration_ms: 1 },
         };
-        opened.add_witness(facts.timeline, &said, facts.state_at).unwrap();
+        opened.add_witness(facts.timeline, &printed, facts.state_at).unwrap();
     }
     finds(&own, "WitnessesDiffer");
     // Without a private key, the archive is reported as encrypted, not as inaccessible.
@@ -386,7 +386,7 @@ fn reports_mismatched_recorded_hashes() {
         serde_json::from_slice::<Value>(&output.stdout).unwrap()["members"][0]["witness"].clone()
     };
     assert_eq!(check(&["--show-recorded-hashes"]), Value::Null);
-    let said = |hash| MemberHash {
+    let printed = |hash| MemberHash {
         cluster: facts.cluster,
         member: MemberId(id),
         term: facts.term,
@@ -396,7 +396,7 @@ fn reports_mismatched_recorded_hashes() {
         at: facts.state_at,
         response: WitnessBody { hash, duration_ms: 1 },
     };
-    opened.add_witness(facts.timeline, &said(5), facts.state_at).unwrap();
+    opened.add_witness(facts.timeline, &printed(5), facts.state_at).unwrap();
     let witness = check(&["--show-recorded-hashes"]);
     assert_eq!((&witness["revision"], &witness["equal"]), (&2.into(), &false.into()), "{witness}");
 }
@@ -478,7 +478,7 @@ fn reports_findings_on_host_without_etcd() {
         let mut mounted = Command::new("unshare");
         mounted.args(["--map-root-user", "--mount", "sh", "-ec", script, "sh", options]);
         mounted.arg(site.data_dir()).args([BINARY, "doctor"]);
-        let said = told(&mounted.args(&nowhere).output().unwrap());
-        assert!(said.contains(name), "{name}: {said}");
+        let printed = told(&mounted.args(&nowhere).output().unwrap());
+        assert!(printed.contains(name), "{name}: {printed}");
     }
 }

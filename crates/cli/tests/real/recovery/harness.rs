@@ -37,8 +37,8 @@ pub fn member(hosts: &Hosts, host: &Host) -> Vec<String> {
 /// Kills the command after it has printed `lines` lines, and returns whether it printed that many.
 pub fn killed_after(mut command: Command, lines: usize) -> bool {
     let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    let said = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let heard = said.take(lines).count();
+    let printed = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let heard = printed.take(lines).count();
     // The command may have exited already.
     let _ = child.kill();
     child.wait().unwrap();
@@ -49,10 +49,10 @@ pub fn killed_after(mut command: Command, lines: usize) -> bool {
 /// error.
 pub fn interrupted_after(mut command: Command, lines: usize) -> (Option<i32>, String) {
     let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let mut heard: Vec<_> = said.by_ref().take(lines).collect();
+    let mut printed = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let mut heard: Vec<_> = printed.by_ref().take(lines).collect();
     rustix::process::kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    heard.extend(said);
+    heard.extend(printed);
     (child.wait().unwrap().code(), heard.join("\n"))
 }
 

@@ -65,9 +65,9 @@ fn refuses_database_above_quota() {
     let refused = scene.run(&words);
     // A host's exit code and remedy reach the user.
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    let said = told(&refused);
-    assert!(said.contains("database space exceeded"), "{said}");
-    assert!(said.contains("\nwhat to do: add --compact"), "{said}");
+    let printed = told(&refused);
+    assert!(printed.contains("database space exceeded"), "{printed}");
+    assert!(printed.contains("\nwhat to do: add --compact"), "{printed}");
     scene.has(7);
 }
 

@@ -62,8 +62,8 @@ impl Scene {
         let script = format!("set -a; . {}; exec {}", self.environment(), host.start);
         let started = Command::new("/bin/sh").args(["-c", &script]).status().unwrap();
         assert!(started.success());
-        let said = String::from_utf8(output.stdout).unwrap();
-        said.trim().rsplit(' ').next().unwrap_or_default().to_owned()
+        let printed = String::from_utf8(output.stdout).unwrap();
+        printed.trim().rsplit(' ').next().unwrap_or_default().to_owned()
     }
 
     fn save(&self) {

@@ -379,12 +379,12 @@ fn recovers_five_tls_members_from_two() {
     let other = Ca::new("other");
     let unknown = [&scene.reaching()[0], &format!("--cacert={}", other.path().display())];
     let unknown = unknown.map(String::clone);
-    let barred = scene.recover_reaching(&unknown, &[&scene.path("archive")]).output().unwrap();
-    assert_eq!(barred.status.code(), Some(4), "{}", told(&barred));
+    let rejected = scene.recover_reaching(&unknown, &[&scene.path("archive")]).output().unwrap();
+    assert_eq!(rejected.status.code(), Some(4), "{}", told(&rejected));
     assert!(
-        told(&barred).contains("cannot determine whether the cluster is serving"),
+        told(&rejected).contains("cannot determine whether the cluster is serving"),
         "{}",
-        told(&barred)
+        told(&rejected)
     );
     scene.hosts.wait_until_they_serve();
     for number in [0, 2, 4] {
@@ -442,15 +442,15 @@ fn killed_recovery_resumes() {
         let id = format!("--id=r{lines}");
         let words = [&*id, &scene.path("archive")];
         if lines == 9 {
-            let (code, said) = interrupted_after(scene.recover(&words), lines);
-            assert_eq!(code, Some(130), "{said}");
+            let (code, printed) = interrupted_after(scene.recover(&words), lines);
+            assert_eq!(code, Some(130), "{printed}");
             assert!(
-                said.contains(
+                printed.contains(
                     "interrupted\nlast step completed on all hosts: moved the restored data"
                 ),
-                "{said}"
+                "{printed}"
             );
-            assert!(said.contains("--resume r9"), "{said}");
+            assert!(printed.contains("--resume r9"), "{printed}");
         } else {
             assert!(killed_after(scene.recover(&words), lines), "it has ended before line {lines}");
         }
@@ -601,10 +601,13 @@ fn declining_restarts_only_members_that_were_running() {
         scene.recover(&[]).get_args().map(|it| it.to_string_lossy().into_owned()).collect();
     let words = words.iter().filter(|word| *word != "--yes").map(|word| format!("'{word}'"));
     let command = format!("{BINARY} {}", words.collect::<Vec<_>>().join(" "));
-    let said = at_a_terminal(&command, "yes\nno\n");
-    assert!(said.contains("no data will be lost") && said.contains("not confirmed"), "{said}");
+    let printed = at_a_terminal(&command, "yes\nno\n");
+    assert!(
+        printed.contains("no data will be lost") && printed.contains("not confirmed"),
+        "{printed}"
+    );
     running.wait_until_it_has_data();
-    assert_eq!([stopped, lost].map(Host::runs), [false, false], "{said}");
+    assert_eq!([stopped, lost].map(Host::runs), [false, false], "{printed}");
     // After a confirmed run, no fence blocks the replacement of the member without data.
     done(scene.recover(&[]));
     let mut replace = rekindle(["replace", "--yes"]);

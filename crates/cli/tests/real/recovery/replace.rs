@@ -163,11 +163,12 @@ fn killed_replacement_resumes() {
     let host = hosts.host(1);
     // An early interruption can be rolled back.
     hosts.take_down(1, Host::end);
-    let (code, said) = interrupted_after(replace(&hosts, host, &[]), 1);
-    assert_eq!(code, Some(130), "{said}");
+    let (code, printed) = interrupted_after(replace(&hosts, host, &[]), 1);
+    assert_eq!(code, Some(130), "{printed}");
     assert!(
-        said.contains("interrupted\nlast step started: stop etcd") && said.contains("--rollback"),
-        "{said}"
+        printed.contains("interrupted\nlast step started: stop etcd")
+            && printed.contains("--rollback"),
+        "{printed}"
     );
     let fence = std::fs::read_to_string(&host.data_dir).unwrap();
     assert!(fence.contains("replace --rollback") && fence.contains("recover /"), "{fence}");

@@ -21,10 +21,10 @@ fn saved(version: Version, path: &Path) -> (i64, crate::restore::booted::KvHash)
     (revision, hashes(&cluster, revision)[0])
 }
 
-/// Restores with `--leases=<fate>`, and returns the running cluster and the printed plan.
-fn restored(version: Version, snapshot: &Path, fate: &str) -> (Cluster, String) {
+/// Restores with `--leases=<action>`, and returns the running cluster and the printed plan.
+fn restored(version: Version, snapshot: &Path, action: &str) -> (Cluster, String) {
     let sites = Sites::new(Members(1));
-    let plan = done(restore_alone(snapshot, &sites, &[&format!("--leases={fate}")]));
+    let plan = done(restore_alone(snapshot, &sites, &[&format!("--leases={action}")]));
     (Cluster::with(version).on(sites).start(), plan)
 }
 

@@ -114,8 +114,8 @@ fn given_cluster() -> Cluster {
 #[test]
 fn restores_encrypted_signed_archive_with_identity() {
     let (cluster, sealed) = (given_cluster(), Sealed::init());
-    for said in ["fingerprint", "Copy at least one private key", "signed by", "age1"] {
-        assert!(sealed.told.contains(said), "{}", sealed.told);
+    for printed in ["fingerprint", "Copy at least one private key", "signed by", "age1"] {
+        assert!(sealed.told.contains(printed), "{}", sealed.told);
     }
     sealed.check_silent(&sealed.told);
     ["one", "other", "signing"].iter().for_each(|name| check_private(&sealed.path(name)));
@@ -217,8 +217,8 @@ fn removed_recipient_reads_only_older_backups() {
     };
     let before = sealed.fingerprint();
     let plan = done(rekey(&[&removed, "--dry-run"]));
-    for said in ["generation 2 will start", "can still decrypt all existing base backups"] {
-        assert!(plan.contains(said), "{plan}");
+    for printed in ["generation 2 will start", "can still decrypt all existing base backups"] {
+        assert!(plan.contains(printed), "{plan}");
     }
     assert_eq!(sealed.fingerprint(), before, "a plan touches nothing");
     let told = failed(4, rekey(&[&removed]));

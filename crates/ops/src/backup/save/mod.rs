@@ -722,7 +722,7 @@ fn check_snapshot_file(part: &Path) -> Result<CheckedSnapshot, Failure> {
         .reading_ahead();
     let backend = Backend::open(source)?;
     // Computing the key count this way needs constant memory.
-    Ok(CheckedSnapshot { status: backend.status(KeyCount::Reckoned)?, facts: backend.facts()? })
+    Ok(CheckedSnapshot { status: backend.status(KeyCount::Computed)?, facts: backend.facts()? })
 }
 
 fn warn_of_version(context: &Context, version: &str) {

@@ -38,9 +38,9 @@ fn describe_keys(changed: &Changed) -> Vec<String> {
         ("were created later and will be missing", &changed.created),
         ("were deleted later and will be restored", &changed.deleted),
     ];
-    let line = |(fate, keys): (&str, &Vec<Vec<u8>>)| {
+    let line = |(action, keys): (&str, &Vec<Vec<u8>>)| {
         format!(
-            "{} keys {fate}: {}",
+            "{} keys {action}: {}",
             group_digits(keys.len()),
             super::report::format_key_sample(keys)
         )

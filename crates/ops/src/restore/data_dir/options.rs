@@ -7,7 +7,7 @@ use crate::runtime::options::{
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
 use rekindle_archive::UsersSource;
-use rekindle_etcd::restore::LeaseFate;
+use rekindle_etcd::restore::LeaseAction;
 use std::path::PathBuf;
 
 /// The inputs of [`restore`](super::restore). The defaults are those of `rekindle restore`.
@@ -67,8 +67,8 @@ pub struct RestoreOptions {
     #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
     pub accept_auth_from: Option<UsersSource>,
     /// How to restore leases and the keys attached to them.
-    #[arg(long, value_name = "MODE", value_parser = lease_fate_parser(), default_value = "restore")]
-    pub leases: LeaseFate,
+    #[arg(long, value_name = "MODE", value_parser = lease_action_parser(), default_value = "restore")]
+    pub leases: LeaseAction,
     /// The bcrypt hash that replaces the password of the user `root`.
     #[arg(skip)]
     pub root_password_hash: Option<String>,
@@ -165,14 +165,14 @@ pub struct SafetyCheckOptions {
     pub skip_space_check: bool,
 }
 
-fn lease_fate_parser() -> impl TypedValueParser<Value = LeaseFate> {
+fn lease_action_parser() -> impl TypedValueParser<Value = LeaseAction> {
     let restore = PossibleValue::new("restore").help("Keep the leases, and restart each one's TTL");
     let expire = PossibleValue::new("expire")
         .help("Expire the leases a few seconds after etcd starts, which deletes their keys");
     let detach = PossibleValue::new("detach").help("Remove the leases and keep their keys");
     choice_parser([
-        (restore, LeaseFate::Restore),
-        (expire, LeaseFate::Expire),
-        (detach, LeaseFate::Detach),
+        (restore, LeaseAction::Restore),
+        (expire, LeaseAction::Expire),
+        (detach, LeaseAction::Detach),
     ])
 }

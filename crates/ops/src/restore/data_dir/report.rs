@@ -12,7 +12,7 @@ use crate::runtime::time::format_time;
 use crate::source::{Source, SourceKind, WalFault};
 use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
 use rekindle_etcd::replay::Outcome;
-use rekindle_etcd::restore::{AlarmFate, BumpRequest, LeaseFate, Plan, UNKNOWN_LEASE_S};
+use rekindle_etcd::restore::{AlarmAction, BumpRequest, LeaseAction, Plan, UNKNOWN_LEASE_S};
 use rekindle_etcd::{Facts, Revision};
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_os::text::escape_controls;
@@ -91,15 +91,15 @@ impl PlanFormatter<'_> {
             ));
         }
         match plan.leases {
-            LeaseFate::Restore => {}
-            LeaseFate::Expire => {
+            LeaseAction::Restore => {}
+            LeaseAction::Expire => {
                 rows.push((
                     "leases",
                     "will expire within seconds after etcd starts, and their keys will be deleted"
                         .to_owned(),
                 ));
             }
-            LeaseFate::Detach => {
+            LeaseAction::Detach => {
                 rows.push((
                     "leases",
                     "will be removed; the keys attached to them will be kept".to_owned(),
@@ -224,14 +224,14 @@ impl PlanFormatter<'_> {
                     .into(),
             );
         }
-        for fate in &plan.alarms {
-            warnings.push(match fate {
-                AlarmFate::Cleared(alarm) => format!(
+        for action in &plan.alarms {
+            warnings.push(match action {
+                AlarmAction::Cleared(alarm) => format!(
                     "the backup's {} alarm will be cleared if the database fits the quota of {}",
                     alarm_name(alarm.kind),
                     text::format_bytes(self.quota.bytes())
                 ),
-                AlarmFate::Kept(alarm) => format!(
+                AlarmAction::Kept(alarm) => format!(
                     "the {} alarm will stay active and block the cluster; after you fix its \
                      cause, run etcdctl alarm disarm",
                     alarm_name(alarm.kind)

@@ -12,7 +12,7 @@ use crate::runtime::error::Failure;
 use rekindle_client::TlsFiles;
 use rekindle_config::etcd_flags::forces_new_cluster;
 use rekindle_datadir::Place;
-use rekindle_etcd::restore::{BumpRequest, LeaseFate};
+use rekindle_etcd::restore::{BumpRequest, LeaseAction};
 use rekindle_etcd::{InitialCluster, Revision, Url};
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ pub(crate) struct RestoreSettings {
     pub bump: BumpRequest,
     /// The highest known revision, if the coordinator of a multi-host restore supplied it.
     pub highest_revision: Option<Revision>,
-    pub leases: LeaseFate,
+    pub leases: LeaseAction,
     pub keep_history: KeepHistory,
     /// The quota from the flag or the local etcd.
     pub quota: Option<u64>,

@@ -56,7 +56,7 @@ impl Expected {
         let Some(id) = cluster.id.filter(|_| !is_stale) else {
             let sees_it = |it: &Option<_>| match it {
                 Some(Availability::Serves(now)) => *now >= self.revision,
-                Some(Availability::Barred(why)) => why == Availability::NEEDS_PASSWORD,
+                Some(Availability::Rejected(why)) => why == Availability::NEEDS_PASSWORD,
                 Some(Availability::Silent) | None => false,
             };
             let serves =

@@ -15,7 +15,7 @@ use std::time::Duration;
 impl Model {
     /// Observes the cluster at `endpoints` from the machine `from`.
     pub(super) fn observe(&self, from: usize, endpoints: &[usize]) -> ObservedCluster {
-        let is_barred = self.machines[from].is_bastion;
+        let is_rejected = self.machines[from].is_bastion;
         // After a start, etcd serves no client until it has reached a quorum.
         let listens =
             |at: &usize| self.machines[*at].is_running && !self.data(*at).has_moved_to(*at);
@@ -23,7 +23,7 @@ impl Model {
         let answers = running
             .iter()
             .copied()
-            .filter(|at| !is_barred && !self.locked.contains(&self.data(*at).cluster));
+            .filter(|at| !is_rejected && !self.locked.contains(&self.data(*at).cluster));
         let longest = answers.clone().max_by_key(|at| self.data(*at).members.len());
         let is_alone = |at: &usize| {
             let (own, other) = (self.data(*at), self.data(longest.unwrap_or(*at)));
@@ -40,7 +40,7 @@ impl Model {
             probe.is_rejected = running.contains(at);
             probe.identity = None;
             probe.read = probe.read.and_then(|took| {
-                if is_barred { Err("bad certificate".to_owned()) } else { Ok(took) }
+                if is_rejected { Err("bad certificate".to_owned()) } else { Ok(took) }
             });
             ObservedMember { is_voter: true, probes: vec![probe], ..ObservedMember::default() }
         };

@@ -261,10 +261,10 @@ impl World for SimulatedWorld<'_> {
         report.availability = seen.map(|seen| match seen.revision {
             Some(revision) => Availability::Serves(revision),
             None if seen.is_serving => {
-                Availability::Barred(Availability::NEEDS_PASSWORD.to_owned())
+                Availability::Rejected(Availability::NEEDS_PASSWORD.to_owned())
             }
             None if seen.id.is_none() && !model.data(at).has_moved_to(at) => {
-                Availability::Barred("rejected".to_owned())
+                Availability::Rejected("rejected".to_owned())
             }
             None => Availability::Silent,
         });

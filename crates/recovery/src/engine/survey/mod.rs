@@ -309,7 +309,7 @@ impl Survey {
         for (at, host) in self.hosts.iter().enumerate() {
             let has_answered =
                 self.member_of(at).is_some_and(|it| it.state == MemberState::Responding);
-            let Some(Availability::Barred(why)) = &host.availability else { continue };
+            let Some(Availability::Rejected(why)) = &host.availability else { continue };
             if host.is_running && !has_answered {
                 return Err(Failure::refused(format!(
                     "cannot determine whether the cluster is serving requests: etcd is running on \

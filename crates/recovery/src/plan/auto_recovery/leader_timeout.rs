@@ -99,9 +99,9 @@ mod tests {
         assert_eq!(first_stuck_second((0..).map(|at| status(false, 5, 9 + at / 20))), None);
         assert_eq!(first_stuck_second((0..).map(|at| status(at % 25 == 0, 5, 9))), None);
         assert_eq!(first_stuck_second(std::iter::repeat(LeaderCheck::Inconclusive)), None);
-        let barred =
+        let rejected =
             (0..).map(|at| if at % 25 == 24 { LeaderCheck::Inconclusive } else { NO_RESPONSE });
-        assert_eq!(first_stuck_second(barred), None);
+        assert_eq!(first_stuck_second(rejected), None);
     }
 
     /// Without a new timeout, every restart would at once raise the alert that the cluster has no
