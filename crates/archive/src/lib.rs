@@ -46,7 +46,7 @@ pub use catalog::marks::GRACE_PERIOD_MS;
 pub use catalog::point_names::NamedPoint;
 pub use catalog::verified::{ArchiveCheck, VerificationHistory, VerificationRecord};
 pub use catalog::witness::{MemberHash, WitnessEntry};
-pub use catalog::{Archive, Listing};
+pub use catalog::{Archive, Listing, now};
 pub use conflict::{Conflict, ConsistencyReport, SkippedComparison};
 pub use copy::{SkippedObject, Transfer, TransferItem, TransferSummary};
 pub use error::{Contradiction, ContradictionKind, Error, KeyUnavailableReason, RekeyError};

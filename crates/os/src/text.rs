@@ -1,7 +1,9 @@
 //! Escapes text from etcd or from users for terminals and logs, and formats numbers and errors.
 
 use std::borrow::Cow;
+use std::error::Error;
 use std::fmt::Write;
+use std::io;
 use std::ops::RangeInclusive;
 
 /// Invisible characters that affect how text is displayed, such as direction marks and joiners.
@@ -78,14 +80,23 @@ pub fn group_digits(number: impl ToString) -> String {
     text
 }
 
+/// An error and all its nested causes. Includes the inner error of an `io::Error`, which `source()`
+/// skips.
+pub fn error_chain<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&layer| {
+        match layer.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+            Some(inner) => Some(inner as &dyn Error),
+            None => layer.source(),
+        }
+    })
+}
+
 /// The message of an error's innermost cause. The outer errors of an HTTP client repeat the URL,
 /// which may contain secrets.
-pub fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
+pub fn root_cause(error: &(dyn Error + 'static)) -> String {
+    error_chain(error).last().unwrap_or(error).to_string()
 }
 
 #[cfg(test)]

@@ -602,7 +602,7 @@ impl Archive {
 }
 
 /// The current time by this host's clock.
-pub(crate) fn now() -> Moment {
+pub fn now() -> Moment {
     Moment(jiff::Timestamp::now().as_millisecond())
 }
 

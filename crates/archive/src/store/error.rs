@@ -2,6 +2,7 @@
 
 use super::codes::classify_response;
 use super::http::RequestError;
+use rekindle_os::text::{error_chain, root_cause};
 use std::error::Error as StdError;
 use std::io;
 
@@ -126,7 +127,7 @@ pub(super) fn classify_error(
     object: String,
     error: &object_store::Error,
 ) -> StoreError {
-    let layers = error_chain(error);
+    let layers: Vec<_> = error_chain(error).collect();
     let (kind, cause) = layers
         .iter()
         .find_map(|layer| match layer.downcast_ref::<StoreError>() {
@@ -134,35 +135,16 @@ pub(super) fn classify_error(
             Some(error) => Some((error.kind, error.cause.clone())),
             None => classify_http(*layer),
         })
-        .unwrap_or_else(|| (classify_non_http(error, &layers), root_cause(&layers)));
+        .unwrap_or_else(|| (classify_non_http(error, &layers), root_cause(error)));
     StoreError { doing: operation, object, kind, cause }
 }
 
 /// Whether the store rejected a request permanently, with a status but without an error code.
 pub(super) fn lacks_error_code(error: &object_store::Error) -> bool {
-    error_chain(error).iter().any(|layer| match layer.downcast_ref() {
+    error_chain(error).any(|layer| match layer.downcast_ref() {
         Some(RequestError::Response(answer)) => answer.code.is_empty() && !answer.is_retryable(),
         _ => false,
     })
-}
-
-/// Lists an error and all its nested causes. Includes the inner error of an `io::Error`, which
-/// `source()` skips.
-fn error_chain<'a>(error: &'a (dyn StdError + 'static)) -> Vec<&'a (dyn StdError + 'static)> {
-    let (mut layers, mut next) = (Vec::new(), Some(error));
-    while let Some(layer) = next {
-        layers.push(layer);
-        let within = layer.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        next = match within {
-            Some(within) => Some(within),
-            None => layer.source(),
-        };
-    }
-    layers
-}
-
-fn root_cause(layers: &[&(dyn StdError + 'static)]) -> String {
-    layers.last().map(ToString::to_string).unwrap_or_default()
 }
 
 fn classify_http(layer: &(dyn StdError + 'static)) -> Option<(StoreErrorKind, String)> {

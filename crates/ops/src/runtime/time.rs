@@ -6,6 +6,7 @@ use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::{Disambiguation, TimeZone};
 use jiff::{Span, Timestamp, Zoned};
 use rekindle_archive::format::header::Moment;
+pub use rekindle_archive::now;
 use rekindle_config::parse_duration;
 
 /// The current time as it is written in directory names: `20261120T100000Z`.
@@ -233,11 +234,6 @@ fn in_local_zone(civil: DateTime, name: &str, zone: &TimeZone) -> Result<Timesta
 pub fn format_time(moment: Moment) -> String {
     let at = Timestamp::from_millisecond(moment.0).unwrap_or_default();
     at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string()
-}
-
-/// The current time, for object headers.
-pub fn now() -> Moment {
-    Moment(Timestamp::now().as_millisecond())
 }
 
 #[cfg(test)]

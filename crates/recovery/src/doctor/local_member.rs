@@ -15,6 +15,7 @@ use rekindle_ops::restore::data_dir::real_path;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::source::Source;
 use rekindle_os::exec::find_in_path;
+use rekindle_os::url::host_of;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
@@ -245,7 +246,8 @@ pub(super) fn key_pairs(etcd: Option<&LocalEtcd>, local: Option<&LocalMember>) -
         let authorities = authorities
             .and_then(|path| Some((path.display().to_string(), std::fs::read(&path).ok()?)));
         let hosts = text(urls).unwrap_or_default();
-        let hosts = hosts.split(',').filter_map(url_host).collect();
+        let urls = hosts.split(',').map(str::trim).filter(|url| url.starts_with("https://"));
+        let hosts = urls.map(|url| host_of(url).to_owned()).collect();
         let bytes = match std::fs::read(&cert) {
             // This says nothing about the user that runs etcd.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return None,
@@ -260,17 +262,6 @@ pub(super) fn key_pairs(etcd: Option<&LocalEtcd>, local: Option<&LocalMember>) -
         })
     };
     roles.into_iter().filter_map(pair).collect()
-}
-
-/// Extracts the host name or address from a URL that uses TLS.
-fn url_host(url: &str) -> Option<String> {
-    let rest = url.trim().strip_prefix("https://")?;
-    let rest = rest.split('/').next()?;
-    let host = match rest.strip_prefix('[') {
-        Some(rest) => rest.split(']').next()?,
-        None => rest.rsplit_once(':').map_or(rest, |(host, _)| host),
-    };
-    Some(host.to_owned())
 }
 
 /// Measures the duration of `FSYNC_COUNT` small writes with fsync in `directory`.

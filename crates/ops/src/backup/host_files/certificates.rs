@@ -24,11 +24,11 @@ pub fn certificates(files: &HostFilesBackup) -> Vec<Certificate> {
 
 /// Returns the certificates in the contents of the PEM file or kubeconfig at `path`.
 pub fn certificates_in_file(path: &str, bytes: &[u8]) -> Vec<Certificate> {
-    let all = parse_pems(bytes).into_iter().take(PER_FILE_MAX);
+    let all = plain_and_embedded_pems(bytes).into_iter().take(PER_FILE_MAX);
     all.filter_map(|pem| parse_certificate(path, &pem)).collect()
 }
 
-fn parse_pems(bytes: &[u8]) -> Vec<Pem> {
+fn plain_and_embedded_pems(bytes: &[u8]) -> Vec<Pem> {
     let text = String::from_utf8_lossy(bytes);
     let values = text.lines().filter_map(|line| {
         let line = line.trim();

@@ -9,6 +9,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config, Error};
 use rekindle_browse::{FIELD_MANAGER, printable_text};
 use rekindle_k8s::{Object, ObjectKey};
+use rekindle_os::text::error_chain;
 use rekindle_protocol::exit::Code;
 use serde_json::Value;
 use std::cell::Cell;
@@ -217,21 +218,16 @@ fn describe_client_error(error: &Error) -> String {
              to see why"
                 .to_owned()
         }
-        error => error_chain(error),
+        error => with_causes(error),
     }
 }
 
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
-    }
-    text
+/// Joins the messages of an error and its causes, without those that an outer message repeats.
+fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = error_chain(error).skip(1).map(ToString::to_string);
+    causes.fold(error.to_string(), |text, cause| {
+        if text.contains(&cause) { text } else { format!("{text}: {cause}") }
+    })
 }
 
 async fn load_config(

@@ -40,7 +40,7 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
         ];
         found.push(Finding::new(FindingKind::KeyReadable, message, remedy).about(key));
     }
-    let pems = parse_pems(&pair.cert.1);
+    let pems = certificate_pems(&pair.cert.1);
     let Some(certificate) = pems.first().and_then(|pem| pem.parse_x509().ok()) else {
         let message = format!("no certificate found in {path}");
         let remedy = remedy![
@@ -55,7 +55,8 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     found.extend(check_alt_names(path, &certificate, &pair.hosts));
     found.extend(check_key_usage(path, &certificate, pair.is_client));
     let presented = parse_certificates(&pems);
-    let bundle = pair.ca_bundle.as_ref().map(|(_, bytes)| parse_pems(bytes)).unwrap_or_default();
+    let bundle =
+        pair.ca_bundle.as_ref().map(|(_, bytes)| certificate_pems(bytes)).unwrap_or_default();
     let trusted = parse_certificates(&bundle);
     if let Some(algorithm) = unsupported_algorithm(&presented, &trusted) {
         // The issuer cannot be checked, and etcd itself may still accept the certificate.
@@ -77,7 +78,7 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     found
 }
 
-fn parse_pems(bytes: &[u8]) -> Vec<Pem> {
+fn certificate_pems(bytes: &[u8]) -> Vec<Pem> {
     let pems = Pem::iter_from_buffer(bytes).map_while(Result::ok);
     pems.filter(|pem| pem.label == "CERTIFICATE").collect()
 }
