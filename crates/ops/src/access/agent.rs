@@ -14,7 +14,7 @@ const SERVICE_USER: &str = "rekindle";
 
 /// A cluster that this host's agent backs up to a certain archive.
 #[derive(Debug)]
-pub struct AgentWriter {
+pub(crate) struct AgentWriter {
     /// The agent's configuration file.
     pub config: PathBuf,
     /// The cluster's name, if the configuration has several clusters.

@@ -61,7 +61,7 @@ impl HostPins {
 
     /// Makes this host's agent accept the keys that `archive rekey` has just created. A pin moves only if it matches the
     /// keys that were replaced. Returns whether the agent needs nothing else.
-    pub fn follow_rekey(
+    pub(crate) fn follow_rekey(
         context: &Context,
         before: &Archive,
         after: &Archive,
@@ -86,7 +86,7 @@ fn pinning_spools(writers: &[AgentWriter], location: &str) -> Vec<PathBuf> {
 }
 
 /// The action that makes a host accept the archive's present keys, as the end of a sentence. `writer` is its agent, if known.
-pub fn confirmation_advice(archive: &Archive, writer: Option<&AgentWriter>) -> Advice {
+pub(crate) fn confirmation_advice(archive: &Archive, writer: Option<&AgentWriter>) -> Advice {
     let fingerprint = archive.fingerprint();
     let save = ShellCommand::rekindle("save")
         .location(archive.store().location())

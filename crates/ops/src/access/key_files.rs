@@ -42,7 +42,7 @@ pub fn unlock(
 
 /// Like [`unlock`], but reads missing key objects from a copy of the archive. The private keys that
 /// are configured for either location apply.
-pub fn unlock_with_copy(
+pub(crate) fn unlock_with_copy(
     context: &Context,
     archive: Archive,
     keys: &ReadKeyOptions,
@@ -52,7 +52,7 @@ pub fn unlock_with_copy(
 }
 
 /// Refuses an archive whose keys do not have the expected fingerprint.
-pub fn check_fingerprint(
+pub(crate) fn check_fingerprint(
     archive: &Archive,
     expected: Option<rekindle_archive::format::Fingerprint>,
 ) -> Result<(), Failure> {
@@ -197,13 +197,13 @@ pub fn create_signing_key(path: &Path) -> Result<Signer, Failure> {
 }
 
 /// Reads the private keys in a file.
-pub fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
+pub(crate) fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
     let text = read_secret(path)?;
     Identity::parse_file(&text).map_err(|error| invalid_key_error(path, error))
 }
 
 /// Reads the public keys in a file, one per line.
-pub fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
+pub(crate) fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
     let text = read_key_file(path, |_| Ok(()))?;
     let lines = text.lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

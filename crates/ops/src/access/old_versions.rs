@@ -91,7 +91,7 @@ pub(crate) fn warn_of_deleted_newer_backups(
 ///
 /// # Errors
 /// The bucket has a hidden version of archive.json at this location.
-pub fn ensure_no_deleted_archive(context: &Context, store: &Store) -> Result<(), Failure> {
+pub(crate) fn ensure_no_deleted_archive(context: &Context, store: &Store) -> Result<(), Failure> {
     if !hidden_objects(store).is_some_and(|hidden| hidden.includes_archive_json) {
         return Ok(());
     }

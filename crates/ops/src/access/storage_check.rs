@@ -6,7 +6,7 @@ use crate::runtime::time::now;
 use rekindle_archive::{Archive, Error, Probe, ProbeFinding, StorageMode, Store, StoreCapability};
 
 /// Fails unless the location is empty. Call it before probing, which writes test objects.
-pub fn ensure_empty(store: &Store) -> Result<(), Failure> {
+pub(crate) fn ensure_empty(store: &Store) -> Result<(), Failure> {
     let location = store.location().to_owned();
     match Archive::open(store.clone()) {
         Ok(_) => Err(Error::ArchiveExists { place: location }.into()),
@@ -17,7 +17,7 @@ pub fn ensure_empty(store: &Store) -> Result<(), Failure> {
 }
 
 /// Tests the storage's behaviour, with object names that are unique to this process.
-pub fn probe_store(store: &Store) -> Result<Probe, Failure> {
+pub(crate) fn probe_store(store: &Store) -> Result<Probe, Failure> {
     Ok(Probe::run_with_snapshots(store, &unique_name())?)
 }
 
@@ -26,7 +26,7 @@ fn unique_name() -> String {
 }
 
 /// Refuses an empty destination that lacks conditional writes, unless it is in single-writer mode.
-pub fn check_for_copy(store: &Store) -> Result<(), Failure> {
+pub(crate) fn check_for_copy(store: &Store) -> Result<(), Failure> {
     // The copy itself reports other problems, and needs no permission to write test objects.
     if store.is_single_writer() || ensure_empty(store).is_err() {
         return Ok(());
@@ -53,7 +53,7 @@ pub fn ensure_can_coordinate(store: &Store) -> Result<(), Failure> {
 }
 
 /// Refuses a store that cannot hold an archive. Warns if it cannot hold plain snapshots.
-pub fn check_for_archive(context: &Context, store: &Store) -> Result<(), Failure> {
+pub(crate) fn check_for_archive(context: &Context, store: &Store) -> Result<(), Failure> {
     let mode = match store.is_single_writer() {
         true => StorageMode::SingleWriterArchive,
         false => StorageMode::Archive,
@@ -69,7 +69,10 @@ pub fn check_for_archive(context: &Context, store: &Store) -> Result<(), Failure
 }
 
 /// Refuses a store that failed any of these checks.
-pub fn ensure_checks_passed(store: &Store, findings: &[ProbeFinding]) -> Result<(), Failure> {
+pub(crate) fn ensure_checks_passed(
+    store: &Store,
+    findings: &[ProbeFinding],
+) -> Result<(), Failure> {
     let problems: Vec<_> = findings
         .iter()
         .filter_map(|finding| Some((finding.capability, finding.error.as_deref()?)))

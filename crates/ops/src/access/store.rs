@@ -207,7 +207,7 @@ impl StorageOptions {
 
     /// The settings for the second location of a two-location command. The settings for new objects
     /// apply only to the location that is written to.
-    pub fn for_second(&self, other: &OtherStorageOptions) -> Self {
+    pub(crate) fn for_second(&self, other: &OtherStorageOptions) -> Self {
         let OtherStorageOptions { other_endpoint_url, other_region, other_store_ca } = other;
         let inherited = self.endpoint_url.clone().filter(|_| !other_has_endpoint_variable());
         Self {
@@ -220,17 +220,17 @@ impl StorageOptions {
     }
 
     /// The settings for the first location of a two-location command.
-    pub fn for_first(&self) -> Self {
+    pub(crate) fn for_first(&self) -> Self {
         Self { role: LocationRole::First, ..self.clone() }
     }
 
     /// The same settings without those for new objects, for a location that is only read.
-    pub fn read_only(self) -> Self {
+    pub(crate) fn read_only(self) -> Self {
         Self { object_lock: None, sse: None, sse_kms_key_id: None, storage_class: None, ..self }
     }
 
     /// The same settings without `--old-versions`, for a location that is written to.
-    pub fn current_versions(self) -> Self {
+    pub(crate) fn current_versions(self) -> Self {
         Self { old_versions: false, versions_before: None, ..self }
     }
 

@@ -115,7 +115,7 @@ fn verify_hash(source: &Source, is_requested: bool) -> Option<Result<Sha256Diges
 }
 
 /// Fails if the integrity check finds any corruption in `source`.
-pub fn ensure_intact(source: &Source) -> Result<(), Failure> {
+pub(crate) fn ensure_intact(source: &Source) -> Result<(), Failure> {
     let backend = source.backend()?;
     let status = backend.status(KeyCount::Computed);
     let status = status.map_err(|error| Failure::from(error).with_path(&source.path))?;

@@ -143,7 +143,7 @@ impl LocalEtcd {
     }
 
     /// The error for a setting that the sources do not determine, so that the user must pass it.
-    pub fn unresolved_error(&self, name: &str, reason: &str) -> Failure {
+    pub(crate) fn unresolved_error(&self, name: &str, reason: &str) -> Failure {
         if let Some(manifest) = self.deciding_manifest() {
             return manifest.unresolved_error(name, reason);
         }
@@ -190,7 +190,7 @@ impl LocalEtcd {
     }
 
     /// The value of `--local-etcd` that selects this etcd, if there is one.
-    pub fn selector_value(&self) -> Option<String> {
+    pub(crate) fn selector_value(&self) -> Option<String> {
         match &self.origin {
             SettingSource::Manifest(path) | SettingSource::File(path) => {
                 Some(path.display().to_string())
@@ -235,7 +235,7 @@ impl LocalEtcd {
     }
 
     /// The prefixes of Kubernetes keys, such as `/registry`. Empty if they are unknown.
-    pub fn key_prefixes(&self) -> Vec<String> {
+    pub(crate) fn key_prefixes(&self) -> Vec<String> {
         match &self.api_server {
             Some(api_server) => vec![api_server.prefix()],
             None => self.distribution.key_prefixes.iter().map(ToString::to_string).collect(),

@@ -123,7 +123,7 @@ impl Procedure {
     }
 
     /// Where a path below the distribution's default directory is if etcd's data is in `data_dir`.
-    pub fn relocate(&self, path: &str, data_dir: Option<&Path>) -> Option<PathBuf> {
+    pub(crate) fn relocate(&self, path: &str, data_dir: Option<&Path>) -> Option<PathBuf> {
         let inside = Path::new(path).strip_prefix(self.root).ok().filter(|it| it.is_relative())?;
         Some(self.root_of(data_dir).join(inside))
     }
@@ -190,7 +190,7 @@ const RANCHER_JOIN_ONE: &str = "On the lost server, set `server` in the configur
      creates a new, empty cluster. Move the old data aside, and join again:";
 
 /// k3s, which runs etcd inside `k3s server`.
-pub static K3S: Procedure = Procedure {
+pub(crate) static K3S: Procedure = Procedure {
     name: "k3s",
     preface: "These steps apply only to embedded etcd, whose data is in `server/db/etcd`. They do \
               not apply to SQLite (`server/db/state.db`) or to a `datastore-endpoint`. Compare \
@@ -270,7 +270,7 @@ const K0S_JOIN: &[&str] = &[
 ];
 
 /// k0s, whose controller runs etcd as a child process.
-pub static K0S: Procedure = Procedure {
+pub(crate) static K0S: Procedure = Procedure {
     name: "k0s",
     preface: "These steps apply only to the etcd that k0s runs, not to kine or an external \
               cluster. k0s documents restores only from its own backups, so compare the steps \
@@ -344,7 +344,7 @@ const OPENSHIFT_GUARD_ON: Step = (
 );
 
 /// OpenShift, whose etcd operator owns the membership.
-pub static OPENSHIFT: Procedure = Procedure {
+pub(crate) static OPENSHIFT: Procedure = Procedure {
     name: "OpenShift",
     preface: "The steps differ between releases. Compare them with \"Control plane backup and \
               restore\" in the documentation of your release: https://docs.redhat.com",
@@ -413,7 +413,7 @@ pub static OPENSHIFT: Procedure = Procedure {
 };
 
 /// kOps, whose etcd-manager restores only from its own backup store.
-pub static KOPS: Procedure = Procedure {
+pub(crate) static KOPS: Procedure = Procedure {
     name: "kOps",
     preface: "kOps documents restores only from etcd-manager's own backups. Compare these steps \
               with the documentation of your release: https://kops.sigs.k8s.io",
@@ -480,7 +480,7 @@ const TALOS_WIPE: &str =
     "talosctl --nodes=NODE reset --graceful=false --reboot --system-labels-to-wipe=LABEL";
 
 /// Talos, which has no shell: the commands run on a workstation.
-pub static TALOS: Procedure = Procedure {
+pub(crate) static TALOS: Procedure = Procedure {
     name: "Talos",
     preface: "Compare these steps with \"Disaster Recovery\" in the documentation of your release: \
               https://docs.siderolabs.com",

@@ -276,7 +276,7 @@ impl Context {
     }
 
     /// A context that logs each message only once, for work that opens a backup several times.
-    pub fn without_repeats(&self) -> Self {
+    pub(crate) fn without_repeats(&self) -> Self {
         Self { logged: Some(Arc::default()), ..self.clone() }
     }
 

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Adds a remedy that names the nearest intact restore point to a corruption failure of `base`.
 /// Other failures are returned unchanged.
-pub fn suggest_intact_point(
+pub(crate) fn suggest_intact_point(
     context: &Context,
     failure: Failure,
     archive: &Archive,

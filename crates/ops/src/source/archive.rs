@@ -447,7 +447,7 @@ impl ArchivePoint {
     }
 
     /// Formats the restore point's time, with a qualifier if it is not exact.
-    pub fn describe_time(&self) -> String {
+    pub(crate) fn describe_time(&self) -> String {
         let certainty = match (self.is_before_base_time, self.is_time_estimated) {
             (true, _) => "some time before ",
             (false, true) => "about ",
@@ -470,7 +470,7 @@ impl ArchivePoint {
 
     /// The keys that changed after this restore point; `None` if more than [`MAX_CHANGE_SCAN_BYTES`]
     /// would have to be read.
-    pub fn changed_since(&self) -> Result<Option<Changed>, Error> {
+    pub(crate) fn changed_since(&self) -> Result<Option<Changed>, Error> {
         let timeline = self.entry.timeline();
         let revision = self.revision();
         if self.newest.timeline() == timeline {
@@ -486,7 +486,7 @@ impl ArchivePoint {
     /// The catalogue of this restore point's timeline, and of at most `max_timelines` others of its
     /// cluster that have a base backup between this point and revision `to`.
     /// `archive` must have been listed after that revision was written.
-    pub fn catalog_up_to<'a>(
+    pub(crate) fn catalog_up_to<'a>(
         &self,
         archive: &'a Archive,
         to: Revision,
@@ -504,7 +504,7 @@ impl ArchivePoint {
     }
 
     /// Whether the restore point is exactly the base backup, neither extended nor cut back.
-    pub fn is_exactly_base(&self) -> bool {
+    pub(crate) fn is_exactly_base(&self) -> bool {
         self.tail.is_none() && self.base_revision.is_none()
     }
 

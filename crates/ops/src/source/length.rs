@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 
 /// What is known about a file whose length is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LengthFault {
+pub(crate) enum LengthFault {
     /// The file ends inside the database, or inside its matching SHA-256.
     #[error("the file is truncated: it has {size} bytes, but needs at least {expected}")]
     Truncated {
@@ -45,7 +45,7 @@ pub enum LengthFault {
 
 impl Source {
     /// Compares the file's length with the database in it. The first call may read the whole file.
-    pub fn length_fault(&self) -> Option<LengthFault> {
+    pub(crate) fn length_fault(&self) -> Option<LengthFault> {
         if matches!(self.kind, SourceKind::DataDir(_) | SourceKind::Base(_)) {
             return None;
         }

@@ -59,8 +59,9 @@ pub(crate) use archive::MAX_CHANGE_SCAN_BYTES;
 pub use auth::AuthPolicy;
 pub use bundle::split_entry;
 pub use corrupt::{SALVAGED_FILE, salvage_command};
-pub use length::LengthFault;
-pub use resolution::{ambiguity_failure, resolve_point};
+pub(crate) use length::LengthFault;
+pub use resolution::ambiguity_failure;
+pub(crate) use resolution::resolve_point;
 pub(crate) use visit::for_each_record;
 pub(crate) use wal::read_required_wal;
 pub use wal::{WalFault, WalSummary, newest_valid_snapshot, read_wal};
@@ -391,7 +392,7 @@ impl Source {
 
     /// If `failure` is due to corrupt archive data, adds a remedy that names an intact restore
     /// point.
-    pub fn suggest_intact_point(&self, context: &Context, failure: Failure) -> Failure {
+    pub(crate) fn suggest_intact_point(&self, context: &Context, failure: Failure) -> Failure {
         match &self.kind {
             SourceKind::Base(base) => {
                 match remedy_before_corruption(context, &failure, &base.archive, &base.entry) {

@@ -19,7 +19,7 @@ use rekindle_protocol::suggestion::Suggestion;
 ///
 /// # Errors
 /// The selector names no restore point or several, or the archive cannot be read.
-pub fn resolve_point(
+pub(crate) fn resolve_point(
     context: &Context,
     catalog: &Catalog<'_>,
     selector: &Selector,

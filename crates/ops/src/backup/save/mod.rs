@@ -385,7 +385,7 @@ fn is_snapshot_or_empty(path: &Path) -> Result<bool, Failure> {
 ///
 /// # Errors
 /// The file must not be replaced, or cannot be inspected.
-pub fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
+pub(crate) fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
     let found = match std::fs::symlink_metadata(path) {
         Ok(found) => found.file_type(),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -411,7 +411,7 @@ pub fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
 }
 
 /// The missing parent directories of a file, outermost first.
-pub fn missing_directories(target: &Path) -> Vec<&Path> {
+pub(crate) fn missing_directories(target: &Path) -> Vec<&Path> {
     let above = target.ancestors().skip(1).filter(|path| !path.as_os_str().is_empty());
     let mut missing: Vec<_> = above.take_while(|path| !path.exists()).collect();
     missing.reverse();

@@ -3,7 +3,7 @@
 mod permit;
 mod plan;
 
-pub use permit::wait_for_permit;
+pub(crate) use permit::wait_for_permit;
 
 use crate::access::cluster::connect;
 use crate::access::discovery::single_cluster_client;

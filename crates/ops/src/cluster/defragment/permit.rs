@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// `precondition` fails, the member stays busy, or the user interrupts.
-pub fn wait_for_permit(
+pub(crate) fn wait_for_permit(
     context: &Context,
     calls: &CallRunner,
     member: &Member,

@@ -21,7 +21,7 @@ where
 }
 
 /// Treats [`Halt::Stopped`] as success.
-pub fn ignore_early_stop(done: Result<(), Halt>) -> Result<(), Failure> {
+pub(crate) fn ignore_early_stop(done: Result<(), Halt>) -> Result<(), Failure> {
     match done {
         Ok(()) | Err(Halt::Stopped) => Ok(()),
         Err(Halt::Failed(failure)) => Err(failure),

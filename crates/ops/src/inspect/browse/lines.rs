@@ -40,7 +40,7 @@ impl LineWriter {
     }
 
     /// Writes a line of text, with control characters escaped.
-    pub fn write_line(&mut self, text: &str) -> Result<(), Halt> {
+    pub(crate) fn write_line(&mut self, text: &str) -> Result<(), Halt> {
         self.write(escape_controls_in_lines(text).as_bytes())?;
         self.write(b"\n")
     }

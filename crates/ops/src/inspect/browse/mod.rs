@@ -3,7 +3,7 @@
 pub mod activity;
 pub mod diff;
 pub mod get;
-pub mod halt;
+pub(crate) mod halt;
 pub mod history;
 pub mod keys;
 pub mod lines;

@@ -95,7 +95,7 @@ pub struct ResourceArg {
 
 /// Parses kubectl's argument forms: `deploy/web svc/web`, `deploy web api` and `pods,services`.
 /// Returns `None` for other arguments, which are then etcd keys.
-pub fn parse_resource_args(typed: &[OsString]) -> Option<Vec<ResourceArg>> {
+pub(crate) fn parse_resource_args(typed: &[OsString]) -> Option<Vec<ResourceArg>> {
     let is_word = |word: &str| {
         !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-.:_".contains(it))
     };
@@ -119,7 +119,10 @@ pub fn parse_resource_args(typed: &[OsString]) -> Option<Vec<ResourceArg>> {
 }
 
 /// Resolves `names` against `resources`. Returns `None` if any resource type is unknown.
-pub fn resolve_targets(names: &[ResourceArg], resources: &[Resource]) -> Option<Vec<Target>> {
+pub(crate) fn resolve_targets(
+    names: &[ResourceArg],
+    resources: &[Resource],
+) -> Option<Vec<Target>> {
     let mut targets = Vec::new();
     for ResourceArg { resource: called, name } in names {
         let found: Vec<_> = resources.iter().filter(|it| it.is_called(called)).collect();
@@ -139,7 +142,7 @@ pub fn resolve_targets(names: &[ResourceArg], resources: &[Resource]) -> Option<
 
 /// Resolves `names` against the built-in resources and, if necessary, the source's custom
 /// resources.
-pub fn resolve_targets_with_crds(
+pub(crate) fn resolve_targets_with_crds(
     names: &[ResourceArg],
     source: &BrowseSource,
     decoder: &Decoder,
@@ -216,7 +219,11 @@ pub(crate) fn custom_resources(
 }
 
 /// Builds the error for a value that cannot be shown, because it is undecodable or a Secret.
-pub fn unreadable_value_error(stored: &StoredValue<'_>, decoder: &Decoder, shown: &str) -> Failure {
+pub(crate) fn unreadable_value_error(
+    stored: &StoredValue<'_>,
+    decoder: &Decoder,
+    shown: &str,
+) -> Failure {
     match decoder.decode(stored.key, stored.value, stored.mod_revision) {
         Err(fault) => Failure::new(Code::BadData, format!("{shown}: {fault}")),
         Ok(_) => Failure::refused(format!(

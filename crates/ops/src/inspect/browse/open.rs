@@ -61,7 +61,7 @@ impl BrowseOptions {
 
     /// Opens one of two sources. The private keys may be meant for the other source, so they are
     /// applied only to an archive or an encrypted snapshot.
-    pub fn open_one_of_two(
+    pub(crate) fn open_one_of_two(
         &self,
         context: &Context,
         source: &Path,
@@ -114,7 +114,7 @@ impl BrowseOptions {
 
     /// Rejects connection flags if no source is `live`. `sources` is empty for a command that
     /// cannot read a running cluster.
-    pub fn check_connect_flags(&self, sources: &[&Path]) -> Result<(), Failure> {
+    pub(crate) fn check_connect_flags(&self, sources: &[&Path]) -> Result<(), Failure> {
         let named = self.connect.endpoints.is_some() || self.connect.from_manifest.is_some();
         if named && !sources.contains(&Path::new(LIVE_SOURCE)) {
             let message = "connection flags for a cluster were given, but this command is not reading \
@@ -188,7 +188,7 @@ impl BrowseSource {
     }
 
     /// Calls `visit` for every record in revision order. Yields nothing for a running cluster.
-    pub fn for_each_version(&self, visit: &mut RecordVisitor<'_>) -> Result<(), Halt> {
+    pub(crate) fn for_each_version(&self, visit: &mut RecordVisitor<'_>) -> Result<(), Halt> {
         let Self::Stored(source, context) = self else { return Ok(()) };
         let Some(mut records) = source.records()? else {
             return source.backend()?.for_each_record(&[], |key, kv| visit(key, &kv));

@@ -17,12 +17,12 @@ pub fn base64(bytes: &[u8]) -> String {
 }
 
 /// Formats a lease ID in hexadecimal as etcdctl does, or as a dash for no lease.
-pub fn format_lease(id: i64) -> String {
+pub(crate) fn format_lease(id: i64) -> String {
     if id == 0 { "-".to_owned() } else { format!("{id:x}") }
 }
 
 /// One row of the streamed key table. The key is the last column, because its width is unknown.
-pub struct KeyRow<'a> {
+pub(crate) struct KeyRow<'a> {
     /// Modification revision.
     pub revision: &'a str,
     /// Number of writes since the key was created.
@@ -37,7 +37,7 @@ pub struct KeyRow<'a> {
 
 impl KeyRow<'_> {
     /// The column names.
-    pub const HEADER: Self =
+    pub(crate) const HEADER: Self =
         Self { revision: "REVISION", version: "VERSION", size: "SIZE", lease: "LEASE", key: "KEY" };
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for KeyRow<'_> {
 }
 
 /// Formats a field change on one line.
-pub fn format_change(change: &FieldChange) -> String {
+pub(crate) fn format_change(change: &FieldChange) -> String {
     let path = printable(change.path.as_bytes());
     let name = if path.is_empty() { path } else { format!("{path}: ") };
     match (&change.before, &change.after) {
@@ -63,7 +63,7 @@ pub fn format_change(change: &FieldChange) -> String {
 }
 
 /// Formats a field change as JSON.
-pub fn change_json(change: &FieldChange) -> Change {
+pub(crate) fn change_json(change: &FieldChange) -> Change {
     Change {
         field: change.path.clone(),
         before: change.before.clone(),

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 
 /// The source argument of the running command, and the flags that are needed to read it.
-pub struct SourceCommands {
+pub(crate) struct SourceCommands {
     /// The source as it was given.
     pub source: PathBuf,
     /// Object storage settings.
@@ -22,7 +22,7 @@ pub struct SourceCommands {
 
 impl SourceCommands {
     /// Adds the flags that open the source, without credentials.
-    pub fn with_access(&self, command: ShellCommand) -> ShellCommand {
+    pub(crate) fn with_access(&self, command: ShellCommand) -> ShellCommand {
         // These flags are part of the source's location.
         let command = command
             .optional_flag("--storage-provider", self.store.storage_provider.as_ref())
@@ -32,7 +32,7 @@ impl SourceCommands {
     }
 
     /// Adds the flags that open the source and decode its objects.
-    pub fn with_decoding(&self, command: ShellCommand) -> ShellCommand {
+    pub(crate) fn with_decoding(&self, command: ShellCommand) -> ShellCommand {
         let KubernetesOptions { etcd_prefix, encryption_config, .. } = &self.kubernetes;
         self.with_access(command)
             .optional_flag("--etcd-prefix", etcd_prefix.as_ref())
@@ -40,7 +40,7 @@ impl SourceCommands {
     }
 
     /// The command that lists the keys of the source.
-    pub fn list_keys(&self) -> Suggestion {
+    pub(crate) fn list_keys(&self) -> Suggestion {
         let keys = ShellCommand::rekindle("keys").location(self.source.display());
         self.with_access(keys).purpose("list the keys")
     }

@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 /// A key or prefix as it was typed. If both of its readings exist, the literal one is meant.
-pub struct TypedKey<'a> {
+pub(crate) struct TypedKey<'a> {
     literal: &'a [u8],
     /// The other reading, if the argument has escapes.
     unescaped: Option<Vec<u8>>,
@@ -22,24 +22,24 @@ impl<'a> TypedKey<'a> {
     }
 
     /// The keys that may be meant, in order of precedence.
-    pub fn readings(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn readings(&self) -> impl Iterator<Item = &[u8]> {
         std::iter::once(self.literal).chain(self.unescaped.as_deref())
     }
 
     /// Whether `key` starts with one of the readings.
-    pub fn is_prefix_of(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_prefix_of(&self, key: &[u8]) -> bool {
         self.readings().any(|prefix| key.starts_with(prefix))
     }
 
     /// The start that all readings have in common.
-    pub fn common_prefix(&self) -> &'a [u8] {
+    pub(crate) fn common_prefix(&self) -> &'a [u8] {
         let Some(unescaped) = &self.unescaped else { return self.literal };
         let length = self.literal.iter().zip(unescaped).take_while(|(a, b)| a == b).count();
         &self.literal[..length]
     }
 
     /// The argument on one line, as `keys` prints it.
-    pub fn printable(&self) -> String {
+    pub(crate) fn printable(&self) -> String {
         printable(self.unescaped.as_deref().unwrap_or(self.literal))
     }
 

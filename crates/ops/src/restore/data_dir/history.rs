@@ -61,7 +61,7 @@ impl KeepHistory {
 }
 
 /// A source together with the compaction that selects which of its records are written.
-pub struct CompactedSource<'a> {
+pub(crate) struct CompactedSource<'a> {
     context: Context,
     /// The source of the records.
     pub source: &'a Source,
@@ -86,7 +86,7 @@ impl<'a> CompactedSource<'a> {
     }
 
     /// A lower bound of the new database's size. Reads all records.
-    pub fn leaf_bytes(&self) -> Result<u64, Failure> {
+    pub(crate) fn leaf_bytes(&self) -> Result<u64, Failure> {
         let read = || self.survivors(&AtomicBool::new(false));
         let survivors = match self.source.path.to_string_lossy().contains("://") {
             true => self.context.with_traffic("measuring the database", read),
@@ -134,7 +134,7 @@ impl<'a> CompactedSource<'a> {
 
     /// The HashKV that the new database must have. It is computed directly from the source,
     /// independently of [`Self::survivors`].
-    pub fn expected_hash(&self) -> Result<HashKv, Failure> {
+    pub(crate) fn expected_hash(&self) -> Result<HashKv, Failure> {
         let mut facts = self.source.backend()?.facts()?;
         let Some(bumped) = self.compact_revision.filter(|to| *to > facts.revision()) else {
             return self.source.hash_kv(&self.hash_request());
@@ -150,7 +150,7 @@ impl<'a> CompactedSource<'a> {
     }
 
     /// The request whose result is comparable with [`Self::expected_hash`].
-    pub fn hash_request(&self) -> HashRequest {
+    pub(crate) fn hash_request(&self) -> HashRequest {
         match self.compact_revision {
             None => HashRequest::default(),
             compact_revision => {

@@ -29,12 +29,14 @@ use crate::runtime::error::Failure;
 use crate::runtime::time::{self, format_time, now};
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 pub use copy::Original;
-pub use history::{CompactedSource, KeepHistory};
+pub(crate) use history::CompactedSource;
+pub use history::KeepHistory;
 pub use kubernetes::{RESTART_ADVICE, RESTART_NODES_ADVICE, is_kubernetes};
 pub use note::leave as leave_note;
 pub use options::{RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions};
 use prepared::PreparedRestore;
-pub use prepared::{max_database_size, page_layout};
+pub use prepared::max_database_size;
+pub(crate) use prepared::page_layout;
 pub use preview::{Preview, preview};
 use quota::Quota;
 use rekindle_archive::JournalEntry;
@@ -46,8 +48,9 @@ use report::PlanFormatter;
 pub(crate) use report::wal_loss_warnings;
 pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
+pub(crate) use target::parse_bump;
 use target::{RestoreSettings, TargetDirectories};
-pub use target::{is_same_path, parse_bump, real_path, resolve_directories};
+pub use target::{is_same_path, real_path, resolve_directories};
 pub use transfer::{BuiltDatabase, build_for_transfer, check_transfer, write_for_transfer};
 
 /// Maximum number of attempts if the restore point is pruned or replaced during the restore.

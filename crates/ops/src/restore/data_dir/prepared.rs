@@ -202,7 +202,7 @@ impl<'a> PreparedRestore<'a> {
 ///
 /// # Errors
 /// The page size is invalid.
-pub fn page_layout(page_size: usize) -> Result<Layout, Failure> {
+pub(crate) fn page_layout(page_size: usize) -> Result<Layout, Failure> {
     Layout::new(page_size, LEAF_BYTES.max(page_size)).ok_or_else(|| {
         Failure::new(Code::BadData, format!("invalid database page size: {page_size} bytes"))
     })

@@ -357,7 +357,7 @@ pub(crate) fn reuses_ids(facts: &Facts, plan: &Plan) -> bool {
 }
 
 /// Formats the result of a restore and the next steps.
-pub fn result_text(
+pub(crate) fn result_text(
     source: &Source,
     plan: &Plan,
     targets: &[Target],

@@ -343,7 +343,10 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
 
 /// Validates `--bump-revision` and `--mark-compacted`. As in etcdutl, both or neither must be
 /// given; `--bump-revision 0` alone disables the automatic bump for Kubernetes.
-pub fn parse_bump(amount: Option<u64>, mark_compacted: bool) -> Result<BumpRequest, Failure> {
+pub(crate) fn parse_bump(
+    amount: Option<u64>,
+    mark_compacted: bool,
+) -> Result<BumpRequest, Failure> {
     match (amount, mark_compacted) {
         (None, false) => Ok(BumpRequest::IfKubernetes),
         (Some(0), false) => Ok(BumpRequest::Never),

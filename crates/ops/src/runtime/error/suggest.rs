@@ -17,24 +17,24 @@ fn on_archive(subcommand: &'static str) -> ShellCommand {
 }
 
 /// `rekindle archive list`.
-pub fn list_points() -> Suggestion {
+pub(crate) fn list_points() -> Suggestion {
     on_archive("archive list").purpose("list the restore points")
 }
 
 /// `rekindle archive verify`.
-pub fn verify_archive() -> Suggestion {
+pub(crate) fn verify_archive() -> Suggestion {
     on_archive("archive verify").purpose("find the corrupt and missing objects")
 }
 
 /// `rekindle archive verify --level proven`.
-pub fn prove_archive() -> Suggestion {
+pub(crate) fn prove_archive() -> Suggestion {
     on_archive("archive verify")
         .args(["--level", "proven"])
         .purpose("compare the backups with the hashes that etcd reported")
 }
 
 /// `rekindle archive repair`.
-pub fn repair_archive() -> Suggestion {
+pub(crate) fn repair_archive() -> Suggestion {
     on_archive("archive repair")
         .input_flag("--from", Input::COPY)
         .purpose("repair the archive from a copy")
@@ -49,7 +49,7 @@ pub fn create_archive() -> Suggestion {
 }
 
 /// `rekindle save ARCHIVE --full`.
-pub fn save_base_backup() -> Suggestion {
+pub(crate) fn save_base_backup() -> Suggestion {
     on_archive("save").arg("--full").purpose("take a base backup that needs no earlier object")
 }
 
@@ -59,7 +59,7 @@ pub fn save_snapshot() -> Suggestion {
 }
 
 /// `rekindle save NEW_FILE --allow-no-quorum`.
-pub fn save_without_quorum() -> Suggestion {
+pub(crate) fn save_without_quorum() -> Suggestion {
     ShellCommand::rekindle("save")
         .input(NEW_SNAPSHOT)
         .arg("--allow-no-quorum")
@@ -67,7 +67,7 @@ pub fn save_without_quorum() -> Suggestion {
 }
 
 /// `rekindle status`.
-pub fn inspect_backup() -> Suggestion {
+pub(crate) fn inspect_backup() -> Suggestion {
     ShellCommand::rekindle("status")
         .input(Input::BACKUP)
         .purpose("show the contents and the problems of the backup")
@@ -79,6 +79,6 @@ pub fn check_cluster() -> Suggestion {
 }
 
 /// `rekindle replace`.
-pub fn replace_member() -> Suggestion {
+pub(crate) fn replace_member() -> Suggestion {
     ShellCommand::rekindle("replace").purpose("rebuild this host's member from the other members")
 }

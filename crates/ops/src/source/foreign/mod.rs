@@ -1,6 +1,6 @@
 //! Opens other tools' backups as a source.
 
-pub mod ingest;
+pub(crate) mod ingest;
 pub mod objects;
 
 use super::point::explain_time;
