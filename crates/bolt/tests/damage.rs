@@ -1,7 +1,8 @@
-//! Every kind of damage, and what the checker says of it.
+//! Tests the checker's finding for each kind of corruption.
 //!
-//! The file under test has 1 KiB pages: 0 and 1 metas, 2 to 4 leaves of bucket `big`, 5 its branch,
-//! 6 the root leaf with `big` and the inline bucket `inl`.
+//! The test file has 1 KiB pages. Pages 0 and 1 are the meta pages. Pages 2 to 4 are the leaves of
+//! bucket `big`, and page 5 is its branch. Page 6 is the root leaf, which holds `big` and the
+//! inline bucket `inl`.
 
 use rekindle_bolt::{BulkWriter, Damage, Db, Error, Layout, Piece, ReadAt, Reason, Scan, check};
 use std::cell::Cell;
@@ -9,7 +10,7 @@ use std::cell::Cell;
 const PAGE: usize = 1024;
 const META: usize = 16;
 
-fn a_file() -> Vec<u8> {
+fn sample_file() -> Vec<u8> {
     let writer = BulkWriter::new(Vec::new(), Layout::new(PAGE, PAGE).unwrap()).unwrap();
     let mut big = writer.bucket(b"big").unwrap();
     for n in 0..9_u8 {
@@ -23,7 +24,7 @@ fn a_file() -> Vec<u8> {
     let finished = writer.finish().unwrap();
     let mut bytes = finished.out;
     bytes[..2 * PAGE].copy_from_slice(&finished.metas);
-    // Without the freelist, which is the last page: the tests have freelists of their own.
+    // Drop the freelist, which is the last page. Tests that need a freelist add their own.
     bytes.truncate(7 * PAGE);
     put_in_metas(&mut bytes, 32, &u64::MAX.to_le_bytes());
     put_in_metas(&mut bytes, 40, &7_u64.to_le_bytes());
@@ -34,7 +35,7 @@ fn put(bytes: &mut [u8], at: usize, new: &[u8]) {
     bytes[at..at + new.len()].copy_from_slice(new);
 }
 
-/// Changes a field of both metas and makes their checksums fit.
+/// Changes a field of both meta pages and updates their checksums.
 fn put_in_metas(bytes: &mut [u8], field: usize, new: &[u8]) {
     for page in [0, PAGE] {
         put(bytes, page + META + field, new);
@@ -67,7 +68,7 @@ fn add_blank_pages(bytes: &mut Vec<u8>, pages: usize) {
     put_in_metas(bytes, 40, &high_water.to_le_bytes());
 }
 
-/// The checker's findings, a line each.
+/// Returns the checker's findings, one per line.
 fn findings(bytes: &Vec<u8>) -> String {
     let report = match Db::open(bytes) {
         Ok(db) => check(&db, &mut ()).unwrap(),
@@ -77,11 +78,11 @@ fn findings(bytes: &Vec<u8>) -> String {
     report.findings.iter().map(|damage| format!("{damage}\n")).collect()
 }
 
-fn check_damage(change: impl FnOnce(&mut Vec<u8>), want: &str) {
-    let mut bytes = a_file();
+fn check_damage(change: impl FnOnce(&mut Vec<u8>), expected: &str) {
+    let mut bytes = sample_file();
     assert_eq!(findings(&bytes), "", "the file before the change");
     change(&mut bytes);
-    assert_eq!(findings(&bytes).trim_end(), want);
+    assert_eq!(findings(&bytes).trim_end(), expected);
 }
 
 #[test]
@@ -126,7 +127,7 @@ fn metas() {
 }
 
 #[test]
-fn the_root() {
+fn root_bucket() {
     check_damage(
         |b| put_in_metas(b, 16, &77_u64.to_le_bytes()),
         "page 77 at offset 78848: corrupt database page: a reference to page 77 is outside the \
@@ -249,8 +250,8 @@ fn trees() {
 
 #[test]
 fn buckets() {
-    // Element 1 of the root is the inline bucket; its value begins behind two elements, the
-    // first pair (3 + 16 bytes) and its own name.
+    // Element 1 of the root is the inline bucket. Its value starts after two element headers, the
+    // first pair (3 + 16 bytes) and the bucket's name.
     let value = 6 * PAGE + 16 + 2 * 16 + 3 + 16 + 3;
     check_damage(
         |b| put(b, 6 * PAGE + 16 + 16 + 12, &[15]),
@@ -272,7 +273,7 @@ fn buckets() {
         "page 6 at offset 6144: corrupt inline bucket: invalid element count: 200 elements do not \
          fit into 40 bytes",
     );
-    // A plain value made a bucket that has page 4 as its root.
+    // Turn a plain value into a bucket whose root is page 4.
     check_damage(
         |b| {
             put(b, 2 * PAGE + 16, &[1]);
@@ -345,11 +346,11 @@ fn freelists() {
 }
 
 #[test]
-fn truncated_anywhere() {
-    let whole = a_file();
-    for len in 1..whole.len() {
-        let cut = whole[..len].to_vec();
-        assert_ne!(findings(&cut), "", "cut to {len} bytes");
+fn truncation_is_detected_at_every_length() {
+    let intact = sample_file();
+    for len in 1..intact.len() {
+        let truncated = intact[..len].to_vec();
+        assert_ne!(findings(&truncated), "", "truncated to {len} bytes");
     }
     check_damage(
         |b| b.truncate(6 * PAGE + 17),
@@ -361,11 +362,11 @@ fn truncated_anywhere() {
 }
 
 #[test]
-fn files_that_are_no_database() {
-    let says = |bytes: &[u8]| Db::open(&bytes.to_vec()).map(drop).unwrap_err().to_string();
-    assert_eq!(says(b""), "the file is empty");
+fn other_file_types_are_identified() {
+    let open_error = |bytes: &[u8]| Db::open(&bytes.to_vec()).map(drop).unwrap_err().to_string();
+    assert_eq!(open_error(b""), "the file is empty");
     let long = |head: &[u8]| [head, &[7; 4000]].concat();
-    for (bytes, want) in [
+    for (bytes, expected) in [
         (long(b"\x1f\x8b\x08"), "a gzip file (decompress it first)"),
         (long(b"\x28\xb5\x2f\xfd"), "a zstd file (decompress it first)"),
         (long(b"PK\x03\x04"), "a zip archive (unpack it first)"),
@@ -373,15 +374,16 @@ fn files_that_are_no_database() {
         (vec![0; 5000], "a file that is filled with zeros"),
         (b"x".to_vec(), "a text file"),
     ] {
-        let said = says(&bytes);
-        let start = format!("not a bbolt database: this looks like {want}; page 0 at offset 0: ");
-        assert!(said.starts_with(&start), "{said}");
+        let message = open_error(&bytes);
+        let start =
+            format!("not a bbolt database: this looks like {expected}; page 0 at offset 0: ");
+        assert!(message.starts_with(&start), "{message}");
     }
 }
 
 #[test]
-fn a_damaged_page_costs_only_its_own_keys() {
-    let mut bytes = a_file();
+fn a_scan_skips_only_the_keys_of_a_corrupt_page() {
+    let mut bytes = sample_file();
     put(&mut bytes, 3 * PAGE, &[9]);
     let db = Db::open(&bytes).unwrap();
     let bucket = db.bucket(&db.root(), b"big").unwrap().unwrap();
@@ -399,10 +401,10 @@ fn a_damaged_page_costs_only_its_own_keys() {
     assert_eq!((keys, errors), (vec![0, 1, 2, 6, 7, 8], 1));
 }
 
-/// A source on a medium with a bad page.
-struct BadPage(Vec<u8>, u64);
+/// A source that fails every read that overlaps the given page, like a disk with a bad sector.
+struct BadPageSource(Vec<u8>, u64);
 
-impl ReadAt for BadPage {
+impl ReadAt for BadPageSource {
     fn size(&self) -> u64 {
         self.0.size()
     }
@@ -416,10 +418,11 @@ impl ReadAt for BadPage {
     }
 }
 
-/// Neighbours are read at once, and the first of them was blamed, and lost.
+/// Adjacent pages are read in one request. If it fails, the scan reports and skips only the
+/// unreadable page, not the first page of the request.
 #[test]
-fn a_page_that_cannot_be_read_is_named_and_costs_only_itself() {
-    let db = Db::open(BadPage(a_file(), 4)).unwrap();
+fn a_scan_reports_and_skips_only_the_unreadable_page() {
+    let db = Db::open(BadPageSource(sample_file(), 4)).unwrap();
     let bucket = db.bucket(&db.root(), b"big").unwrap().unwrap();
     let mut scan = Scan::new(&db, &bucket);
     let mut keys = Vec::new();
@@ -435,10 +438,10 @@ fn a_page_that_cannot_be_read_is_named_and_costs_only_itself() {
     assert_eq!((keys, offsets), (vec![0, 1, 2, 3, 4, 5], vec![4 * PAGE as u64]));
 }
 
-/// A source that counts how often it is read, however many pieces come at once.
-struct Counting(Vec<u8>, Cell<usize>);
+/// A source that counts read calls. A call that reads several pieces counts once.
+struct CountingSource(Vec<u8>, Cell<usize>);
 
-impl ReadAt for Counting {
+impl ReadAt for CountingSource {
     fn size(&self) -> u64 {
         self.0.size()
     }
@@ -454,14 +457,14 @@ impl ReadAt for Counting {
     }
 }
 
-/// With pages of 16 MiB, a branch that names two damaged pages in turn, a million times, once kept
-/// the checker busy for hours.
+/// With 16 MiB pages, a branch can reference two corrupt pages alternately, a million times.
+/// Reading a page for each reference would take hours.
 #[test]
-fn a_page_that_is_named_again_is_not_read_again() {
+fn a_page_that_is_referenced_twice_is_read_once() {
     const CHILDREN: usize = 800;
-    let mut bytes = a_file();
+    let mut bytes = sample_file();
     add_blank_pages(&mut bytes, 1000);
-    // Page 100 becomes a branch of many children, all of them one of two blank pages far apart.
+    // Turn page 100 into a branch whose children alternate between two distant blank pages.
     let start = 100 * PAGE;
     put(&mut bytes, start, &100_u64.to_le_bytes());
     put(&mut bytes, start + 8, &[1, 0, (CHILDREN % 256) as u8, (CHILDREN / 256) as u8, 15]);
@@ -476,7 +479,7 @@ fn a_page_that_is_named_again_is_not_read_again() {
     }
     put(&mut bytes, 5 * PAGE + 10, &[1]);
     put(&mut bytes, 5 * PAGE + 16 + 8, &[100]);
-    let db = Db::open(Counting(bytes, Cell::new(0))).unwrap();
+    let db = Db::open(CountingSource(bytes, Cell::new(0))).unwrap();
     let report = check(&db, &mut ()).unwrap();
     let twice = |damage: &&Damage| matches!(damage.reason, Reason::ReachedTwice);
     assert_eq!(report.findings.iter().filter(twice).count(), CHILDREN - 2, "{report:?}");
@@ -485,10 +488,10 @@ fn a_page_that_is_named_again_is_not_read_again() {
 }
 
 #[test]
-fn no_single_bit_makes_it_panic() {
-    let whole = a_file();
-    for bit in 0..whole.len() * 8 {
-        let mut bytes = whole.clone();
+fn no_single_bit_flip_causes_a_panic() {
+    let intact = sample_file();
+    for bit in 0..intact.len() * 8 {
+        let mut bytes = intact.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
         findings(&bytes);
     }

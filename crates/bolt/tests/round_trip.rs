@@ -1,4 +1,4 @@
-//! What the bulk writer wrote, the reader reads and the checker passes.
+//! Tests that the output of the bulk writer reads back unchanged and passes the checker.
 
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -50,7 +50,7 @@ impl Visit for Collect {
     }
 }
 
-/// Reads all that a sound file holds.
+/// Reads all buckets of a file, and asserts that the file is valid.
 fn read(bytes: &Vec<u8>) -> Content {
     let db = Db::open(bytes).unwrap();
     let mut collect = Collect::default();
@@ -80,30 +80,30 @@ fn check_round_trip(content: &Content, layout: Layout) {
     assert!(db.bucket(&db.root(), b"\xff no such bucket").unwrap().is_none());
 }
 
-/// A scan that starts at a key yields exactly the pairs from it on.
+/// Checks that a scan that starts at a key yields that key and all later keys.
 fn check_seek(db: &Db<&Vec<u8>>, bucket: &Bucket, pairs: &Pairs) {
     for key in pairs.keys().step_by(1 + pairs.len() / 10) {
         let mut scan = Scan::starting_at(db, bucket, key);
-        let mut got = Vec::new();
+        let mut actual = Vec::new();
         while let Some(leaf) = scan.next_leaf().unwrap() {
-            got.extend(leaf.pairs().map(|pair| pair.key.to_vec()).filter(|found| found >= key));
+            actual.extend(leaf.pairs().map(|pair| pair.key.to_vec()).filter(|found| found >= key));
         }
-        let want: Vec<_> = pairs.range(key.clone()..).map(|(key, _)| key.clone()).collect();
-        assert_eq!(got, want);
-        let mut beyond = key.clone();
-        beyond.push(0);
-        if !pairs.contains_key(&beyond) {
-            assert_eq!(db.get(bucket, &beyond).unwrap(), None);
+        let expected: Vec<_> = pairs.range(key.clone()..).map(|(key, _)| key.clone()).collect();
+        assert_eq!(actual, expected);
+        let mut successor = key.clone();
+        successor.push(0);
+        if !pairs.contains_key(&successor) {
+            assert_eq!(db.get(bucket, &successor).unwrap(), None);
         }
     }
 }
 
-fn a_layout() -> impl Strategy<Value = Layout> {
+fn any_layout() -> impl Strategy<Value = Layout> {
     let sizes = [(1024, 1024), (1024, 4096), (4096, 4096), (4096, 16384), (65536, 65536)];
     (0..sizes.len()).prop_map(move |at| Layout::new(sizes[at].0, sizes[at].1).unwrap())
 }
 
-fn some_pairs() -> impl Strategy<Value = Pairs> {
+fn any_pairs() -> impl Strategy<Value = Pairs> {
     let value = prop_oneof![4 => vec(any::<u8>(), 0..40), 1 => vec(any::<u8>(), 0..9000)];
     let key = prop_oneof![4 => vec(any::<u8>(), 1..12), 1 => vec(any::<u8>(), 1..900)];
     btree_map(key, value, 0..400)
@@ -113,8 +113,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
     fn reads_back_what_was_written(
-        content in btree_map(vec(any::<u8>(), 1..10), some_pairs(), 0..5),
-        layout in a_layout(),
+        content in btree_map(vec(any::<u8>(), 1..10), any_pairs(), 0..5),
+        layout in any_layout(),
     ) {
         check_round_trip(&content, layout);
     }
@@ -128,15 +128,15 @@ fn three_levels_of_branches() {
     check_round_trip(&content, Layout::new(1024, 1024).unwrap());
 }
 
-/// A source that keeps what it was told and what was read in pieces.
+/// A source that records its prefetch hints and its `read_pieces` calls.
 #[derive(Default)]
-struct Listening {
+struct RecordingSource {
     bytes: Vec<u8>,
-    told: RefCell<Vec<Vec<Piece>>>,
+    hints: RefCell<Vec<Vec<Piece>>>,
     read: RefCell<Vec<Vec<Piece>>>,
 }
 
-impl ReadAt for Listening {
+impl ReadAt for RecordingSource {
     fn size(&self) -> u64 {
         self.bytes.size()
     }
@@ -151,38 +151,41 @@ impl ReadAt for Listening {
     }
 
     fn will_read(&self, pieces: &[Piece]) {
-        self.told.borrow_mut().push(pieces.to_vec());
+        self.hints.borrow_mut().push(pieces.to_vec());
     }
 }
 
 #[test]
-fn the_source_is_told_over_branches_what_comes_next() {
+fn a_scan_prefetches_leaves_across_branches() {
     let value = |n: u32| vec![n as u8; 3000];
     let pairs: Pairs = (0..2000_u32).map(|n| (n.to_be_bytes().to_vec(), value(n))).collect();
     let bytes = write(&Content::from([(b"key".to_vec(), pairs)]), Layout::new(1024, 1024).unwrap());
-    let db = Db::open(Listening { bytes, ..Listening::default() }).unwrap();
+    let db = Db::open(RecordingSource { bytes, ..RecordingSource::default() }).unwrap();
     let bucket = db.bucket(&db.root(), b"key").unwrap().unwrap();
     let lookups = db.source().read.take();
-    assert!(lookups.iter().flatten().all(|piece| piece.len == 1024), "a page a level: {lookups:?}");
-    assert_eq!(*db.source().told.borrow(), [[]; 0], "a lookup needs nothing else");
+    assert!(
+        lookups.iter().flatten().all(|piece| piece.len == 1024),
+        "one page per level: {lookups:?}"
+    );
+    assert_eq!(*db.source().hints.borrow(), [[]; 0], "a lookup prefetches nothing");
 
     let mut scan = Scan::new(&db, &bucket);
     let mut leaves = 0;
     while scan.next_leaf().unwrap().is_some() {
         leaves += 1;
     }
-    let (told, mut read) = (db.source().told.take(), db.source().read.take());
+    let (hints, mut read) = (db.source().hints.take(), db.source().read.take());
     assert_eq!(leaves, 2000);
-    assert!(told.len() > 50, "{} batches of some 40 leaves", told.len());
-    // Branches are read alone, and so is the first leaf: nothing was told before.
+    assert!(hints.len() > 50, "{} batches of about 40 leaves", hints.len());
+    // Branch pages and the first leaf are read individually, without a hint.
     read.retain(|pieces| pieces[..] != [Piece { len: 1024, ..pieces[0] }]);
     read.remove(0);
-    let odd = read.iter().zip(&told).find(|(read, told)| read != told);
-    assert_eq!((odd, read.len()), (None, told.len()));
+    let mismatch = read.iter().zip(&hints).find(|(read, hints)| read != hints);
+    assert_eq!((mismatch, read.len()), (None, hints.len()));
 }
 
 #[test]
-fn a_value_larger_than_a_leaf_goes_on_over_overflow_pages() {
+fn a_value_larger_than_a_leaf_uses_overflow_pages() {
     let pairs = Pairs::from([
         (b"a".to_vec(), vec![1; 3]),
         (b"b".to_vec(), vec![2; 2_000_000]),
@@ -196,35 +199,38 @@ fn a_value_larger_than_a_leaf_goes_on_over_overflow_pages() {
 }
 
 #[test]
-fn small_buckets_lie_inline_in_the_root() {
+fn small_buckets_are_stored_inline_in_the_root() {
     let pairs = Pairs::from([(b"k".to_vec(), vec![0; 900])]);
     let small = write(&Content::from([(b"b".to_vec(), pairs)]), Layout::new(4096, 4096).unwrap());
-    assert_eq!(small.len(), 4 * 4096, "two metas, the root, the freelist");
+    assert_eq!(small.len(), 4 * 4096, "two meta pages, the root and the freelist");
     let pairs = Pairs::from([(b"k".to_vec(), vec![0; 1100])]);
     let large = write(&Content::from([(b"b".to_vec(), pairs)]), Layout::new(4096, 4096).unwrap());
-    assert_eq!(large.len(), 5 * 4096, "and the bucket's own page");
+    assert_eq!(large.len(), 5 * 4096, "the bucket has its own page");
 }
 
 #[test]
-fn refuses_what_bbolt_could_not_read() {
+fn invalid_and_unsorted_keys_are_rejected() {
     let writer = BulkWriter::new(Vec::new(), Layout::new(4096, 4096).unwrap()).unwrap();
     let mut bucket = writer.bucket(b"b").unwrap();
     bucket.put(b"k", b"").unwrap();
-    let refused = |result: Result<(), BulkError>, want: &str| {
+    let assert_rejected = |result: Result<(), BulkError>, expected: &str| {
         let error = result.unwrap_err().to_string();
-        assert!(error.starts_with(want), "{error}");
+        assert!(error.starts_with(expected), "{error}");
     };
-    refused(bucket.put(b"k", b""), "key 6b is out of order");
-    refused(bucket.put(b"a", b""), "key 61 is out of order");
-    refused(bucket.put(b"", b""), "invalid key size: 0 bytes (bbolt allows 1 to 32768)");
+    assert_rejected(bucket.put(b"k", b""), "key 6b is out of order");
+    assert_rejected(bucket.put(b"a", b""), "key 61 is out of order");
+    assert_rejected(bucket.put(b"", b""), "invalid key size: 0 bytes (bbolt allows 1 to 32768)");
     let long = vec![0xff; 32769];
-    refused(bucket.put(&long, b""), "invalid key size: 32769 bytes (bbolt allows 1 to 32768)");
+    assert_rejected(
+        bucket.put(&long, b""),
+        "invalid key size: 32769 bytes (bbolt allows 1 to 32768)",
+    );
     let writer = bucket.finish().unwrap();
-    refused(writer.bucket(b"b").map(drop), "bucket 62 is out of order");
+    assert_rejected(writer.bucket(b"b").map(drop), "bucket 62 is out of order");
 }
 
 #[test]
-fn layouts_that_bbolt_could_not_open_are_none() {
+fn layouts_that_bbolt_cannot_open_are_rejected() {
     for (page, leaf) in [
         (0, 0),
         (512, 512),
