@@ -1,7 +1,10 @@
-//! A restore that fails at every operation in turn, and whose machine loses power at every one.
+//! Injects an I/O error, a kill and a power loss at each disk operation of a restore.
 //!
-//! Whatever happens: the old data directory is somewhere, whole; where etcd looks there is the old
-//! one, the new one, or nothing it could start on; and `resume` and `roll_back` lead out of it.
+//! These invariants hold after every fault:
+//!
+//! - The old data directory still exists, complete, at some path.
+//! - etcd's data path holds the old directory, the new one, or nothing that etcd can start on.
+//! - `resume` and `roll_back` can each end the interrupted restore.
 
 use rekindle_bolt::{BulkWriter, Db, Layout};
 use rekindle_datadir::{
@@ -16,7 +19,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Times as they go into names, one after the other.
+/// Consecutive timestamps, in the format used in directory names.
 const T1: &str = "20261120T100001Z";
 const T2: &str = "20261120T100002Z";
 const T3: &str = "20261120T100003Z";
@@ -25,8 +28,8 @@ const DATA: &str = "/var/lib/etcd";
 const WAL: &str = "/wal/etcd";
 const SEEDS: u64 = 6;
 
-/// A database of a few records.
-fn a_source() -> Vec<u8> {
+/// Builds a database with a few records.
+fn source_database() -> Vec<u8> {
     let layout = Layout::new(4096, 4096).unwrap();
     let mut bucket = BulkWriter::new(Vec::new(), layout).unwrap().bucket(b"key").unwrap();
     for revision in 2..40 {
@@ -48,23 +51,23 @@ fn a_source() -> Vec<u8> {
     bytes
 }
 
-/// Paths below a directory, with the bytes of those that are files.
+/// The paths below a directory. Each file has its contents, and each directory has `None`.
 type Tree = BTreeMap<String, Option<Vec<u8>>>;
 
-/// One way a data directory can lie.
+/// A data directory layout on a simulated disk, and the restore to run on it.
 #[derive(Clone)]
-struct Scene {
+struct Scenario {
     disk: SimDisk,
     place: Place,
-    /// Trees that must never be lost, by where they are at the start.
+    /// The trees that must never be lost, with their initial paths.
     old: Vec<(PathBuf, Tree)>,
     source: Vec<u8>,
     plan: Plan,
 }
 
-impl Scene {
+impl Scenario {
     fn new(disk: SimDisk, wal: Option<&str>, mounts: &[&str]) -> Self {
-        let source = a_source();
+        let source = source_database();
         let cluster = InitialCluster::parse("m=http://h:1").unwrap().with_token("t").unwrap();
         let facts = Backend::open(&source).unwrap().facts().unwrap();
         let highest = facts.revision();
@@ -76,7 +79,7 @@ impl Scene {
         Self { disk, place, old: Vec::new(), source, plan }
     }
 
-    /// Puts an old member there.
+    /// Adds the data of an existing member.
     fn with_old(mut self) -> Self {
         let data = Path::new(DATA);
         self.disk.put(&data.join("member/snap/db"), b"the old database");
@@ -112,7 +115,7 @@ impl Scene {
 
     fn has(&self, path: &Path, tree: &Tree) -> bool {
         let found = self.disk.tree(path);
-        // A mount point's log directory also holds what was set aside.
+        // A WAL directory that is a mount point also contains the files that were moved aside.
         tree.iter().all(|(name, bytes)| found.get(name) == Some(bytes))
     }
 
@@ -124,12 +127,12 @@ impl Scene {
         self.disk.tree(self.place.swapped()).is_empty()
     }
 
-    /// A file stands where etcd wants a directory.
+    /// Whether a file is at the path where etcd requires a directory.
     fn is_blocked(&self) -> bool {
         self.disk.tree(self.place.swapped()).get("").is_some_and(Option::is_some)
     }
 
-    /// Everything of a restored member is there and reads well.
+    /// Whether all files of the restored member exist and are valid.
     fn is_new(&self) -> bool {
         let data = self.disk.tree(Path::new(DATA));
         let wal = match &self.place.wal {
@@ -137,7 +140,7 @@ impl Scene {
             None => self.disk.tree(&Path::new(DATA).join("member/wal")),
         };
         let Some(Some(db)) = data.get("/member/snap/db") else { return false };
-        let sound = Backend::open(db).is_ok_and(|backend| {
+        let is_valid = Backend::open(db).is_ok_and(|backend| {
             backend
                 .status(KeyCount::Computed)
                 .is_ok_and(|status| status.is_sound() && status.records == 38)
@@ -155,21 +158,22 @@ impl Scene {
         let is_snap = |name: &str| name.starts_with("/member/") && name.ends_with(".snap");
         let snap = data.iter().find(|(name, _)| is_snap(name));
         let snap = snap.and_then(|(_, bytes)| bytes.as_ref());
-        sound && records == 5 && snap.is_some_and(|bytes| snap::decode(bytes).is_ok())
+        is_valid && records == 5 && snap.is_some_and(|bytes| snap::decode(bytes).is_ok())
     }
 
-    /// The old trees are all somewhere, whole.
-    fn old_is_safe(&self) -> bool {
+    /// Whether each old tree is complete, at its initial path or at a path that it is moved to.
+    fn old_is_preserved(&self) -> bool {
         self.old.iter().all(|(path, tree)| {
             let name = path.to_str().unwrap();
             let places = ["", ".before-20261120T100001Z", ".blocked", "/before-20261120T100001Z"];
             places.iter().any(|suffix| self.has(Path::new(&format!("{name}{suffix}")), tree))
-                || self.is_spread(path, tree)
+                || self.is_partly_moved(path, tree)
         })
     }
 
-    /// The log on a mount point goes aside file by file.
-    fn is_spread(&self, path: &Path, tree: &Tree) -> bool {
+    /// Whether each file of `tree` is at `path` or in its `before-` subdirectory. A WAL on a mount
+    /// point is moved aside one file at a time.
+    fn is_partly_moved(&self, path: &Path, tree: &Tree) -> bool {
         let (here, aside) =
             (self.disk.tree(path), self.disk.tree(&path.join("before-20261120T100001Z")));
         let is_file = |entry: &(&String, &Option<Vec<u8>>)| entry.1.is_some();
@@ -178,126 +182,128 @@ impl Scene {
             .all(|(name, bytes)| here.get(name) == Some(bytes) || aside.get(name) == Some(bytes))
     }
 
-    fn check_invariants(&self, what: &str) {
-        assert!(self.old_is_safe(), "{what}: the old directory is not whole anywhere");
+    fn check_invariants(&self, context: &str) {
+        assert!(self.old_is_preserved(), "{context}: no complete copy of the old directory exists");
         let states = [self.is_old(), self.is_new(), self.is_blocked(), self.is_absent()];
-        assert!(states.contains(&true), "{what}: etcd could start on {:?}", self.names());
+        assert!(states.contains(&true), "{context}: etcd could start on {:?}", self.names());
         if self.is_new() {
-            assert!(!self.is_old(), "{what}");
+            assert!(!self.is_old(), "{context}");
         }
     }
 
-    /// Nothing says that a restore is under way once it was ended.
-    fn check_is_tidy(&self, what: &str) {
+    /// Checks that no `.blocked` marker remains after a restore was resumed or rolled back.
+    fn check_no_marker_remains(&self, context: &str) {
         let names = self.names();
         let left = names.iter().find(|name| name.contains(".blocked"));
-        assert_eq!(left, None, "{what}: {names:?}");
+        assert_eq!(left, None, "{context}: {names:?}");
     }
 
     fn names(&self) -> Vec<String> {
         self.disk.tree(Path::new("/")).into_keys().collect()
     }
 
-    /// Whatever state an interruption has left, each way out leads out.
-    fn check_ways_out(&self, what: &str) {
-        self.check_invariants(what);
+    /// Checks that a resume, a rollback and a repeated restore each handle the interrupted state.
+    fn check_recovery_paths(&self, context: &str) {
+        self.check_invariants(context);
         let had_old = !self.old.is_empty();
 
-        let scene = self.on(self.disk.after_kill());
-        match resume(&scene.disk, &scene.place) {
+        let scenario = self.on(self.disk.after_kill());
+        match resume(&scenario.disk, &scenario.place) {
             Ok(ended) => {
-                assert_eq!(ended, Ended::Completed, "{what}");
-                assert!(scene.is_new(), "{what}: resumed to {:?}", scene.names());
+                assert_eq!(ended, Ended::Completed, "{context}");
+                assert!(scenario.is_new(), "{context}: resumed to {:?}", scenario.names());
             }
             Err(Error::NothingTo { .. }) => {
-                let fine =
-                    scene.is_new() || if had_old { scene.is_old() } else { scene.is_absent() };
-                assert!(fine, "{what}: nothing to resume, but {:?}", scene.names());
+                let is_consistent = scenario.is_new()
+                    || if had_old { scenario.is_old() } else { scenario.is_absent() };
+                assert!(is_consistent, "{context}: nothing to resume, but {:?}", scenario.names());
             }
-            Err(error) => panic!("{what}: resume: {error}"),
+            Err(error) => panic!("{context}: resume: {error}"),
         }
-        scene.check_is_tidy(what);
-        scene.check_invariants(what);
+        scenario.check_no_marker_remains(context);
+        scenario.check_invariants(context);
 
-        let scene = self.on(self.disk.after_kill());
-        match roll_back(&scene.disk, &scene.place, T2) {
+        let scenario = self.on(self.disk.after_kill());
+        match roll_back(&scenario.disk, &scenario.place, T2) {
             Ok(_) | Err(Error::NothingTo { .. }) if had_old => {
-                assert!(scene.is_old(), "{what}: rolled back to {:?}", scene.names());
+                assert!(scenario.is_old(), "{context}: rolled back to {:?}", scenario.names());
             }
-            Ok(_) => assert!(scene.is_absent(), "{what}: {:?}", scene.names()),
+            Ok(_) => assert!(scenario.is_absent(), "{context}: {:?}", scenario.names()),
             Err(Error::NothingTo { .. }) => {}
-            Err(error) => panic!("{what}: roll back: {error}"),
+            Err(error) => panic!("{context}: roll back: {error}"),
         }
-        scene.check_is_tidy(what);
+        scenario.check_no_marker_remains(context);
 
-        // The same command again either works or says what to do.
-        let scene = self.on(self.disk.after_kill());
-        match scene.run_at(T3) {
-            Ok(_) => assert!(scene.is_new(), "{what}: restored again to {:?}", scene.names()),
-            Err(Error::Unfinished { .. }) => {
-                assert!(check_target(&scene.disk, &scene.place).is_err(), "{what}");
+        // Repeating the restore either succeeds or reports the unfinished restore.
+        let scenario = self.on(self.disk.after_kill());
+        match scenario.run_at(T3) {
+            Ok(_) => {
+                assert!(scenario.is_new(), "{context}: restored again to {:?}", scenario.names());
             }
-            Err(error) => panic!("{what}: again: {error}"),
+            Err(Error::Unfinished { .. }) => {
+                assert!(check_target(&scenario.disk, &scenario.place).is_err(), "{context}");
+            }
+            Err(error) => panic!("{context}: repeated restore: {error}"),
         }
     }
 }
 
-/// Runs a restore with a fault at operation 0, 1, 2 … until it completes.
+/// Runs a restore with a fault at operation 0, 1, 2 and so on, until it completes without a fault.
 fn every_operation(
     name: &str,
-    scene: &Scene,
-    check: impl Fn(&Scene, &str, u64, Result<Restored, Error>),
-    arm: impl Fn(&SimDisk, u64),
+    scenario: &Scenario,
+    check: impl Fn(&Scenario, &str, u64, Result<Restored, Error>),
+    inject_fault: impl Fn(&SimDisk, u64),
 ) {
     for at in 0.. {
-        let scene = scene.on(scene.disk.after_kill());
-        arm(&scene.disk, at);
-        let result = scene.run();
-        if at >= scene.disk.operations() {
-            assert!(result.is_ok() && scene.is_new(), "{name}: without a fault");
+        let scenario = scenario.on(scenario.disk.after_kill());
+        inject_fault(&scenario.disk, at);
+        let result = scenario.run();
+        if at >= scenario.disk.operations() {
+            assert!(result.is_ok() && scenario.is_new(), "{name}: without a fault");
             assert!(at > 50, "{name}: only {at} operations");
             return;
         }
-        check(&scene, &format!("{name}, operation {at}"), at, result);
+        check(&scenario, &format!("{name}, operation {at}"), at, result);
     }
 }
 
-fn check_all(name: &str, scene: &Scene) {
+fn check_all(name: &str, scenario: &Scenario) {
     every_operation(
         &format!("{name}, failing"),
-        scene,
-        |scene, what, _, result| {
-            let scene = scene.on(scene.disk.after_kill());
+        scenario,
+        |scenario, context, _, result| {
+            let scenario = scenario.on(scenario.disk.after_kill());
             match result {
-                // A failure to clean up, or to undo, is not the end of the road.
+                // A failed cleanup or undo is allowed, if `check_recovery_paths` passes.
                 Ok(_) | Err(Error::Stuck { .. }) => {}
-                Err(_) if scene.old.is_empty() => {}
+                Err(_) if scenario.old.is_empty() => {}
                 Err(error) => assert!(
-                    scene.is_old() || scene.is_new(),
-                    "{what}: {error}, and then {:?}",
-                    scene.names()
+                    scenario.is_old() || scenario.is_new(),
+                    "{context}: {error}, and then {:?}",
+                    scenario.names()
                 ),
             }
-            scene.check_ways_out(what);
+            scenario.check_recovery_paths(context);
         },
         SimDisk::fail_at,
     );
     every_operation(
         &format!("{name}, killed"),
-        scene,
-        |scene, what, _, result| {
-            assert!(result.is_err(), "{what}");
-            scene.on(scene.disk.after_kill()).check_ways_out(what);
+        scenario,
+        |scenario, context, _, result| {
+            assert!(result.is_err(), "{context}");
+            scenario.on(scenario.disk.after_kill()).check_recovery_paths(context);
         },
         SimDisk::cut_power_at,
     );
     every_operation(
         &format!("{name}, power cut"),
-        scene,
-        |scene, what, at, _| {
+        scenario,
+        |scenario, context, at, _| {
             for seed in (0..SEEDS).map(|seed| if seed < 2 { seed } else { at * SEEDS + seed }) {
-                let after = scene.on(scene.disk.after_power_cut(seed));
-                after.check_ways_out(&format!("{what}, seed {seed}"));
+                let after = scenario.on(scenario.disk.after_power_cut(seed));
+                after.check_recovery_paths(&format!("{context}, seed {seed}"));
             }
         },
         SimDisk::cut_power_at,
@@ -305,173 +311,188 @@ fn check_all(name: &str, scene: &Scene) {
 }
 
 #[test]
-fn in_place_of_an_old_member() {
-    check_all("old", &Scene::new(SimDisk::new(), None, &[]).with_old());
+fn restore_over_an_existing_member() {
+    check_all("old", &Scenario::new(SimDisk::new(), None, &[]).with_old());
 }
 
 #[test]
-fn where_nothing_was() {
-    let scene = Scene::new(SimDisk::new(), None, &[]);
-    scene.disk.put(Path::new("/var/lib/other"), b"");
-    check_all("new", &scene);
+fn restore_into_a_new_directory() {
+    let scenario = Scenario::new(SimDisk::new(), None, &[]);
+    scenario.disk.put(Path::new("/var/lib/other"), b"");
+    check_all("new", &scenario);
 }
 
 #[test]
-fn with_the_log_elsewhere() {
-    check_all("log", &Scene::new(SimDisk::new(), Some(WAL), &[]).with_old());
+fn restore_with_a_separate_wal_directory() {
+    check_all("log", &Scenario::new(SimDisk::new(), Some(WAL), &[]).with_old());
 }
 
 #[test]
-fn on_mount_points() {
-    let scene = Scene::new(SimDisk::new(), Some(WAL), &[DATA, WAL]).with_old();
-    check_all("mounts", &scene);
+fn restore_on_mount_points() {
+    let scenario = Scenario::new(SimDisk::new(), Some(WAL), &[DATA, WAL]).with_old();
+    check_all("mounts", &scenario);
 }
 
-/// A file that a distribution keeps beside `member`.
-const NEIGHBOUR: &str = "/var/lib/etcd/name";
+/// A file that an etcd distribution stores next to `member`.
+const SIBLING_FILE: &str = "/var/lib/etcd/name";
 
 #[test]
-fn beside_other_files() {
-    let mut scene = Scene::new(SimDisk::new(), None, &[]);
-    scene.disk.put(Path::new(NEIGHBOUR), b"node-a");
-    scene.place = scene.place.for_restore(&scene.disk).unwrap();
-    assert_eq!(scene.place.swapped(), Path::new(DATA).join("member"));
-    let scene = scene.with_old();
-    let check = |scene: &Scene, what: &str, at, _| {
-        let scene = scene.on(scene.disk.after_power_cut(at));
-        let found = Place::new(Path::new(DATA), None, &[]).for_last_restore(&scene.disk).unwrap();
-        assert_eq!(found, scene.place, "{what}");
-        assert!(scene.disk.read(Path::new(NEIGHBOUR)).unwrap().is_some(), "{what}");
-        scene.check_ways_out(what);
+fn restore_next_to_other_files() {
+    let mut scenario = Scenario::new(SimDisk::new(), None, &[]);
+    scenario.disk.put(Path::new(SIBLING_FILE), b"node-a");
+    scenario.place = scenario.place.for_restore(&scenario.disk).unwrap();
+    assert_eq!(scenario.place.swapped(), Path::new(DATA).join("member"));
+    let scenario = scenario.with_old();
+    let check = |scenario: &Scenario, context: &str, at, _| {
+        let scenario = scenario.on(scenario.disk.after_power_cut(at));
+        let found =
+            Place::new(Path::new(DATA), None, &[]).for_last_restore(&scenario.disk).unwrap();
+        assert_eq!(found, scenario.place, "{context}");
+        assert!(scenario.disk.read(Path::new(SIBLING_FILE)).unwrap().is_some(), "{context}");
+        scenario.check_recovery_paths(context);
     };
-    every_operation("other files", &scene, check, SimDisk::cut_power_at);
+    every_operation("other files", &scenario, check, SimDisk::cut_power_at);
 }
 
 #[test]
 fn a_rollback_keeps_files_that_appeared_after_the_restore() {
-    let scene = Scene::new(SimDisk::new(), None, &[]).with_old();
-    scene.run().unwrap();
-    scene.disk.put(Path::new(NEIGHBOUR), b"node-a");
-    let place = scene.place.for_last_restore(&scene.disk).unwrap();
-    roll_back(&scene.disk, &place, T2).unwrap();
-    assert!(scene.is_old(), "{:?}", scene.names());
-    assert!(scene.disk.read(Path::new(NEIGHBOUR)).unwrap().is_some());
-    assert_eq!(scene.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
+    let scenario = Scenario::new(SimDisk::new(), None, &[]).with_old();
+    scenario.run().unwrap();
+    scenario.disk.put(Path::new(SIBLING_FILE), b"node-a");
+    let place = scenario.place.for_last_restore(&scenario.disk).unwrap();
+    roll_back(&scenario.disk, &place, T2).unwrap();
+    assert!(scenario.is_old(), "{:?}", scenario.names());
+    assert!(scenario.disk.read(Path::new(SIBLING_FILE)).unwrap().is_some());
+    assert_eq!(scenario.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
 }
 
-/// The first release moved the whole directory aside, whatever it held.
+/// The first release moved the entire data directory aside, even if it contained other files. Such
+/// a restore can still be rolled back.
 #[test]
-fn a_whole_directory_with_other_files_is_rolled_back_whole() {
-    let scene = Scene::new(SimDisk::new(), None, &[]);
-    scene.disk.put(Path::new(NEIGHBOUR), b"node-a");
-    let scene = scene.with_old();
-    scene.run().unwrap();
-    scene.disk.put(&Path::new(DATA).join("config"), b"");
-    let place = scene.place.for_last_restore(&scene.disk).unwrap();
-    roll_back(&scene.disk, &place, T2).unwrap();
-    assert!(scene.is_old(), "{:?}", scene.names());
+fn a_rollback_moves_back_an_entire_directory_with_other_files() {
+    let scenario = Scenario::new(SimDisk::new(), None, &[]);
+    scenario.disk.put(Path::new(SIBLING_FILE), b"node-a");
+    let scenario = scenario.with_old();
+    scenario.run().unwrap();
+    scenario.disk.put(&Path::new(DATA).join("config"), b"");
+    let place = scenario.place.for_last_restore(&scenario.disk).unwrap();
+    roll_back(&scenario.disk, &place, T2).unwrap();
+    assert!(scenario.is_old(), "{:?}", scenario.names());
 }
 
 #[test]
-fn where_names_cannot_be_exchanged() {
+fn restore_without_atomic_exchange() {
     let disk = SimDisk::new().without_exchange();
-    check_all("no exchange", &Scene::new(disk, Some(WAL), &[]).with_old());
+    check_all("no exchange", &Scenario::new(disk, Some(WAL), &[]).with_old());
 }
 
 #[test]
 fn a_running_etcd_is_refused() {
-    let scene = Scene::new(SimDisk::new(), None, &[]).with_old();
-    scene.disk.lock(&Path::new(DATA).join("member/snap/db"));
-    assert!(matches!(scene.run(), Err(Error::InUse { .. })));
-    assert!(scene.is_old());
-    assert_eq!(scene.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
+    let scenario = Scenario::new(SimDisk::new(), None, &[]).with_old();
+    scenario.disk.lock(&Path::new(DATA).join("member/snap/db"));
+    assert!(matches!(scenario.run(), Err(Error::InUse { .. })));
+    assert!(scenario.is_old());
+    assert_eq!(scenario.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
 }
 
 #[test]
-fn an_etcd_that_starts_meanwhile_keeps_its_directory() {
-    let scene = Scene::new(SimDisk::new(), None, &[]).with_old();
-    let db = Db::open(&scene.source).unwrap();
-    let member = scene.plan.cluster.members[0].clone();
-    let targets = [Target { member, place: scene.place.clone() }];
+fn an_etcd_that_starts_during_the_restore_keeps_its_directory() {
+    let scenario = Scenario::new(SimDisk::new(), None, &[]).with_old();
+    let db = Db::open(&scenario.source).unwrap();
+    let member = scenario.plan.cluster.members[0].clone();
+    let targets = [Target { member, place: scenario.place.clone() }];
     let layout = Layout::new(4096, 4096).unwrap();
-    let job = Job { plan: &scene.plan, layout, targets: &targets, time: T1 };
+    let job = Job { plan: &scenario.plan, layout, targets: &targets, time: T1 };
     let start_etcd = || {
-        scene.disk.lock(&Path::new(DATA).join("member/snap/db"));
+        scenario.disk.lock(&Path::new(DATA).join("member/snap/db"));
         Ok(())
     };
     let result =
-        restore::<_, Error>(&scene.disk, (&db).into(), &job, &Progress::default(), start_etcd);
+        restore::<_, Error>(&scenario.disk, (&db).into(), &job, &Progress::default(), start_etcd);
     assert!(matches!(result, Err(Error::InUse { .. })), "{result:?}");
-    assert!(scene.is_old(), "{:?}", scene.names());
-    assert_eq!(scene.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
+    assert!(scenario.is_old(), "{:?}", scenario.names());
+    assert_eq!(scenario.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
 }
 
 #[test]
-fn a_finished_restore_can_be_rolled_back_and_that_too() {
+fn a_finished_restore_can_be_rolled_back_once() {
     for (wal, mounts) in [(None, &[] as &[&str]), (Some(WAL), &[]), (Some(WAL), &[DATA, WAL])] {
-        let scene = Scene::new(SimDisk::new(), wal, mounts).with_old();
-        let restored = scene.run().unwrap();
-        assert_eq!(restored.set_aside, [Some(scene.place.before(T1))]);
-        assert!(scene.is_new());
-        let ended = roll_back(&scene.disk, &scene.place, T2).unwrap();
-        assert_eq!(ended, Ended::RolledBack { undone: scene.place.undone(T2) });
-        assert!(scene.is_old(), "{:?}", scene.names());
-        assert!(matches!(roll_back(&scene.disk, &scene.place, T3), Err(Error::NothingTo { .. })));
-        assert!(scene.is_old());
+        let scenario = Scenario::new(SimDisk::new(), wal, mounts).with_old();
+        let restored = scenario.run().unwrap();
+        assert_eq!(restored.set_aside, [Some(scenario.place.before(T1))]);
+        assert!(scenario.is_new());
+        let ended = roll_back(&scenario.disk, &scenario.place, T2).unwrap();
+        assert_eq!(ended, Ended::RolledBack { undone: scenario.place.undone(T2) });
+        assert!(scenario.is_old(), "{:?}", scenario.names());
+        assert!(matches!(
+            roll_back(&scenario.disk, &scenario.place, T3),
+            Err(Error::NothingTo { .. })
+        ));
+        assert!(scenario.is_old());
     }
 }
 
-/// A first restore was killed with only its journal left. The next restore said "--rollback", that said "nothing to roll
-/// back", and the journal stayed.
+/// If a restore into a new directory is killed when only its journal is left, there is nothing to
+/// roll back. The journal still blocks the next restore, so the error must suggest `--resume`.
 #[test]
-fn a_rollback_that_leaves_a_restore_unfinished_names_the_way_out() {
+fn a_rollback_that_leaves_a_restore_unfinished_suggests_resume() {
     let refusals = Cell::new(0);
-    let check = |scene: &Scene, what: &str, _, _| {
-        let scene = scene.on(scene.disk.after_kill());
-        let ended = roll_back(&scene.disk, &scene.place, T2);
-        if check_target(&scene.disk, &scene.place).is_err() {
-            let told = ended.expect_err(what).to_string();
-            assert!(told.contains("restore --resume"), "{what}: {told}");
-            assert_eq!(resume(&scene.disk, &scene.place).unwrap(), Ended::Completed, "{what}");
-            assert!(scene.is_new() && check_target(&scene.disk, &scene.place).is_ok(), "{what}");
+    let check = |scenario: &Scenario, context: &str, _, _| {
+        let scenario = scenario.on(scenario.disk.after_kill());
+        let ended = roll_back(&scenario.disk, &scenario.place, T2);
+        if check_target(&scenario.disk, &scenario.place).is_err() {
+            let message = ended.expect_err(context).to_string();
+            assert!(message.contains("restore --resume"), "{context}: {message}");
+            assert_eq!(
+                resume(&scenario.disk, &scenario.place).unwrap(),
+                Ended::Completed,
+                "{context}"
+            );
+            assert!(
+                scenario.is_new() && check_target(&scenario.disk, &scenario.place).is_ok(),
+                "{context}"
+            );
             refusals.set(refusals.get() + 1);
         }
     };
-    let scene = Scene::new(SimDisk::new(), None, &[]);
-    every_operation("a first restore", &scene, check, SimDisk::cut_power_at);
+    let scenario = Scenario::new(SimDisk::new(), None, &[]);
+    every_operation("a first restore", &scenario, check, SimDisk::cut_power_at);
     assert!(refusals.get() > 0, "no kill left only the journal");
 }
 
 #[test]
-fn what_a_restore_did_not_make_is_not_removed() {
-    let scene = Scene::new(SimDisk::new(), None, &[]).with_old();
-    scene.disk.put(Path::new("/var/lib/etcd.part/mine"), b"precious");
-    assert!(matches!(scene.run(), Err(Error::InTheWay { .. })));
-    assert!(scene.is_old());
-    assert!(scene.disk.tree(Path::new("/var/lib/etcd.part")).contains_key("/mine"));
+fn a_restore_keeps_files_that_it_did_not_create() {
+    let scenario = Scenario::new(SimDisk::new(), None, &[]).with_old();
+    scenario.disk.put(Path::new("/var/lib/etcd.part/mine"), b"precious");
+    assert!(matches!(scenario.run(), Err(Error::InTheWay { .. })));
+    assert!(scenario.is_old());
+    assert!(scenario.disk.tree(Path::new("/var/lib/etcd.part")).contains_key("/mine"));
 
-    let scene = Scene::new(SimDisk::new(), None, &[]).with_old();
-    scene.disk.put(Path::new("/var/lib/etcd.blocked"), b"precious");
-    assert!(scene.run().is_err());
-    assert!(scene.is_old());
-    assert_eq!(scene.disk.read(Path::new("/var/lib/etcd.blocked")).unwrap().unwrap(), b"precious");
+    let scenario = Scenario::new(SimDisk::new(), None, &[]).with_old();
+    scenario.disk.put(Path::new("/var/lib/etcd.blocked"), b"precious");
+    assert!(scenario.run().is_err());
+    assert!(scenario.is_old());
+    assert_eq!(
+        scenario.disk.read(Path::new("/var/lib/etcd.blocked")).unwrap().unwrap(),
+        b"precious"
+    );
 }
 
 #[test]
-fn a_bad_source_changes_nothing() {
-    let scene = Scene::new(SimDisk::new(), None, &[]).with_old();
-    let db = Db::open(&scene.source).unwrap();
-    let member = scene.plan.cluster.members[0].clone();
-    let targets = [Target { member, place: scene.place.clone() }];
+fn an_invalid_source_changes_nothing() {
+    let scenario = Scenario::new(SimDisk::new(), None, &[]).with_old();
+    let db = Db::open(&scenario.source).unwrap();
+    let member = scenario.plan.cluster.members[0].clone();
+    let targets = [Target { member, place: scenario.place.clone() }];
     let layout = Layout::new(4096, 4096).unwrap();
-    let job = Job { plan: &scene.plan, layout, targets: &targets, time: T1 };
+    let job = Job { plan: &scenario.plan, layout, targets: &targets, time: T1 };
     let bad = || Err(Error::Interrupted);
-    assert!(restore(&scene.disk, (&db).into(), &job, &Progress::default(), bad).is_err());
-    assert!(scene.is_old());
-    assert_eq!(scene.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
+    assert!(restore(&scenario.disk, (&db).into(), &job, &Progress::default(), bad).is_err());
+    assert!(scenario.is_old());
+    assert_eq!(scenario.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
 }
 
-/// Saves a snapshot in place of an older one, as `rekindle save` does.
+/// Saves a snapshot as `rekindle save` does, replacing any older one.
 fn save(disk: &SimDisk) -> Result<(), Error> {
     let mut snapshot = NewSnapshot::create(disk, Path::new("/backup/deep/snap.db"))?;
     snapshot.write(&[b"the ", b"new "])?;
@@ -479,19 +500,19 @@ fn save(disk: &SimDisk) -> Result<(), Error> {
     snapshot.publish()
 }
 
-/// What is under the snapshot's name.
+/// Returns the contents of the file at the snapshot's path.
 fn saved(disk: &SimDisk) -> Option<Vec<u8>> {
     disk.tree(Path::new("/backup/deep")).remove("/snap.db").flatten()
 }
 
 #[test]
-fn a_snapshot_is_the_old_one_or_the_new_one() {
+fn saving_a_snapshot_is_atomic() {
     for old in [None, Some(b"the old snapshot".to_vec())] {
         let fresh = SimDisk::new();
         if let Some(old) = &old {
             fresh.put(Path::new("/backup/deep/snap.db"), old);
         }
-        let is_good = |disk: &SimDisk| {
+        let is_old_or_new = |disk: &SimDisk| {
             let found = saved(disk);
             found == old || found.as_deref() == Some(b"the new snapshot")
         };
@@ -504,14 +525,14 @@ fn a_snapshot_is_the_old_one_or_the_new_one() {
                 assert_eq!(saved(&disk.after_power_cut(0)).unwrap(), b"the new snapshot");
                 break;
             }
-            assert!(is_good(&disk), "failed at {at}");
+            assert!(is_old_or_new(&disk), "failed at {at}");
 
             let disk = fresh.after_kill();
             disk.cut_power_at(at);
             let _ = save(&disk);
             for seed in 0..SEEDS * 2 {
                 let after = disk.after_power_cut(seed);
-                assert!(is_good(&after), "cut at {at}, seed {seed}: {:?}", saved(&after));
+                assert!(is_old_or_new(&after), "cut at {at}, seed {seed}: {:?}", saved(&after));
                 save(&after).unwrap();
                 assert_eq!(saved(&after).unwrap(), b"the new snapshot");
             }
@@ -520,7 +541,7 @@ fn a_snapshot_is_the_old_one_or_the_new_one() {
 }
 
 #[test]
-fn a_failed_save_leaves_no_part() {
+fn a_failed_save_leaves_no_partial_file() {
     let disk = SimDisk::new();
     disk.put(Path::new("/backup/other"), b"");
     let mut snapshot = NewSnapshot::create(&disk, Path::new("/backup/snap.db")).unwrap();

@@ -1,7 +1,10 @@
-//! Fences that fail at every operation in turn, and whose machine loses power at every one.
+//! Injects an I/O error and a power loss at each disk operation of a fence.
 //!
-//! Whatever happens: what was there is somewhere, whole; where etcd looks is what was there, what came, or a file; and the
-//! same steps again lead to where they should.
+//! These invariants hold after every fault:
+//!
+//! - The old data still exists, complete, at some path.
+//! - etcd's data path holds the old data, the new data, or a file.
+//! - Repeating the remaining steps reaches the intended state.
 
 use rekindle_datadir::{Error, Fence, Fenced, Place, RealDisk, fence_at};
 use rekindle_testkit::sim_disk::SimDisk;
@@ -18,23 +21,23 @@ const SEEDS: u64 = 6;
 type Tree = BTreeMap<String, Option<Vec<u8>>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+enum Step {
     Put,
     Stage,
     Open,
     OpenEmpty,
     Undo,
 }
-use Turn::{Open, OpenEmpty, Put, Stage, Undo};
+use Step::{Open, OpenEmpty, Put, Stage, Undo};
 
 #[derive(Clone)]
-struct Scene {
+struct Scenario {
     disk: SimDisk,
     place: Place,
     old: Vec<(PathBuf, Tree)>,
 }
 
-impl Scene {
+impl Scenario {
     fn new(disk: SimDisk, wal: Option<&str>, mounts: &[&str]) -> Self {
         let mounts: Vec<_> = mounts.iter().map(PathBuf::from).collect();
         let place = Place::new(Path::new(DATA), wal.map(Path::new), &mounts);
@@ -51,7 +54,7 @@ impl Scene {
         Fence::new(&self.place, ID).unwrap()
     }
 
-    /// What a restore would have built.
+    /// Writes the files that a restore would stage.
     fn stage(&self) -> Result<(), Error> {
         let data = self.fence().staged_data_dir();
         if self.fence().state(&self.disk)? == Fenced::Yes {
@@ -62,64 +65,65 @@ impl Scene {
         Ok(())
     }
 
-    /// The number of the turn that failed, and why.
-    fn take(&self, turns: &[Turn]) -> Result<(), (usize, Error)> {
+    /// Runs the steps in order. On failure, returns the index of the failed step and its error.
+    fn run(&self, steps: &[Step]) -> Result<(), (usize, Error)> {
         let fence = self.fence();
-        let take = |turn: &Turn| match turn {
+        let run = |step: &Step| match step {
             Put => fence.put(&self.disk, "why"),
             Stage => self.stage(),
             Open => fence.open(&self.disk),
             OpenEmpty => fence.open_empty(&self.disk),
             Undo => fence.undo(&self.disk),
         };
-        let mut turns = turns.iter().enumerate();
-        turns.try_for_each(|(number, turn)| take(turn).map_err(|error| (number, error)))
+        let mut steps = steps.iter().enumerate();
+        steps.try_for_each(|(number, step)| run(step).map_err(|error| (number, error)))
     }
 
-    fn reads(&self, path: &Path) -> Option<Vec<u8>> {
+    fn read_file(&self, path: &Path) -> Option<Vec<u8>> {
         self.disk.tree(path).get("")?.clone()
     }
 
-    /// The database and the log that an etcd would find.
+    /// Returns the database and the WAL that etcd would find.
     fn found(&self) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
         let data = Path::new(DATA);
         let log = self.place.wal.as_ref().map(|wal| wal.wal_dir.clone());
         let log = log.unwrap_or(data.join("member/wal"));
-        (self.reads(&data.join("member/snap/db")), self.reads(&log.join(LOG)))
+        (self.read_file(&data.join("member/snap/db")), self.read_file(&log.join(LOG)))
     }
 
     #[track_caller]
-    fn is_at_the_end_of(&self, turns: &[Turn], context: &str) {
+    fn check_final_state(&self, steps: &[Step], context: &str) {
         let text = |text: &str| Some(text.as_bytes().to_vec());
-        let want = match turns.last() {
+        let expected = match steps.last() {
             Some(Open) => (text("the new database"), text("the new log")),
             Some(Undo) => (text("the old database"), text("the old log")),
             _ => (None, None),
         };
         let has_log = self.place.wal.as_ref().is_none_or(|wal| !wal.is_mount_point);
         let found = self.found();
-        assert_eq!(found.0, want.0, "{context}");
+        assert_eq!(found.0, expected.0, "{context}");
         assert!(
-            found.1 == want.1 || !has_log && want.1.is_none(),
+            found.1 == expected.1 || !has_log && expected.1.is_none(),
             "{context}: {:?}",
             self.disk.tree(Path::new("/wal")).keys()
         );
         let fenced = fence_at(&self.disk, &self.place).unwrap();
-        assert_eq!(fenced.is_some(), matches!(turns.last(), Some(Put | Stage)), "{context}");
-        if turns.last() != Some(&Undo) {
+        assert_eq!(fenced.is_some(), matches!(steps.last(), Some(Put | Stage)), "{context}");
+        if steps.last() != Some(&Undo) {
             let aside = self.disk.tree(&self.fence().set_aside());
             assert_eq!(aside, self.old[0].1, "{context}");
         }
     }
 
-    /// At every moment: the old database is somewhere, and a directory is only where one should be.
-    fn is_safe(&self, context: &str) {
+    /// Checks that the old database still exists, and that old and new data are not mixed. This
+    /// must hold after any interruption.
+    fn check_invariants(&self, context: &str) {
         let database = self.old[0].1.iter().find(|(name, _)| name.ends_with("snap/db")).unwrap();
         let places = [self.place.swapped().to_owned(), self.fence().set_aside()];
         let has = |path: &PathBuf| self.disk.tree(path).get(database.0) == Some(database.1);
         assert!(places.iter().any(has), "{context}: the old database is gone");
         let (db, log) = self.found();
-        // Never one of each.
+        // etcd must never find an old database with a new WAL, or the reverse.
         let is_old =
             |it: &Option<Vec<u8>>| it.as_ref().is_some_and(|it| it.starts_with(b"the old"));
         let is_new =
@@ -128,17 +132,17 @@ impl Scene {
     }
 }
 
-fn scenes() -> Vec<(&'static str, Scene)> {
+fn scenarios() -> Vec<(&'static str, Scenario)> {
     vec![
-        ("plain", Scene::new(SimDisk::new(), None, &[])),
-        ("log beside", Scene::new(SimDisk::new(), Some(WAL), &[])),
-        ("mount point", Scene::new(SimDisk::new(), None, &[DATA])),
-        ("both mount points", Scene::new(SimDisk::new(), Some(WAL), &[DATA, WAL])),
-        ("no exchange", Scene::new(SimDisk::new().without_exchange(), None, &[])),
+        ("plain", Scenario::new(SimDisk::new(), None, &[])),
+        ("separate WAL", Scenario::new(SimDisk::new(), Some(WAL), &[])),
+        ("mount point", Scenario::new(SimDisk::new(), None, &[DATA])),
+        ("both mount points", Scenario::new(SimDisk::new(), Some(WAL), &[DATA, WAL])),
+        ("no exchange", Scenario::new(SimDisk::new().without_exchange(), None, &[])),
     ]
 }
 
-const STORIES: &[&[Turn]] = &[
+const SEQUENCES: &[&[Step]] = &[
     &[Put],
     &[Put, OpenEmpty],
     &[Put, Undo],
@@ -148,40 +152,47 @@ const STORIES: &[&[Turn]] = &[
 ];
 
 #[test]
-fn each_step_can_be_taken_again_whatever_interrupted_it() {
-    for (name, scene) in scenes() {
-        for story in STORIES {
-            let whole = Scene { disk: scene.disk.clone(), ..scene.clone() };
-            whole.take(story).unwrap_or_else(|error| panic!("{name} {story:?}: {error:?}"));
-            whole.is_at_the_end_of(story, &format!("{name} {story:?}"));
-            for at in 0..whole.disk.operations() {
-                interrupted(&scene, story, at, &format!("{name} {story:?} at {at}"));
+fn each_step_can_be_repeated_after_any_interruption() {
+    for (name, scenario) in scenarios() {
+        for sequence in SEQUENCES {
+            let uninterrupted = Scenario { disk: scenario.disk.clone(), ..scenario.clone() };
+            uninterrupted
+                .run(sequence)
+                .unwrap_or_else(|error| panic!("{name} {sequence:?}: {error:?}"));
+            uninterrupted.check_final_state(sequence, &format!("{name} {sequence:?}"));
+            for at in 0..uninterrupted.disk.operations() {
+                check_interruption(
+                    &scenario,
+                    sequence,
+                    at,
+                    &format!("{name} {sequence:?} at {at}"),
+                );
             }
         }
     }
 }
 
-fn interrupted(scene: &Scene, story: &[Turn], at: u64, context: &str) {
-    let failing = scene.clone();
+fn check_interruption(scenario: &Scenario, sequence: &[Step], at: u64, context: &str) {
+    let failing = scenario.clone();
     failing.disk.fail_at(at);
-    let Err((number, first)) = failing.take(story) else { return };
-    let killed = scene.clone();
+    let Err((number, first)) = failing.run(sequence) else { return };
+    let killed = scenario.clone();
     killed.disk.cut_power_at(at);
-    let _ = killed.take(story);
+    let _ = killed.run(sequence);
     let cuts = (0..SEEDS).map(|seed| (format!("cut {seed}"), killed.disk.after_power_cut(seed)));
     let afterwards = [("failed".to_owned(), failing.disk.after_kill())].into_iter().chain(cuts);
-    for (how, disk) in afterwards {
-        let context = format!("{context}, {how}, {first:?}");
-        let after = Scene { disk, ..scene.clone() };
-        after.is_safe(&context);
-        after.take(&story[number..]).unwrap_or_else(|error| panic!("{context}: {error:?}"));
-        after.is_at_the_end_of(story, &context);
+    for (fault, disk) in afterwards {
+        let context = format!("{context}, {fault}, {first:?}");
+        let after = Scenario { disk, ..scenario.clone() };
+        after.check_invariants(&context);
+        after.run(&sequence[number..]).unwrap_or_else(|error| panic!("{context}: {error:?}"));
+        after.check_final_state(sequence, &context);
     }
 }
 
 #[test]
 fn a_fence_leaves_other_files_in_place() {
-    let Scene { disk, place, .. } = Scene::new(SimDisk::new(), None, &[]);
+    let Scenario { disk, place, .. } = Scenario::new(SimDisk::new(), None, &[]);
     disk.put(&Path::new(DATA).join("name"), b"node-a");
     let (before, fence) =
         (disk.tree(Path::new(DATA)), || Fence::locate(&disk, &place, ID).unwrap());
@@ -193,32 +204,34 @@ fn a_fence_leaves_other_files_in_place() {
 }
 
 #[test]
-fn a_fence_on_the_whole_directory_is_found_after_files_appeared() {
-    let scene = Scene::new(SimDisk::new(), None, &[]);
-    scene.take(&[Put, Stage, Open]).unwrap();
-    scene.disk.put(&Path::new(DATA).join("fixtures/peer/cert.pem"), b"");
-    Fence::locate(&scene.disk, &scene.place, ID).unwrap().undo(&scene.disk).unwrap();
-    scene.is_at_the_end_of(&[Undo], "undone");
-    let next = Fence::locate(&scene.disk, &scene.place, "r2").unwrap();
+fn a_fence_on_the_entire_directory_is_found_after_files_appeared() {
+    let scenario = Scenario::new(SimDisk::new(), None, &[]);
+    scenario.run(&[Put, Stage, Open]).unwrap();
+    scenario.disk.put(&Path::new(DATA).join("fixtures/peer/cert.pem"), b"");
+    Fence::locate(&scenario.disk, &scenario.place, ID).unwrap().undo(&scenario.disk).unwrap();
+    scenario.check_final_state(&[Undo], "undone");
+    let next = Fence::locate(&scenario.disk, &scenario.place, "r2").unwrap();
     assert_eq!(next.exchanged(), Path::new(DATA));
 }
 
 #[test]
-fn a_fence_of_another_is_respected() {
-    let scene = Scene::new(SimDisk::new(), None, &[]);
-    scene.take(&[Put]).unwrap();
-    let other = Fence::new(&scene.place, "r2").unwrap();
-    for refused in [other.put(&scene.disk, ""), other.undo(&scene.disk), other.open(&scene.disk)] {
+fn a_fence_with_another_id_is_not_changed() {
+    let scenario = Scenario::new(SimDisk::new(), None, &[]);
+    scenario.run(&[Put]).unwrap();
+    let other = Fence::new(&scenario.place, "r2").unwrap();
+    for refused in
+        [other.put(&scenario.disk, ""), other.undo(&scenario.disk), other.open(&scenario.disk)]
+    {
         assert!(matches!(refused, Err(Error::FencedBy { .. })), "{refused:?}");
     }
-    assert!(matches!(Fence::new(&scene.place, "../x"), Err(Error::FenceId { .. })));
-    assert!(matches!(scene.fence().open(&scene.disk), Err(Error::NothingTo { .. })));
-    assert_eq!(fence_at(&scene.disk, &scene.place).unwrap().as_deref(), Some(ID));
+    assert!(matches!(Fence::new(&scenario.place, "../x"), Err(Error::FenceId { .. })));
+    assert!(matches!(scenario.fence().open(&scenario.disk), Err(Error::NothingTo { .. })));
+    assert_eq!(fence_at(&scenario.disk, &scenario.place).unwrap().as_deref(), Some(ID));
 }
 
-/// As etcd locks: its database by flock(2), its log by fcntl(2).
+/// etcd locks its database with flock(2) and its WAL with fcntl(2).
 #[test]
-fn nothing_is_fenced_while_somebody_has_it_locked() {
+fn a_locked_directory_is_not_fenced() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("etcd");
     let place = Place::new(&data, None, &[]);

@@ -1,4 +1,5 @@
-//! A supervisor that starts etcd again between any two steps of a fence: whatever it has started is gone once the fence stands.
+//! Simulates a supervisor that restarts etcd between any two disk operations of a fence. No etcd
+//! that it started keeps running once the fence is in place.
 
 use rekindle_datadir::{Disk, Error, Fence, Fenced, Lock, NewFile, Place, RealDisk, Stat};
 use rekindle_testkit::Version;
@@ -12,25 +13,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A disk before one of whose operations something happens.
-struct Watched<'a> {
-    at: AtomicUsize,
-    when: usize,
-    then: &'a (dyn Fn() + Sync),
+/// A real disk that calls `hook` before the operation with the index `hook_at`.
+struct HookedDisk<'a> {
+    operations: AtomicUsize,
+    hook_at: usize,
+    hook: &'a (dyn Fn() + Sync),
 }
 
-impl Watched<'_> {
+impl HookedDisk<'_> {
     fn disk(&self) -> &'static RealDisk {
-        if self.at.fetch_add(1, Ordering::Relaxed) == self.when {
-            (self.then)();
+        if self.operations.fetch_add(1, Ordering::Relaxed) == self.hook_at {
+            (self.hook)();
         }
         &RealDisk
     }
 }
 
-impl Disk for Watched<'_> {
+impl Disk for HookedDisk<'_> {
     fn create_directory(&self, path: &Path, mode: u32) -> io::Result<()> {
         self.disk().create_directory(path, mode)
     }
@@ -84,39 +85,40 @@ impl Disk for Watched<'_> {
     }
 }
 
-/// An etcd that somebody starts on a data directory.
+/// An etcd process that runs on a data directory, and is killed when dropped.
 struct Etcd(Child);
 
 impl Etcd {
     fn start(data: &Path) -> Self {
         let mut command = Command::new(Version::LATEST.binary("etcd"));
         command.env_clear().arg("--data-dir").arg(data);
-        // Any port will do: nobody asks it.
+        // Any port works, because no client connects.
         command.args([
             "--listen-client-urls=http://127.0.0.1:0",
             "--listen-peer-urls=http://127.0.0.1:0",
         ]);
         command.arg("--advertise-client-urls=http://127.0.0.1:0");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(command.spawn().expect("etcd is started"))
+        Self(command.spawn().expect("failed to start etcd"))
     }
 
-    /// Waits until it has the database, or has ended, or hangs at somebody else's lock.
-    fn wait_until_it_has_begun(&mut self, database: &Path) {
+    /// Waits until the database is locked or etcd has exited, for at most 3 seconds. etcd may be
+    /// blocked on a lock that another process holds.
+    fn wait_for_start(&mut self, database: &Path) {
         let deadline = Instant::now() + Duration::from_secs(3);
         while Instant::now() < deadline && self.0.try_wait().unwrap().is_none() {
             if RealDisk.is_locked(database).unwrap_or(false) {
                 return;
             }
-            std::thread::park_timeout(LOOK_EVERY);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 
-    fn wait_until_it_has_ended(&mut self) {
+    fn wait_for_exit(&mut self) {
         let deadline = Instant::now() + DEADLINE;
         while self.0.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "it still runs");
-            std::thread::park_timeout(LOOK_EVERY);
+            assert!(Instant::now() < deadline, "etcd is still running");
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 }
@@ -141,8 +143,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// What one of a cluster has left.
-fn data(directory: &Path) -> PathBuf {
+/// Returns a copy of the data directory of a stopped single-member cluster.
+fn member_data(directory: &Path) -> PathBuf {
     let hosts = Hosts::start(Version::LATEST, Members(1), false);
     hosts.etcdctl(&["put", "/a", "1"]);
     let host = hosts.host(0);
@@ -153,66 +155,67 @@ fn data(directory: &Path) -> PathBuf {
 }
 
 #[test]
-fn nothing_that_is_started_between_two_steps_is_left_once_it_stands() {
+fn an_etcd_started_between_two_steps_does_not_survive_the_fence() {
     let directory = tempfile::tempdir().unwrap();
-    let original = data(directory.path());
-    let mut seen = 0;
-    for when in 0.. {
-        let data = directory.path().join(format!("data-{when}"));
+    let original = member_data(directory.path());
+    let mut refusals = 0;
+    for hook_at in 0.. {
+        let data = directory.path().join(format!("data-{hook_at}"));
         copy(&original, &data);
         let place = Place::new(&data, None, &[]);
         let fence = Fence::new(&place, "f1").unwrap();
         let started = Mutex::new(None);
         let start = || {
             let mut etcd = Etcd::start(&data);
-            etcd.wait_until_it_has_begun(&data.join("member/snap/db"));
+            etcd.wait_for_start(&data.join("member/snap/db"));
             *started.lock().unwrap() = Some(etcd);
         };
-        let disk = Watched { at: AtomicUsize::new(0), when, then: &start };
+        let disk = HookedDisk { operations: AtomicUsize::new(0), hook_at, hook: &start };
         match fence.put(&disk, "why") {
             Ok(()) => {}
-            // It was there first: it is stopped, and the fence put up then.
+            // etcd locked the directory first. Stop it, then retry the fence.
             Err(Error::InUse { .. }) => {
-                seen += 1;
+                refusals += 1;
                 drop(started.lock().unwrap().take());
                 fence.put(&RealDisk, "why").unwrap();
             }
-            Err(error) => panic!("{when}: {error}"),
+            Err(error) => panic!("{hook_at}: {error}"),
         }
-        let operations = disk.at.load(Ordering::Relaxed);
+        let operations = disk.operations.load(Ordering::Relaxed);
         let Some(mut etcd) = started.into_inner().unwrap() else {
-            if operations <= when {
-                assert!(seen > 0 && when > 5, "{seen} of {when}");
+            if operations <= hook_at {
+                assert!(refusals > 0 && hook_at > 5, "{refusals} of {hook_at}");
                 return;
             }
             continue;
         };
-        etcd.wait_until_it_has_ended();
-        assert_eq!(fence.state(&RealDisk).unwrap(), Fenced::Yes, "{when}");
-        assert!(data.is_file(), "{when}: something has come back in its place");
+        etcd.wait_for_exit();
+        assert_eq!(fence.state(&RealDisk).unwrap(), Fenced::Yes, "{hook_at}");
+        assert!(data.is_file(), "{hook_at}: the fence file was replaced");
         let mut again = Etcd::start(&data);
-        again.wait_until_it_has_ended();
+        again.wait_for_exit();
         fence.undo(&RealDisk).unwrap();
         assert!(data.join("member/wal").is_dir());
     }
 }
 
-/// Somebody has put another database in the place of that on which an etcd runs: its log's lock tells it.
+/// If the database file of a running etcd is replaced, the lock on the WAL still shows that the
+/// directory is in use.
 #[test]
-fn an_etcd_is_found_by_its_log_alone() {
+fn a_running_etcd_is_detected_by_its_wal_lock() {
     let directory = tempfile::tempdir().unwrap();
-    let data = data(directory.path());
+    let data = member_data(directory.path());
     let place = Place::new(&data, None, &[]);
     let fence = Fence::new(&place, "f1").unwrap();
     let (database, other) = (data.join("member/snap/db"), directory.path().join("other"));
     fs::copy(&database, &other).unwrap();
     let mut etcd = Etcd::start(&data);
-    etcd.wait_until_it_has_begun(&database);
+    etcd.wait_for_start(&database);
     let log = data.join("member/wal/0000000000000000-0000000000000000.wal");
     let deadline = Instant::now() + DEADLINE;
     while !RealDisk.is_locked(&log).unwrap() {
-        assert!(Instant::now() < deadline, "it does not lock its log");
-        std::thread::park_timeout(LOOK_EVERY);
+        assert!(Instant::now() < deadline, "etcd did not lock its WAL");
+        std::thread::park_timeout(POLL_INTERVAL);
     }
     fs::rename(&other, &database).unwrap();
     assert!(!RealDisk.is_locked(&database).unwrap());
