@@ -1,6 +1,8 @@
-//! Any bytes as a part of an archive: after a first byte that says what, a header with its body, the
-//! content of a pack with all its blocks, the content of a base, or files of a host. What the readers of the last two
-//! take, their writers write so that it is read as the same.
+//! Fuzzes the parsers of archive objects. The first byte selects the parser: a header with its
+//! body, a pack with all its blocks, a base backup, or a backup of host files.
+//!
+//! A base backup or a backup of host files that parses must survive a round trip through its
+//! encoder.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -22,11 +24,14 @@ fuzz_target!(|bytes: &[u8]| {
 fn files(content: &[u8]) {
     let Ok(files) = HostFilesBackup::parse(content) else { return };
     for entry in &files.entries {
-        let is_step = |step: &str| !["", ".", ".."].contains(&step);
-        assert!(entry.path.split('/').skip(1).all(is_step), "no path leads elsewhere");
+        let is_normal = |component: &str| !["", ".", ".."].contains(&component);
+        assert!(
+            entry.path.split('/').skip(1).all(is_normal),
+            "a path has an empty, `.` or `..` component"
+        );
     }
     assert!(
-        HostFilesBackup::parse(&files.encode()).expect("what was written can be read") == files
+        HostFilesBackup::parse(&files.encode()).expect("encoded host files must parse") == files
     );
 }
 
@@ -43,7 +48,7 @@ fn run(content: &[u8]) {
         let Ok(mut records) = RunIndex::open_block(content, &range, entry) else { continue };
         let (mut count, mut last) = (0, None);
         while let Some(key) = records.advance() {
-            assert!(last < Some(key), "records ascend");
+            assert!(last < Some(key), "record keys must be in ascending order");
             (count, last) = (count + 1, Some(key));
         }
         assert_eq!((count, last), (entry.records, Some(entry.last)));
@@ -52,6 +57,6 @@ fn run(content: &[u8]) {
 
 fn base(content: &[u8]) {
     let Ok(base) = Base::parse(content) else { return };
-    let again = base.encode().expect("what was read can be written");
-    assert!(Base::parse(&again).expect("what was written can be read") == base);
+    let encoded = base.encode().expect("a parsed base backup must encode");
+    assert!(Base::parse(&encoded).expect("an encoded base backup must parse") == base);
 }

@@ -1,5 +1,6 @@
-//! Any bytes as an etcd database: what its status calls sound can be hashed, and the hash is that
-//! of a plain reading of the rule, at any revision and compact revision.
+//! Fuzzes the reader of etcd databases. If the status reports a valid database, hashing must
+//! succeed. The hash must match a simple model of etcd's algorithm, at any revision and compact
+//! revision.
 #![no_main]
 
 use crc_fast::{CrcAlgorithm, Digest};
@@ -12,7 +13,7 @@ use std::collections::HashMap;
 
 fuzz_target!(|bytes: &[u8]| {
     let Ok(backend) = Backend::open(bytes) else { return };
-    let status = backend.status(KeyCount::Remembered).expect("memory does not fail");
+    let status = backend.status(KeyCount::Remembered).expect("in-memory reads cannot fail");
     let kubernetes = backend.holds_kubernetes();
     let Ok(facts) = backend.facts() else { return };
     let request = request(bytes);
@@ -24,10 +25,10 @@ fuzz_target!(|bytes: &[u8]| {
         status.revision,
         facts.last_record.map_or_else(Revision::default, |key| key.revision)
     );
-    assert!(!kubernetes.expect("no damage") || status.records > 0);
+    assert!(!kubernetes.expect("the database is valid") || status.records > 0);
     let revision = request.revision.unwrap_or(facts.revision());
-    let own = facts.compaction.revision();
-    let compact_revision = request.compact_revision.or(own);
+    let stored_compact_revision = facts.compaction.revision();
+    let compact_revision = request.compact_revision.or(stored_compact_revision);
     match hash {
         Ok(hash) => {
             assert_eq!((hash.revision, hash.compact_revision), (revision, compact_revision));
@@ -35,28 +36,29 @@ fuzz_target!(|bytes: &[u8]| {
             assert_eq!(hash.hash, model(&records, compact_revision, request.tombstones));
         }
         Err(Error::FutureRevision { .. }) => assert!(revision > facts.revision()),
-        Err(Error::CompactRevision { .. }) => assert!(compact_revision < own),
+        Err(Error::CompactRevision { .. }) => assert!(compact_revision < stored_compact_revision),
         Err(Error::Compacted { .. }) => assert!(Some(revision) < compact_revision),
         Err(error) => panic!("{error}"),
     }
 });
 
-/// What to hash stands in the last five bytes, where bbolt allows any.
+/// Derives the hash request from the last five bytes of the input, where bbolt allows any value.
 fn request(bytes: &[u8]) -> HashRequest {
-    let [which, revision @ .., a, b] = bytes.last_chunk::<5>().copied().unwrap_or_default();
+    let [flags, revision @ .., a, b] = bytes.last_chunk::<5>().copied().unwrap_or_default();
     let number = |bytes| Revision::new(u16::from_le_bytes(bytes).into());
-    let tombstones = match which & 4 {
+    let tombstones = match flags & 4 {
         0 => TombstonesAtCompaction::Skipped,
         _ => TombstonesAtCompaction::Hashed,
     };
     HashRequest {
-        revision: number(revision).filter(|_| which & 1 != 0),
-        compact_revision: number([a, b]).filter(|_| which & 2 != 0),
+        revision: number(revision).filter(|_| flags & 1 != 0),
+        compact_revision: number([a, b]).filter(|_| flags & 2 != 0),
         tombstones,
     }
 }
 
-/// A record: its key, the bytes of that and of its value, and the key of the keyspace.
+/// A record of bucket `key`. `bytes` is its bbolt key followed by its value, and `name` is its etcd
+/// key.
 struct Record {
     key: RecordKey,
     bytes: Vec<u8>,
@@ -64,12 +66,13 @@ struct Record {
 }
 
 fn records<S: ReadAt>(backend: &Backend<S>, until: Revision) -> Vec<Record> {
-    let bucket = backend.bucket(b"key").expect("sound").expect("it is etcd's");
+    let bucket =
+        backend.bucket(b"key").expect("the database is valid").expect("bucket `key` must exist");
     let mut scan = Scan::new(backend.db(), &bucket);
     let mut records = Vec::new();
-    while let Some(leaf) = scan.next_leaf().expect("sound") {
+    while let Some(leaf) = scan.next_leaf().expect("the database is valid") {
         for pair in leaf.pairs() {
-            let (key, kv) = read_record(pair).expect("sound");
+            let (key, kv) = read_record(pair).expect("the database is valid");
             let bytes = [pair.key, pair.value].concat();
             records.push(Record { key, bytes, name: kv.key.to_vec() });
         }
@@ -78,19 +81,20 @@ fn records<S: ReadAt>(backend: &Backend<S>, until: Revision) -> Vec<Record> {
     records
 }
 
-/// etcd's `unsafeHashByRev`, with what its index would keep at the compact revision.
+/// A model of etcd's `unsafeHashByRev`, including the revisions that etcd's index would keep at the
+/// compact revision.
 fn model(records: &[Record], compact: Option<Revision>, tombstones: TombstonesAtCompaction) -> u32 {
     let mut newest = HashMap::new();
-    for (place, record) in records.iter().enumerate() {
+    for (index, record) in records.iter().enumerate() {
         match record.key.tombstone {
             true => newest.remove(&record.name),
-            false => newest.insert(&record.name, place),
+            false => newest.insert(&record.name, index),
         };
     }
     let mut crc = Digest::new(CrcAlgorithm::Crc32Iscsi);
     crc.update(b"key");
-    for (place, record) in records.iter().enumerate() {
-        let kept = newest.is_empty() || newest.get(&record.name) == Some(&place);
+    for (index, record) in records.iter().enumerate() {
+        let kept = newest.is_empty() || newest.get(&record.name) == Some(&index);
         let skipped = record.key.tombstone
             && compact == Some(record.key.revision)
             && tombstones == TombstonesAtCompaction::Skipped;

@@ -1,4 +1,4 @@
-//! Any bytes as a bbolt file: opened, then checked from end to end.
+//! Opens arbitrary bytes as a bbolt file, and runs the full check.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -6,7 +6,7 @@ use rekindle_bolt::{Db, check};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(db) = Db::open(bytes) {
-        // What it finds is its own affair; that it ends, and how, is ours.
+        // The findings do not matter here. The check only has to terminate without a panic.
         let _ = check(&db, &mut ());
     }
 });

@@ -1,5 +1,7 @@
-//! Any bytes as a bbolt file whose metas' checksums fit: a scan, lookups and the checker see the
-//! same pairs where nothing is damaged, and written in bulk they read back.
+//! Fuzzes the bbolt reader with files whose meta page checksums are valid.
+//!
+//! If the content is not corrupt, scans, lookups and the checker must return the same pairs. These
+//! pairs must also survive a round trip through the bulk writer.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -8,17 +10,17 @@ use rekindle_bolt::{
 };
 use std::convert::Infallible;
 
-/// Named buckets with their pairs, in the order in which they were met.
-type Content = Vec<(Vec<u8>, Vec<Held>)>;
-/// A key, its value, and whether that is a bucket.
-type Held = (Vec<u8>, Vec<u8>, bool);
+/// Each bucket's name and pairs, in the order in which they were visited.
+type Content = Vec<(Vec<u8>, Vec<OwnedPair>)>;
+/// A key, its value, and whether the value is a bucket.
+type OwnedPair = (Vec<u8>, Vec<u8>, bool);
 
 fuzz_target!(|bytes: &[u8]| {
     let mut file = bytes.to_vec();
-    seal_metas(&mut file);
+    fix_meta_checksums(&mut file);
     let Ok(db) = Db::open(&file) else { return };
     let mut checked = Collect::default();
-    let report = check(&db, &mut checked).expect("memory does not fail");
+    let report = check(&db, &mut checked).expect("in-memory reads cannot fail");
     assert_eq!(report.is_sound(), report.findings.is_empty());
     let (scanned, damaged) = scan_buckets(&db);
     if report.content_damage > 0 {
@@ -26,23 +28,23 @@ fuzz_target!(|bytes: &[u8]| {
     }
     assert!(!damaged && scanned == checked.0);
     look_up(&db, &scanned);
-    let plain = without_inner_buckets(scanned);
+    let plain = without_nested_buckets(scanned);
     match write(&plain) {
         Ok(file) => {
-            let db = Db::open(&file).expect("what was written opens");
-            let mut again = Collect::default();
-            let report = check(&db, &mut again).expect("memory does not fail");
+            let db = Db::open(&file).expect("the written file must open");
+            let mut reread = Collect::default();
+            let report = check(&db, &mut reread).expect("in-memory reads cannot fail");
             assert_eq!((report.findings, report.usage.free_bytes()), (Vec::new(), 0));
-            assert!(again.0 == plain);
+            assert!(reread.0 == plain);
         }
-        // bbolt would not have taken the key, but its reader does.
+        // bbolt rejects this key size when writing, but accepts it when reading.
         Err(BulkError::KeySize { .. }) => {}
         Err(error) => panic!("{error}"),
     }
 });
 
-/// Makes the checksums of both metas fit, so that more than one input in 2^64 gets past them.
-fn seal_metas(file: &mut [u8]) {
+/// Corrects the checksums of both meta pages. Otherwise only one input in 2^64 would pass them.
+fn fix_meta_checksums(file: &mut [u8]) {
     let page_size = file.get(page_size_at()..).and_then(<[u8]>::first_chunk);
     let page_size = page_size.map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
     for page in [0, page_size] {
@@ -77,16 +79,16 @@ impl Visit for Collect {
     }
 
     fn pair(&mut self, pair: Pair<'_>) -> Result<(), Infallible> {
-        self.0.last_mut().expect("a bucket came before").1.push(held(pair));
+        self.0.last_mut().expect("a bucket is visited before its pairs").1.push(owned_pair(pair));
         Ok(())
     }
 }
 
-fn held(pair: Pair<'_>) -> Held {
+fn owned_pair(pair: Pair<'_>) -> OwnedPair {
     (pair.key.to_vec(), pair.value.to_vec(), pair.is_bucket)
 }
 
-/// All named buckets as scans find them, and whether one met damage.
+/// Scans all top-level buckets. Returns their content, and whether any scan found corruption.
 fn scan_buckets<S: ReadAt>(db: &Db<S>) -> (Content, bool) {
     let (mut content, mut damaged) = (Content::new(), false);
     let root = db.root();
@@ -108,12 +110,12 @@ fn scan_buckets<S: ReadAt>(db: &Db<S>) -> (Content, bool) {
     }
 }
 
-fn scan_pairs<S: ReadAt>(db: &Db<S>, bucket: &Bucket) -> (Vec<Held>, bool) {
+fn scan_pairs<S: ReadAt>(db: &Db<S>, bucket: &Bucket) -> (Vec<OwnedPair>, bool) {
     let (mut pairs, mut damaged) = (Vec::new(), false);
     let mut scan = Scan::new(db, bucket);
     loop {
         match scan.next_leaf() {
-            Ok(Some(leaf)) => pairs.extend(leaf.pairs().map(held)),
+            Ok(Some(leaf)) => pairs.extend(leaf.pairs().map(owned_pair)),
             Ok(None) => return (pairs, damaged),
             Err(Error::Damaged(_)) => damaged = true,
             Err(error) => panic!("{error}"),
@@ -121,29 +123,36 @@ fn scan_pairs<S: ReadAt>(db: &Db<S>, bucket: &Bucket) -> (Vec<Held>, bool) {
     }
 }
 
-/// What a scan finds is found by name, too, and nothing beside it.
+/// Checks that lookups find the scanned keys, and find no adjacent key that the scan did not
+/// return.
 fn look_up<S: ReadAt>(db: &Db<S>, content: &Content) {
     for (name, pairs) in content {
-        let bucket = db.bucket(&db.root(), name).expect("undamaged").expect("it was scanned");
+        let bucket = db
+            .bucket(&db.root(), name)
+            .expect("the content is valid")
+            .expect("a scanned bucket must exist");
         let last = pairs.last().map(|(key, ..)| key.clone());
         assert_eq!(db.last_key(&bucket), Ok(last));
         for (key, value, _) in pairs.iter().step_by(1 + pairs.len() / 8) {
             assert_eq!(db.get(&bucket, key).as_ref(), Ok(&Some(value.clone())));
-            let beyond = [key.as_slice(), &[0]].concat();
-            let there = pairs.iter().find(|(key, ..)| *key == beyond);
-            assert_eq!(db.get(&bucket, &beyond), Ok(there.map(|(_, value, _)| value.clone())));
+            let successor = [key.as_slice(), &[0]].concat();
+            let expected = pairs.iter().find(|(key, ..)| *key == successor);
+            assert_eq!(
+                db.get(&bucket, &successor),
+                Ok(expected.map(|(_, value, _)| value.clone()))
+            );
         }
     }
 }
 
-/// The bulk writer writes none.
-fn without_inner_buckets(mut content: Content) -> Content {
+/// Removes nested buckets, which the bulk writer does not support.
+fn without_nested_buckets(mut content: Content) -> Content {
     content.iter_mut().for_each(|(_, pairs)| pairs.retain(|(.., is_bucket)| !is_bucket));
     content
 }
 
 fn write(content: &Content) -> Result<Vec<u8>, BulkError> {
-    let layout = Layout::new(1024, 4096).expect("a layout");
+    let layout = Layout::new(1024, 4096).expect("the layout is valid");
     let mut writer = BulkWriter::new(Vec::new(), layout)?;
     for (name, pairs) in content {
         let mut bucket = writer.bucket(name)?;

@@ -1,6 +1,7 @@
-//! Any bytes as what an archive keeps of its keys, or a user hands over: after a first byte that says
-//! what, the text of a secret, a key file, `archive.json`, or a sealed key. What a reader takes, its
-//! writer writes so that it is read as the same.
+//! Fuzzes the parsers of key material, both stored in an archive and supplied by a user. The first
+//! byte selects the parser: the text of a secret, a key file, `archive.json`, or an encrypted key.
+//!
+//! Input that parses must survive a round trip through its encoder.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -24,19 +25,20 @@ fuzz_target!(|bytes: &[u8]| {
 
 fn secret(bytes: &[u8]) {
     let Ok(text) = KeyFileText::parse(bytes) else { return };
-    assert_eq!(text.encode().as_slice(), bytes, "a secret has one text");
+    assert_eq!(text.encode().as_slice(), bytes, "a secret must have only one encoding");
 }
 
 fn key_file(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     for identity in Identity::parse_file(text).into_iter().flatten() {
-        let again = Identity::parse_file(&identity.file_text()).expect("what was read is written");
-        assert_eq!(again.len(), 1);
-        assert_eq!(again.first().map(Identity::public), Some(identity.public()));
+        let reparsed =
+            Identity::parse_file(&identity.file_text()).expect("an encoded key must parse");
+        assert_eq!(reparsed.len(), 1);
+        assert_eq!(reparsed.first().map(Identity::public), Some(identity.public()));
     }
     if let Ok(key) = SigningKey::parse_file(text) {
-        let again = SigningKey::parse_file(&key.file_text()).expect("what was read is written");
-        assert_eq!(again.public(), key.public());
+        let reparsed = SigningKey::parse_file(&key.file_text()).expect("an encoded key must parse");
+        assert_eq!(reparsed.public(), key.public());
     }
     if let Ok(recipient) = text.parse::<Recipient>() {
         assert_eq!(recipient.to_string(), text);
@@ -51,33 +53,44 @@ fn key_file(bytes: &[u8]) {
 
 fn archive_file(bytes: &[u8]) {
     static STORE: OnceLock<Store> = OnceLock::new();
-    let store = STORE.get_or_init(|| Store::memory().expect("memory"));
-    store.remove("archive.json").expect("memory");
-    store.create("archive.json", bytes.to_vec()).expect("memory");
+    let store = STORE.get_or_init(|| Store::memory().expect("the in-memory store cannot fail"));
+    store.remove("archive.json").expect("the in-memory store cannot fail");
+    store.create("archive.json", bytes.to_vec()).expect("the in-memory store cannot fail");
     if let Ok(archive) = Archive::open(store.clone()) {
         let opened = archive.clone().with_identities(&[]);
-        assert_eq!(opened.is_err(), archive.is_encrypted(), "its keys are not there");
+        assert_eq!(
+            opened.is_err(),
+            archive.is_encrypted(),
+            "an encrypted archive must not open without keys"
+        );
     }
 }
 
-/// An archive whose sealed key was lost, and somebody has put something in its place.
+/// Replaces the encrypted key of an archive with `bytes`, and checks that decryption fails.
 fn key_object(bytes: &[u8]) {
     static ARCHIVE: OnceLock<(Archive, Identity)> = OnceLock::new();
-    let (archive, owner) = ARCHIVE.get_or_init(|| {
-        let owner = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
-        let owner = Identity::parse_file(owner).expect("an identity").remove(0);
-        let sealing = EncryptionMode::Recipients(vec![owner.public()]);
-        let protection = Protection { encryption: sealing, signers: Vec::new() };
-        let store = Store::memory().expect("memory");
-        (Archive::init(store, Moment(0), &protection).expect("an archive"), owner)
+    let (archive, private_key) = ARCHIVE.get_or_init(|| {
+        let private_key =
+            "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
+        let private_key =
+            Identity::parse_file(private_key).expect("the private key is valid").remove(0);
+        let encryption = EncryptionMode::Recipients(vec![private_key.public()]);
+        let protection = Protection { encryption, signers: Vec::new() };
+        let store = Store::memory().expect("the in-memory store cannot fail");
+        (
+            Archive::init(store, Moment(0), &protection).expect("failed to create the archive"),
+            private_key,
+        )
     });
     let store = archive.store();
-    for old in store.list("keys").expect("memory") {
-        store.remove(&old.name).expect("memory");
+    for old in store.list("keys").expect("the in-memory store cannot fail") {
+        store.remove(&old.name).expect("the in-memory store cannot fail");
     }
     let digest = DigestDomain::KeyFile.digest(&[bytes]);
     let id: String = digest[..16].iter().map(|byte| format!("{byte:02x}")).collect();
-    store.create(&format!("keys/{:020}-{id}.age", 1), bytes.to_vec()).expect("memory");
-    let opened = archive.clone().with_identities(std::slice::from_ref(owner));
-    assert!(opened.is_err(), "nobody knows the secret any more");
+    store
+        .create(&format!("keys/{:020}-{id}.age", 1), bytes.to_vec())
+        .expect("the in-memory store cannot fail");
+    let opened = archive.clone().with_identities(std::slice::from_ref(private_key));
+    assert!(opened.is_err(), "the archive must not decrypt without its original key");
 }

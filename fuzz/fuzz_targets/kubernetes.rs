@@ -1,5 +1,5 @@
-//! Any bytes as the value of a Kubernetes key. What is read is printed as JSON that is the same object, and as YAML
-//! that nothing in a terminal obeys.
+//! Fuzzes the decoder of Kubernetes values. The JSON of a decoded object must parse to the same
+//! object. Its YAML must have no control characters that a terminal would interpret.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -12,8 +12,9 @@ fuzz_target!(|bytes: &[u8]| {
     let Ok(object) = decoder.decode(b"/registry/secrets/shop/db", bytes, 7) else { return };
     let json = object.to_json();
     match serde_json::from_str::<Value>(&json) {
-        Ok(again) => assert_eq!(again, object.value),
-        // What is nested as deep as a reader allows has the object's own levels around it.
+        Ok(reparsed) => assert_eq!(reparsed, object.value),
+        // A value may be nested as deeply as the parser allows. The object's own levels then exceed
+        // the limit.
         Err(error) => assert!(error.to_string().contains("recursion limit"), "{error}: {json}"),
     }
     let yaml = object.to_yaml();

@@ -1,5 +1,5 @@
-//! Any bytes as a member's JSON, and any text as an initial cluster and as a URL: what is accepted
-//! reads the same once written, and its members have ids of their own.
+//! Fuzzes the parsers of member JSON, initial cluster strings and URLs. Input that parses must
+//! survive a round trip, and the members of a cluster must have distinct IDs.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,7 @@
-//! Any text as the name of a WAL segment, which is accepted only as etcd writes it, and as a
-//! version, which reads the same once written and boots on its own line.
+//! Fuzzes the parsers of WAL segment names and etcd versions.
+//!
+//! A segment name is accepted only in the form that etcd writes. A version must survive a round
+//! trip, and a database of that version must boot on the same release line.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,7 @@
-//! Any bytes as records of bucket `key`: an accepted key is the one way to write it and sorts as
-//! its bytes do; an accepted value reads the same once etcd's own way of writing it.
+//! Fuzzes the parsers of the records in bucket `key`.
+//!
+//! An accepted key must have only one encoding, and must sort like its bytes. An accepted value
+//! must survive a round trip through etcd's encoding.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -8,7 +10,7 @@ use rekindle_etcd::{KeyValue, RecordKey, read_record};
 
 fuzz_target!(|bytes: &[u8]| {
     let Some((lengths, rest)) = bytes.split_first() else { return };
-    // Keys have 17 or 18 bytes; every other length is tried, too.
+    // Valid keys have 17 or 18 bytes. Other lengths are tested too.
     let (first, rest) = rest.split_at(usize::from(lengths & 0x1f).min(rest.len()));
     let (second, value) = rest.split_at((17 + usize::from(lengths >> 7)).min(rest.len()));
     if let (Some(a), Some(b)) = (key(first), key(second)) {
@@ -16,7 +18,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
     if let Ok(kv) = KeyValue::parse(value) {
         assert_eq!(KeyValue::parse(&kv.to_bytes()), Ok(kv));
-        assert!(kv.to_bytes().len() <= value.len(), "etcd's is the shortest");
+        assert!(kv.to_bytes().len() <= value.len(), "etcd's encoding must be the shortest");
     }
     if let Ok((key, kv)) = read_record(Pair { key: second, value, is_bucket: false }) {
         assert_eq!(Some(key), RecordKey::parse(second).ok());

@@ -1,11 +1,11 @@
-//! Any bytes as a database that is restored: what is sound can be, and the result is sound, has
-//! the same records, and says of itself what the plan has said.
+//! Restores arbitrary bytes as a database. A valid database must be restorable. The result must be
+//! valid, have the same records, and have the metadata that the plan specifies.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use rekindle_bolt::{BulkError, Layout};
 use rekindle_etcd::restore::{
-    AlarmAction, BumpRequest, Content, LeaseAction, Plan, RebuildError, Request, SourceFacts,
+    AlarmFate, BumpRequest, Content, LeaseAction, Plan, RebuildError, Request, SourceFacts,
     directory, plan, rebuild,
 };
 use rekindle_etcd::wal::{Chain, SegmentReader};
@@ -17,14 +17,17 @@ use std::sync::LazyLock;
 
 static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
     let text = "a=http://h:1,b=http://h:2,c=http://h:3";
-    InitialCluster::parse(text).expect("URLs").with_token("t").expect("ids")
+    InitialCluster::parse(text)
+        .expect("the URLs are valid")
+        .with_token("t")
+        .expect("the member IDs are distinct")
 });
 
 fuzz_target!(|bytes: &[u8]| {
     let Ok(source) = Backend::open(bytes) else { return };
     let (Ok(facts), Ok(kubernetes)) = (source.facts(), source.holds_kubernetes()) else { return };
     let highest = facts.revision();
-    let said = SourceFacts { facts: &facts, kubernetes, highest };
+    let source_facts = SourceFacts { facts: &facts, kubernetes, highest };
     let (cluster, bump) = (CLUSTER.clone(), bump(bytes));
     let leases = match bytes.len() % 3 {
         0 => LeaseAction::Restore,
@@ -32,19 +35,19 @@ fuzz_target!(|bytes: &[u8]| {
         _ => LeaseAction::Detach,
     };
     let request = Request { cluster, bump, leases };
-    let Ok(plan) = plan(&said, &request) else { return };
-    let layout = Layout::new(1024, 4096).expect("a layout");
+    let Ok(plan) = plan(&source_facts, &request) else { return };
+    let layout = Layout::new(1024, 4096).expect("the layout is valid");
     let rebuilt = match rebuild(source.db().into(), &plan, layout, Vec::new()) {
         Ok(rebuilt) => rebuilt,
         Err(error) => return assert!(may_refuse(&source, &error), "{error}"),
     };
     let mut file = rebuilt.file.out;
     file[..rebuilt.file.metas.len()].copy_from_slice(&rebuilt.file.metas);
-    let restored = Backend::open(file.as_slice()).expect("a database");
-    let status = restored.status(KeyCount::Computed).expect("memory does not fail");
+    let restored = Backend::open(file.as_slice()).expect("the restored database must open");
+    let status = restored.status(KeyCount::Computed).expect("in-memory reads cannot fail");
     assert!(status.is_sound(), "{:?} {:?}", status.report.findings, status.record_damage);
     assert_eq!((status.records, status.report.usage.free_bytes()), (rebuilt.records, 0));
-    check_facts(&plan, &facts, &restored.facts().expect("facts"));
+    check_facts(&plan, &facts, &restored.facts().expect("the metadata must be readable"));
     if plan.bump.is_none() {
         let hash = |backend: &Backend<_>| backend.hash_kv(&HashRequest::default());
         assert_eq!(hash(&restored), hash(&source));
@@ -52,7 +55,7 @@ fuzz_target!(|bytes: &[u8]| {
     check_directory(&plan);
 });
 
-/// How far to raise the revision stands in the last byte, where bbolt allows any.
+/// Derives the revision bump from the last byte of the input, where bbolt allows any value.
 fn bump(bytes: &[u8]) -> BumpRequest {
     match bytes.last().copied().unwrap_or_default() {
         0 => BumpRequest::Never,
@@ -61,13 +64,14 @@ fn bump(bytes: &[u8]) -> BumpRequest {
     }
 }
 
-/// A restore stops only at damage, and at what no etcd writes.
+/// Whether `error` is acceptable. A restore may fail only on corruption, or on data that etcd never
+/// writes.
 fn may_refuse(source: &Backend<&[u8]>, error: &RebuildError) -> bool {
     match error {
         RebuildError::KubernetesAfterAll | RebuildError::BucketTooLarge { .. } => true,
         RebuildError::Write(error) => matches!(error, BulkError::KeySize { .. }),
         RebuildError::Source(Error::Record(damage)) if damage.fault == RecordFault::Bucket => true,
-        _ => !source.status(KeyCount::Remembered).expect("memory does not fail").is_sound(),
+        _ => !source.status(KeyCount::Remembered).expect("in-memory reads cannot fail").is_sound(),
     }
 }
 
@@ -77,16 +81,16 @@ fn check_facts(plan: &Plan, source: &Facts, restored: &Facts) {
     assert_eq!(restored.consistent_index, Some(plan.index()));
     assert_eq!(restored.term, Some(plan.hard_state().term));
     assert_eq!(restored.downgrade, None);
-    let kept = plan.alarms.iter().filter_map(|fate| match fate {
-        AlarmAction::Kept(alarm) => Some(*alarm),
-        AlarmAction::Cleared(_) => None,
+    let kept = plan.alarms.iter().filter_map(|outcome| match outcome {
+        AlarmFate::Kept(alarm) => Some(*alarm),
+        AlarmFate::Cleared(_) => None,
     });
     assert_eq!(restored.alarms, kept.collect::<Vec<_>>());
     assert_eq!((restored.auth, restored.marks.storage), (source.auth, source.marks.storage));
     assert_eq!(restored.marks.cluster, source.marks.cluster);
 }
 
-/// Log and snapshot can be read, and say the same of where the members start.
+/// Checks that each member's WAL and `.snap` file parse, and agree on the member's initial state.
 fn check_directory(plan: &Plan) {
     for member in &plan.cluster.members {
         let mut log = LogState::default();
@@ -94,11 +98,11 @@ fn check_directory(plan: &Plan) {
         for file in directory(plan, member).files {
             match file.content {
                 Content::Bytes(bytes) if file.path.ends_with(".snap") => {
-                    snapshot = Some(snap::decode(&bytes).expect("a snapshot").0);
+                    snapshot = Some(snap::decode(&bytes).expect("the snapshot must parse").0);
                 }
                 Content::Bytes(bytes) => {
                     let mut reader = SegmentReader::new(&bytes[..], file.path, Chain::start());
-                    while let Some(record) = reader.next_record().expect("a log") {
+                    while let Some(record) = reader.next_record().expect("the WAL must parse") {
                         log.add(&record);
                     }
                 }

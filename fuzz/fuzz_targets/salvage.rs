@@ -59,7 +59,7 @@ fn input(file: &dyn ReadAt, checksum: Checksum) -> Input<'_> {
 
 fn salvage(source: &[u8], fill: Option<&[u8]>) {
     let fills: Vec<_> = fill.iter().map(|file| input(file, Checksum::Valid)).collect();
-    let layout = Layout::new(PAGE, 4 * PAGE).expect("a layout");
+    let layout = Layout::new(PAGE, 4 * PAGE).expect("the layout is valid");
     let result = plan(input(&source, Checksum::Absent), &fills, None)
         .and_then(|plan| Ok((plan.has_loss(), plan.write(layout, Vec::new())?)));
     let (has_known_loss, (finished, report)) = match result {
@@ -71,11 +71,11 @@ fn salvage(source: &[u8], fill: Option<&[u8]>) {
 
     let mut file = finished.out;
     file[..finished.metas.len()].copy_from_slice(&finished.metas);
-    let output = Backend::open(file.as_slice()).expect("a database");
-    let structure = check(output.db(), &mut ()).expect("memory does not fail");
+    let output = Backend::open(file.as_slice()).expect("the salvaged database must open");
+    let structure = check(output.db(), &mut ()).expect("in-memory reads cannot fail");
     assert!(structure.is_sound(), "{:?}", structure.findings);
-    let status = output.status(KeyCount::Remembered).expect("memory does not fail");
+    let status = output.status(KeyCount::Remembered).expect("in-memory reads cannot fail");
     assert!(status.is_sound(), "{:?}", status.record_damage);
     assert_eq!(status.records, report.records);
-    assert_eq!(output.facts().expect("facts").revision(), report.revision);
+    assert_eq!(output.facts().expect("the metadata must be readable").revision(), report.revision);
 }

@@ -1,5 +1,5 @@
-//! Any bytes as a `.snap` file, and as the body of one whose CRC fits: what is accepted reads the
-//! same once written.
+//! Fuzzes the `.snap` decoder. The input is used as a complete file, and as the body of a file with
+//! a valid CRC. Input that decodes must survive a round trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -8,7 +8,7 @@ use rekindle_etcd::snap::{SnapFault, decode, encode, file_name};
 
 fuzz_target!(|bytes: &[u8]| {
     check(bytes);
-    // The body alone tells what its CRC is; with it, it gets past the first door.
+    // The CRC error contains the correct CRC of the body. Use it to get past the CRC check.
     if let Err(SnapFault::Crc { want, .. }) = decode(&file(1, bytes)) {
         check(&file(want, bytes));
     }
@@ -21,7 +21,7 @@ fn check(file: &[u8]) {
     }
 }
 
-/// snappb.Snapshot: 1 crc, 2 data.
+/// Encodes a `snappb.Snapshot`. Field 1 is the CRC, and field 2 is the data.
 fn file(crc: u32, body: &[u8]) -> Vec<u8> {
     let mut file = vec![0x08];
     varint(&mut file, crc as usize);

@@ -1,5 +1,7 @@
-//! Any bytes as a WAL segment: it reads the same in whatever parts they come; cut off, or behind
-//! another segment, it says less, never something else.
+//! Fuzzes the reader of WAL segments. The result must not depend on the size of the reads.
+//!
+//! If the segment is truncated or follows another segment, the reader may return fewer records, but
+//! never different ones.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -8,15 +10,15 @@ use std::io::{self, Read};
 
 fuzz_target!(|bytes: &[u8]| {
     let (records, damage, chain) = read(bytes, Chain::start());
-    let (in_parts, same_damage, _) = read(Crumbs(bytes), Chain::start());
-    assert_eq!((&in_parts, same_damage), (&records, damage));
-    let (cut_off, ..) = read(&bytes[..bytes.len() / 2], Chain::start());
-    assert!(records.starts_with(&cut_off));
-    let (behind_itself, ..) = read(bytes, chain);
-    assert!(records.starts_with(&behind_itself));
+    let (from_short_reads, same_damage, _) = read(ShortReads(bytes), Chain::start());
+    assert_eq!((&from_short_reads, same_damage), (&records, damage));
+    let (truncated, ..) = read(&bytes[..bytes.len() / 2], Chain::start());
+    assert!(records.starts_with(&truncated));
+    let (repeated, ..) = read(bytes, chain);
+    assert!(records.starts_with(&repeated));
 });
 
-/// All records as text, and what ends them.
+/// Returns all records as text, the corruption that ended the read if any, and the final chain.
 fn read(input: impl Read, chain: Chain) -> (Vec<String>, Option<WalDamage>, Chain) {
     let mut reader = SegmentReader::new(input, "segment", chain);
     let mut records = Vec::new();
@@ -29,12 +31,12 @@ fn read(input: impl Read, chain: Chain) -> (Vec<String>, Option<WalDamage>, Chai
     }
 }
 
-/// Hands out five bytes at a time.
-struct Crumbs<'a>(&'a [u8]);
+/// A reader that returns at most five bytes per call.
+struct ShortReads<'a>(&'a [u8]);
 
-impl Read for Crumbs<'_> {
+impl Read for ShortReads<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let crumb = buf.len().min(5);
-        self.0.read(&mut buf[..crumb])
+        let length = buf.len().min(5);
+        self.0.read(&mut buf[..length])
     }
 }

@@ -1,5 +1,5 @@
-//! Any messages as the records of a WAL that is framed as etcd frames it, over several segments:
-//! only a record itself can be wrong, and the log's state keeps to what is committed.
+//! Fuzzes WAL records, with valid etcd framing across several segments. Only a record's own content
+//! may cause an error, and the log state must respect the commit index.
 #![no_main]
 
 use crc_fast::{CrcAlgorithm, Digest};
@@ -7,7 +7,7 @@ use libfuzzer_sys::fuzz_target;
 use rekindle_etcd::wal::{Chain, SegmentReader, WalReason};
 use rekindle_etcd::{LogState, RaftIndex};
 
-/// walpb: the type of a record that carries only the CRC.
+/// The `walpb` type of a record that contains only the CRC.
 const CRC: u8 = 4;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -21,9 +21,9 @@ fuzz_target!(|bytes: &[u8]| {
                 Ok(Some(record)) => log.add(&record),
                 Ok(None) => break assert_eq!(records, pushed),
                 Err(damage) => {
-                    let of_record =
+                    let is_record_error =
                         matches!(damage.reason, WalReason::Wire(_) | WalReason::Type { .. });
-                    return assert!(of_record, "{damage}");
+                    return assert!(is_record_error, "{damage}");
                 }
             }
             records += 1;
@@ -36,8 +36,10 @@ fuzz_target!(|bytes: &[u8]| {
     assert!(log.snapshot().is_none_or(|mark| mark.index <= commit));
 });
 
-/// Segments with the number of their records. The bytes are records: a type, which begins a new
-/// segment where it is that of the CRC, two bytes of length, and as many of data.
+/// Builds segments from the input, and returns each with its number of records.
+///
+/// The input is a sequence of records. Each has a type byte, a 2-byte length, and that many bytes
+/// of data. The CRC type starts a new segment.
 fn segments(mut bytes: &[u8]) -> Vec<(Vec<u8>, usize)> {
     let mut crc = Digest::new(CrcAlgorithm::Crc32Iscsi);
     let mut segments = vec![(frame(CRC, &crc, None), 0)];
@@ -56,7 +58,7 @@ fn segments(mut bytes: &[u8]) -> Vec<(Vec<u8>, usize)> {
     segments
 }
 
-/// A frame with a walpb.Record: 1 type, 2 crc, 3 data.
+/// Encodes a frame with a `walpb.Record`. Field 1 is the type, 2 is the CRC, and 3 is the data.
 fn frame(kind: u8, crc: &Digest, data: Option<&[u8]>) -> Vec<u8> {
     let mut record = vec![0x08];
     varint(&mut record, kind.into());
