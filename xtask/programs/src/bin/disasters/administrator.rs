@@ -3,9 +3,9 @@
 use crate::choices::{Interference, Mistake, Power, WrongCommand};
 use crate::disaster::Episode;
 use crate::invariants::{Invariant, Violation};
-use crate::setup::{IDENTITY, configure_password, forget_host};
-use crate::terminal::{self, Ending, PID_FILE, PROMPT};
-use crate::world::{CONFIG, PATIENCE, log, poll};
+use crate::setup::{IDENTITY, configure_password, remove_host_from_configs};
+use crate::terminal::{self, CommandResult, PID_FILE, PROMPT};
+use crate::world::{CONFIG, WAIT_TIMEOUT, log, poll};
 use crate::writer::Writer;
 use rekindle_protocol::suggestion::{Argument, Suggestion};
 use rekindle_testkit::node::describe;
@@ -13,19 +13,19 @@ use serde_json::Value;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How long the administrator waits for other advice, before repeating a command.
-const SECOND_THOUGHT: Duration = Duration::from_secs(25);
+/// How long the administrator waits for different advice before repeating a command.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a host stays off after it has lost power during a command.
 const REBOOT_TIME: Duration = Duration::from_secs(5);
-/// The flags with which a command states that the named hosts are gone for good.
-const STATEMENTS: [&str; 2] = ["--exclude-member", "--declare-dead"];
+/// The flags that declare the named hosts permanently lost.
+const HOST_LOSS_FLAGS: [&str; 2] = ["--exclude-member", "--declare-dead"];
 
 #[derive(Debug, PartialEq)]
 pub enum Outcome {
     Healthy,
     /// Rekindle has reported that no copy of the data is left.
     NoCopy,
-    /// The advice leads no further, for this reason.
+    /// The suggestions did not lead to a healthy cluster, for the given reason.
     Stuck(String),
 }
 
@@ -34,11 +34,11 @@ pub enum Outcome {
 pub struct Decisions {
     pub has_accepted_loss: bool,
     pub has_rolled_back: bool,
-    /// Whether the administrator still wants the data of an earlier time.
-    pub goes_back: bool,
+    /// Whether the administrator still intends a point-in-time recovery.
+    pub is_pitr: bool,
     /// Whether a recovery succeeded while some copies were unreachable.
     pub has_recovered_during_outage: bool,
-    /// The revision that the last restore named, and when it began.
+    /// The revision that the last restore reported, and the time at which that restore began.
     pub restored: Option<(i64, Instant)>,
 }
 
@@ -47,11 +47,11 @@ type Step = (usize, Vec<String>);
 
 pub struct Administrator<'a> {
     episode: &'a Episode<'a>,
-    /// The host of a second administrator.
-    seat: Option<usize>,
-    /// The interference that is still to come, and the number of lines until then.
+    /// The host on which a second administrator works. `None` for the first administrator.
+    fixed_host: Option<usize>,
+    /// The pending interference, and the number of output lines before it happens.
     interference: Option<(Interference, usize)>,
-    /// The wrong command that is still to come.
+    /// The wrong command that the administrator has yet to run.
     mistake: Option<Mistake>,
     last_step: Option<Step>,
     pub decisions: Decisions,
@@ -59,10 +59,10 @@ pub struct Administrator<'a> {
 
 impl<'a> Administrator<'a> {
     pub fn new(episode: &'a Episode<'a>) -> Self {
-        let decisions = Decisions { goes_back: episode.disaster.goes_back, ..Decisions::default() };
+        let decisions = Decisions { is_pitr: episode.disaster.is_pitr, ..Decisions::default() };
         Self {
             episode,
-            seat: None,
+            fixed_host: None,
             interference: episode.disaster.interference,
             mistake: episode.disaster.mistake,
             last_step: None,
@@ -74,22 +74,22 @@ impl<'a> Administrator<'a> {
     pub fn follow(&mut self, limit: usize) -> Result<Outcome, Violation> {
         let (mut next, mut count, mut before_rollback) = (None, 0, None);
         loop {
-            let Some(host) = self.seat.or_else(|| self.episode.workplace()) else {
+            let Some(host) = self.fixed_host.or_else(|| self.episode.admin_host()) else {
                 return Ok(Outcome::Stuck("all hosts are off".to_owned()));
             };
-            self.recall_password();
+            self.update_password();
             if let Some(mistake) = self.mistake.take() {
-                self.make(mistake)?;
+                self.run_mistake(mistake)?;
                 continue;
             }
             let step = match next.take().map_or_else(|| self.consult_doctor(host), Ok) {
                 Ok(step) => step,
                 Err(Outcome::Healthy)
-                    if self.decisions.goes_back && self.decisions.restored.is_none() =>
+                    if self.decisions.is_pitr && self.decisions.restored.is_none() =>
                 {
-                    // The cluster is recovered, and the return to an earlier time is a new task.
+                    // The cluster is healthy, so the point-in-time recovery is a new task.
                     count = 0;
-                    self.wish(host)
+                    self.pitr_command(host)
                 }
                 Err(outcome) => return Ok(outcome),
             };
@@ -97,70 +97,70 @@ impl<'a> Administrator<'a> {
                 return Ok(Outcome::Stuck(format!("{limit} commands were not enough")));
             }
             let was_pending = self.interference.is_some();
-            let ending = self.execute(&step)?;
+            let command_result = self.execute(&step)?;
             let interference = self
                 .episode
                 .disaster
                 .interference
                 .filter(|_| was_pending && self.interference.is_none());
             count = if interference.is_some() { 0 } else { count + 1 };
-            if ending.kind == "NothingToRecover" {
+            if command_result.kind == "NothingToRecover" {
                 return Ok(Outcome::NoCopy);
             }
-            if ending.output.contains("cannot roll back") {
+            if command_result.output.contains("cannot roll back") {
                 self.decisions = before_rollback.take().unwrap_or(self.decisions);
             }
             next = match interference {
                 Some((Interference::Rollback, _)) => {
                     before_rollback = Some(self.decisions);
-                    self.roll_back(step.0, &ending)
+                    self.roll_back(step.0, &command_result)
                 }
-                _ => self.first_usable(step.0, &ending.suggestions, &step.1),
+                _ => self.first_usable(step.0, &command_result.suggestions, &step.1),
             };
             next.take_if(|(_, argv)| argv.get(1).is_some_and(|word| word == "doctor"));
-            // A successful repair does not replace the return to an earlier time.
+            // A successful repair does not replace the point-in-time recovery.
             if next.is_none()
-                && self.decisions.goes_back
+                && self.decisions.is_pitr
                 && self.decisions.restored.is_none()
                 && count == 1
-                && ending.code == Some(0)
+                && command_result.code == Some(0)
             {
-                next = Some(self.wish(step.0));
+                next = Some(self.pitr_command(step.0));
             }
             self.last_step = Some(step);
         }
     }
 
     /// Runs a wrong command, and ignores its advice. It may fail in any way, but must lose nothing.
-    fn make(&mut self, mistake: Mistake) -> Result<(), Violation> {
+    fn run_mistake(&mut self, mistake: Mistake) -> Result<(), Violation> {
         let episode = self.episode;
         if episode.may_start_stray() {
             // A cluster on empty or old data makes the command more dangerous.
             let has_stray = || episode.world.history().strays.first().copied().ok_or(());
-            let _ = poll(SECOND_THOUGHT / 5, has_stray);
+            let _ = poll(ADVICE_TIMEOUT / 5, has_stray);
         }
         let (host, argv) = mistake.step(episode);
         log("the administrator runs a wrong command");
         let began = Instant::now();
-        let ending = terminal::run(episode.world, host, &argv, |_| {});
-        if ending.code == Some(0) {
-            poll(SECOND_THOUGHT, || episode.check_intact_members()).map_err(|why| {
+        let command_result = terminal::run(episode.world, host, &argv, |_| {});
+        if command_result.code == Some(0) {
+            poll(ADVICE_TIMEOUT, || episode.check_intact_members()).map_err(|why| {
                 Invariant::NewestData.broken(format!("`{}` succeeded, but {why}", argv.join(" ")))
             })?;
-            if ending.output.contains("Recovered in") {
+            if command_result.output.contains("Recovered in") {
                 self.check_success(&argv)?;
             }
         }
-        self.record(host, &argv, &ending, began);
-        // A finished recovery repeats the revision that it restored before this disaster.
+        self.record(host, &argv, &command_result, began);
+        // Resuming a finished recovery prints the revision that it restored before this disaster.
         self.decisions.restored.take_if(|_| mistake.command == WrongCommand::Resume);
         episode.check_one_cluster()
     }
 
-    /// The command from the manual that returns to an earlier time.
-    fn wish(&self, host: usize) -> Step {
+    /// The command from the manual for a point-in-time recovery.
+    fn pitr_command(&self, host: usize) -> Step {
         let world = self.episode.world;
-        let write = world.history().write(self.episode.wish.unwrap()).clone();
+        let write = world.history().write(self.episode.pitr_target.unwrap()).clone();
         let point = format!("{}@{:016x}:{}", world.archive(), write.cluster, write.revision);
         (
             host,
@@ -171,18 +171,18 @@ impl<'a> Administrator<'a> {
     }
 
     /// The command from the manual that rolls back the recovery whose ID was printed.
-    fn roll_back(&mut self, host: usize, ending: &Ending) -> Option<Step> {
-        let id = ending.recovery_id()?;
+    fn roll_back(&mut self, host: usize, command_result: &CommandResult) -> Option<Step> {
+        let id = command_result.recovery_id()?;
         self.decisions =
-            Decisions { has_rolled_back: true, goes_back: false, restored: None, ..self.decisions };
+            Decisions { has_rolled_back: true, is_pitr: false, restored: None, ..self.decisions };
         Some((
             host,
             ["rekindle", "recover", "--resume", id, "--rollback"].map(str::to_owned).into(),
         ))
     }
 
-    /// Configures the old password if a restore has put it back.
-    fn recall_password(&self) {
+    /// Configures the old password if a restore has reinstated it.
+    fn update_password(&self) {
         let world = self.episode.world;
         for host in world.running().into_iter().filter(|_| world.deployment.has_auth) {
             let mut writer = Writer::new(world, host);
@@ -194,13 +194,14 @@ impl<'a> Administrator<'a> {
         }
     }
 
-    /// The first suggestion of `doctor`. It waits a while if that is none, or the last command. If
-    /// `doctor` has no advice but some host is not in the cluster, it is asked on that host.
+    /// Returns the first usable suggestion of `doctor`. Waits a while if there is none, or if it
+    /// repeats the last command. If `doctor` has no advice but some host is not in the cluster,
+    /// runs `doctor` on that host.
     fn consult_doctor(&self, mut host: usize) -> Result<Step, Outcome> {
         let is_repaired = self.episode.repaired_at.lock().unwrap().is_some();
         let (began, mut visited) = (Instant::now(), Vec::new());
-        let consulted = poll(if is_repaired { PATIENCE } else { Duration::ZERO }, || {
-            let asked = host;
+        let consulted = poll(if is_repaired { WAIT_TIMEOUT } else { Duration::ZERO }, || {
+            let checked_host = host;
             let output =
                 self.episode.world.node(host).shell("rekindle doctor -w json").output().unwrap();
             let report: Value =
@@ -209,7 +210,7 @@ impl<'a> Administrator<'a> {
             log(format!("m{host}$ rekindle doctor: {verdict}"));
             let mut move_on = || {
                 let (other, why) =
-                    poll(SECOND_THOUGHT / 5, || self.episode.check_serving()).err()?;
+                    poll(ADVICE_TIMEOUT / 5, || self.episode.check_serving()).err()?;
                 visited.push(host);
                 let hosts = std::iter::once(other).chain(self.episode.world.running());
                 host = hosts.min_by_key(|it| visited.iter().filter(|seen| *seen == it).count())?;
@@ -222,8 +223,8 @@ impl<'a> Administrator<'a> {
             }
             let suggestions: Vec<Suggestion> =
                 serde_json::from_value(report["suggestions"].clone()).unwrap();
-            let step = self.first_usable(asked, &suggestions, &[]);
-            if step.is_some() && (step != self.last_step || began.elapsed() > SECOND_THOUGHT) {
+            let step = self.first_usable(checked_host, &suggestions, &[]);
+            if step.is_some() && (step != self.last_step || began.elapsed() > ADVICE_TIMEOUT) {
                 return Ok(step);
             }
             if step.is_none() && is_repaired {
@@ -242,8 +243,8 @@ impl<'a> Administrator<'a> {
         failed: &[String],
     ) -> Option<Step> {
         let world = self.episode.world;
-        // Naming the hosts is no help beside other advice, unless some have a new address.
-        let has_moved = self.episode.disaster.hosts.iter().any(|fate| fate.has_new_address);
+        // If there is other advice, listing the hosts helps only if some have a new address.
+        let has_moved = self.episode.disaster.hosts.iter().any(|faults| faults.has_new_address);
         let names_hosts =
             |suggestion: &&Suggestion| suggestion.argv.iter().any(|it| it.text() == "HOSTS");
         let mut useful =
@@ -261,11 +262,12 @@ impl<'a> Administrator<'a> {
                 }
             });
             let argv = words.collect::<Option<Vec<_>>>()?.concat();
-            (world.running().contains(&host) && self.is_true(&argv)).then_some((host, argv))
+            (world.running().contains(&host) && self.has_true_statements(&argv))
+                .then_some((host, argv))
         })
     }
 
-    /// The value of an input that a person knows.
+    /// Returns the value for a placeholder in a suggestion, if an administrator would know it.
     fn answer(&self, here: usize, input: &str) -> Option<String> {
         let world = self.episode.world;
         match input {
@@ -290,14 +292,15 @@ impl<'a> Administrator<'a> {
         })
     }
 
-    /// Whether every host that the command gives up is gone for good, or named by its new address.
-    fn is_true(&self, argv: &[String]) -> bool {
+    /// Whether every host that the command excludes is permanently lost, or is listed by its new
+    /// address.
+    fn has_true_statements(&self, argv: &[String]) -> bool {
         let words: Vec<_> = argv.iter().flat_map(|word| word.splitn(2, '=')).collect();
-        let statements = words.windows(2).filter(|pair| STATEMENTS.contains(&pair[0]));
+        let statements = words.windows(2).filter(|pair| HOST_LOSS_FLAGS.contains(&pair[0]));
         let names_hosts = words.contains(&"--host");
         let is_gone = |host: usize| {
-            let fate = self.episode.disaster.hosts[host];
-            fate.power == Power::Gone || (fate.has_new_address && names_hosts)
+            let faults = self.episode.disaster.hosts[host];
+            faults.power == Power::Gone || (faults.has_new_address && names_hosts)
         };
         statements
             .flat_map(|pair| pair[1].split(','))
@@ -305,7 +308,7 @@ impl<'a> Administrator<'a> {
     }
 
     /// Runs a command, and checks that it is valid and agrees with its dry run.
-    fn execute(&mut self, (host, argv): &Step) -> Result<Ending, Violation> {
+    fn execute(&mut self, (host, argv): &Step) -> Result<CommandResult, Violation> {
         let world = self.episode.world;
         let has_plan =
             ["recover", "replace"].iter().any(|it| argv.get(1).is_some_and(|word| word == it));
@@ -313,41 +316,42 @@ impl<'a> Administrator<'a> {
         let passes_dry_run = || terminal::run(world, *host, &dry_run, |_| {}).code == Some(0);
         let has_passed = has_plan
             && self.episode.disaster.has_dry_runs
-            && self.seat.is_none()
+            && self.fixed_host.is_none()
             && passes_dry_run();
-        // A rollback forgets the forks so far.
+        // Check now, because a rollback clears the recorded forks.
         self.episode.check_one_cluster()?;
         let (began, was_pending) = (Instant::now(), self.interference.is_some());
-        let ending = self.run_with_interference(*host, argv)?;
+        let command_result = self.run_with_interference(*host, argv)?;
         let is_undisturbed = was_pending == self.interference.is_some();
-        if ending.code == Some(2) && argv[0] == "rekindle" {
+        if command_result.code == Some(2) && argv[0] == "rekindle" {
             return Err(Invariant::Usable.broken(format!("`{}` is a usage error", argv.join(" "))));
         }
-        if ending.code == Some(4) && has_passed && is_undisturbed && passes_dry_run() {
+        if command_result.code == Some(4) && has_passed && is_undisturbed && passes_dry_run() {
             return Err(Invariant::Usable
                 .broken(format!("`{}` is refused, but its dry run passes", argv.join(" "))));
         }
-        if ending.output.contains("Recovered in")
-            && ending.code == Some(0)
+        if command_result.output.contains("Recovered in")
+            && command_result.code == Some(0)
             && is_undisturbed
-            && self.seat.is_none()
+            && self.fixed_host.is_none()
         {
             self.check_success(argv)?;
         }
-        if argv.iter().any(|word| word == "--rollback") && ending.code == Some(0) {
-            // A rollback returns to a history that was left, on purpose.
-            let _ = poll(SECOND_THOUGHT / 5, || self.episode.check_serving());
+        if argv.iter().any(|word| word == "--rollback") && command_result.code == Some(0) {
+            // A rollback deliberately returns to an abandoned history.
+            let _ = poll(ADVICE_TIMEOUT / 5, || self.episode.check_serving());
             world.history().forks.clear();
             self.decisions.restored = None;
         }
-        self.record(*host, argv, &ending, began);
-        Ok(ending)
+        self.record(*host, argv, &command_result, began);
+        Ok(command_result)
     }
 
-    /// After a recovery has succeeded, some cluster accepts writes, and has every member that it lists.
+    /// Checks that, after a successful recovery, some cluster accepts writes and has every member
+    /// that it lists.
     fn check_success(&self, argv: &[String]) -> Result<(), Violation> {
         let world = self.episode.world;
-        let is_whole = |host: usize| {
+        let is_complete = |host: usize| {
             let mut writer = Writer::new(world, host);
             writer.write(0)?;
             let list = writer
@@ -362,48 +366,56 @@ impl<'a> Administrator<'a> {
                 Writer::new(world, host).role().map(drop).map_err(|why| format!("m{host}: {why}"))
             })
         };
-        let any_is_whole = || {
+        let any_is_complete = || {
             let results: Result<Vec<_>, ()> =
-                world.running().into_iter().map(|host| is_whole(host).err().ok_or(())).collect();
+                world.running().into_iter().map(|host| is_complete(host).err().ok_or(())).collect();
             results.map_or(Ok(()), |reasons| Err(reasons.join("; ")))
         };
-        poll(SECOND_THOUGHT, any_is_whole).map_err(|why| {
+        poll(ADVICE_TIMEOUT, any_is_complete).map_err(|why| {
             Invariant::Recovered.broken(format!("`{}` succeeded, but: {why}", argv.join(" ")))
         })
     }
 
-    fn record(&mut self, host: usize, argv: &[String], ending: &Ending, began: Instant) {
+    fn record(
+        &mut self,
+        host: usize,
+        argv: &[String],
+        command_result: &CommandResult,
+        began: Instant,
+    ) {
         let has = |flag: &str| argv.iter().any(|word| word == flag);
-        let is_confirmed = has("--yes") || ending.output.contains(PROMPT);
-        if let Some(id) = ending.recovery_id().filter(|_| is_confirmed) {
+        let is_confirmed = has("--yes") || command_result.output.contains(PROMPT);
+        if let Some(id) = command_result.recovery_id().filter(|_| is_confirmed) {
             *self.episode.world.last_recovery.lock().unwrap() = Some((host, id.to_owned()));
         }
         if has("--accept-loss") && is_confirmed {
             self.decisions.has_accepted_loss = true;
         }
-        let gives_up_hosts = argv.iter().any(|word| word.starts_with(STATEMENTS[0]))
-            || ending.output.contains("excluded members:");
-        let has_removed = is_confirmed && ending.output.contains("remove member ");
-        let has_recovered =
-            ["Recovered in", "The old data was moved"].iter().any(|it| ending.output.contains(it));
-        if gives_up_hosts && (has_removed || has_recovered) {
+        let excludes_hosts = argv.iter().any(|word| word.starts_with(HOST_LOSS_FLAGS[0]))
+            || command_result.output.contains("excluded members:");
+        let has_removed = is_confirmed && command_result.output.contains("remove member ");
+        let has_recovered = ["Recovered in", "The old data was moved"]
+            .iter()
+            .any(|it| command_result.output.contains(it));
+        if excludes_hosts && (has_removed || has_recovered) {
             let Episode { world, disaster, .. } = self.episode;
             let gone = (0..world.hosts.len()).filter(|it| disaster.hosts[*it].power == Power::Gone);
-            gone.for_each(|host| forget_host(world, host));
+            gone.for_each(|host| remove_host_from_configs(world, host));
         }
         let repaired_at = *self.episode.repaired_at.lock().unwrap();
         if is_confirmed && repaired_at.is_none_or(|at| began < at) {
-            self.decisions.has_recovered_during_outage |= ending.output.contains("Recovered in");
+            self.decisions.has_recovered_during_outage |=
+                command_result.output.contains("Recovered in");
         }
-        let result = ending
+        let result = command_result
             .output
             .lines()
             .find(|line| line.starts_with("restored") && line.contains("HashKV"));
         let revision =
             result.and_then(|line| line.split("revision ").nth(1)?.split(',').next()?.parse().ok());
-        let is_wanted = !self.decisions.goes_back
-            || ending.output.contains(&format!("revision {}", self.wished_revision()));
-        if let Some(revision) = revision.filter(|_| is_wanted) {
+        let is_target = !self.decisions.is_pitr
+            || command_result.output.contains(&format!("revision {}", self.target_revision()));
+        if let Some(revision) = revision.filter(|_| is_target) {
             // The interrupted run may have started the cluster already.
             let is_resumed = argv.iter().any(|word| word.starts_with("--resume"));
             let began = if is_resumed { self.episode.struck_at } else { began };
@@ -411,15 +423,21 @@ impl<'a> Administrator<'a> {
         }
     }
 
-    fn wished_revision(&self) -> i64 {
-        self.episode.wish.map_or(0, |wish| self.episode.world.history().write(wish).revision)
+    fn target_revision(&self) -> i64 {
+        self.episode
+            .pitr_target
+            .map_or(0, |pitr_target| self.episode.world.history().write(pitr_target).revision)
     }
 
-    fn run_with_interference(&mut self, host: usize, argv: &[String]) -> Result<Ending, Violation> {
+    fn run_with_interference(
+        &mut self,
+        host: usize,
+        argv: &[String],
+    ) -> Result<CommandResult, Violation> {
         let episode = self.episode;
         std::thread::scope(|threads| {
             let (mut is_confirmed, mut disturber) = (false, None);
-            let ending = terminal::run(episode.world, host, argv, |line| {
+            let command_result = terminal::run(episode.world, host, argv, |line| {
                 is_confirmed |= line.contains(PROMPT);
                 match &mut self.interference {
                     Some((kind, 0)) if is_confirmed => {
@@ -439,7 +457,7 @@ impl<'a> Administrator<'a> {
                 self.decisions.has_accepted_loss |= other.has_accepted_loss;
                 self.decisions.has_recovered_during_outage |= other.has_recovered_during_outage;
             }
-            Ok(ending)
+            Ok(command_result)
         })
     }
 }
@@ -453,7 +471,7 @@ fn interfere(
     let world = episode.world;
     log(format!("interference: {kind:?}"));
     let pick =
-        |hosts: Vec<usize>| hosts.get(episode.disaster.spot / 60 % hosts.len().max(1)).copied();
+        |hosts: Vec<usize>| hosts.get(episode.disaster.selector / 60 % hosts.len().max(1)).copied();
     match kind {
         Interference::Killed => {
             _ = world.node(host).run(&format!("kill -KILL $(cat {PID_FILE}) || :"));
@@ -487,13 +505,14 @@ fn interfere(
         }
         Interference::Repair => episode.repair_outside_world(),
         Interference::SecondAdministrator => {
-            let Some(seat) = pick(world.running().into_iter().filter(|it| *it != host).collect())
+            let Some(fixed_host) =
+                pick(world.running().into_iter().filter(|it| *it != host).collect())
             else {
                 return Ok(None);
             };
-            episode.ensure_configured(seat);
+            episode.ensure_configured(fixed_host);
             let mut second = Administrator {
-                seat: Some(seat),
+                fixed_host: Some(fixed_host),
                 interference: None,
                 mistake: None,
                 decisions: Decisions::default(),

@@ -1,5 +1,5 @@
-//! What a seed chooses. Each choice is drawn from the seed and its own name, so the choices are
-//! independent, and a new one leaves the others as they are.
+//! The choices that a seed determines. Each choice is derived from the seed and the choice's name.
+//! The choices are therefore independent, and adding one does not change the others.
 
 use rekindle_testkit::Version;
 use std::fmt;
@@ -47,7 +47,7 @@ pub struct Choices {
     pub second: Option<SecondIncident>,
 }
 
-/// What follows the recovery from the first disaster.
+/// The events and the disaster that follow the recovery from the first disaster.
 pub struct SecondIncident {
     pub administration: Vec<Event>,
     pub disaster: Disaster,
@@ -61,7 +61,7 @@ pub struct Deployment {
     pub version: Version,
     pub has_tls: bool,
     pub has_auth: bool,
-    /// Whether etcd has cut its raft log, as it does after 10,000 writes or more.
+    /// Whether etcd has compacted its raft log, as it does after 10,000 writes or more.
     pub has_raft_snapshots: bool,
     pub supervisor: Supervisor,
     pub bootstrap: Bootstrap,
@@ -127,21 +127,22 @@ pub enum Event {
 
 #[derive(Clone, Debug, Default)]
 pub struct Disaster {
-    pub hosts: Vec<Fate>,
+    pub hosts: Vec<HostFaults>,
     /// Whether the supervisors start etcd again, on whatever data there is.
     pub restarts: bool,
     pub is_store_down: bool,
     pub alarm: Option<Alarm>,
-    /// Whether the administrator wants the data of an earlier time.
-    pub goes_back: bool,
-    /// What happens after the administrator has confirmed a plan, and after how many more lines.
+    /// Whether the administrator intends a point-in-time recovery.
+    pub is_pitr: bool,
+    /// The interference after the administrator has confirmed a plan, and the number of output
+    /// lines before it happens.
     pub interference: Option<(Interference, usize)>,
     /// Whether the administrator leaves the recovery to the agents at first.
     pub is_left_to_agents: bool,
     /// Whether each command is first tried with `--dry-run`.
     pub has_dry_runs: bool,
     /// Selects the host on which the administrator works, and the victim of an interference.
-    pub spot: usize,
+    pub selector: usize,
     pub mistake: Option<Mistake>,
 }
 
@@ -150,7 +151,7 @@ pub struct Disaster {
 pub struct Mistake {
     pub command: WrongCommand,
     /// Selects the host on which it runs.
-    pub spot: usize,
+    pub selector: usize,
 }
 
 /// The commands of `docs/incident.md`, without a flag that accepts a loss or states a fact.
@@ -177,9 +178,9 @@ impl WrongCommand {
     }
 }
 
-/// What happens to one host.
+/// The faults that a disaster causes on one host.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Fate {
+pub struct HostFaults {
     pub disk: Disk,
     pub power: Power,
     pub has_new_address: bool,
@@ -219,7 +220,7 @@ pub enum Interference {
     Killed,
     SshCut,
     PowerLoss,
-    /// The hosts, the network and the store come back.
+    /// The hosts, the network and the storage backend become available again.
     Repair,
     SecondAdministrator,
     /// The administrator interrupts the command, and rolls it back.
@@ -243,8 +244,8 @@ impl Choices {
 
 impl SecondIncident {
     fn draw(dice: Dice, deployment: &Deployment, first: &Disaster) -> Option<Self> {
-        // A disaster begins with all hosts of the deployment, and with room for its writes.
-        let is_possible = first.hosts.iter().all(|fate| fate.power != Power::Gone)
+        // A disaster requires all hosts of the deployment, and enough quota for its writes.
+        let is_possible = first.hosts.iter().all(|faults| faults.power != Power::Gone)
             && first.alarm != Some(Alarm::NoSpace);
         if !is_possible || dice.below("happens", 5) >= 2 {
             return None;
@@ -266,8 +267,8 @@ impl SecondIncident {
         };
         // The quota is fixed, and a host has only one other address.
         disaster.alarm.take_if(|alarm| *alarm == Alarm::NoSpace);
-        for (fate, earlier) in disaster.hosts.iter_mut().zip(&first.hosts) {
-            fate.has_new_address &= !earlier.has_new_address;
+        for (faults, earlier) in disaster.hosts.iter_mut().zip(&first.hosts) {
+            faults.has_new_address &= !earlier.has_new_address;
         }
         disaster.ensure_damage();
         disaster.mistake = Mistake::draw(dice, &disaster, true);
@@ -277,15 +278,16 @@ impl SecondIncident {
 
 impl Mistake {
     fn draw(dice: Dice, disaster: &Disaster, has_recovered: bool) -> Option<Self> {
-        let needs_flags = |fate: &Fate| fate.power == Power::Gone || fate.has_new_address;
+        let needs_flags =
+            |faults: &HostFaults| faults.power == Power::Gone || faults.has_new_address;
         let is_recover_enough = !disaster.has_outage()
-            && !disaster.goes_back
+            && !disaster.is_pitr
             && disaster.alarm != Some(Alarm::NoSpace)
             && !disaster.hosts.iter().any(needs_flags);
         let commands = [
             (WrongCommand::Replace, true),
             (WrongCommand::RecoverAllMembers, !is_recover_enough),
-            // Beside two or more other members, this command implies `--all-members`.
+            // With two or more other members, this command implies `--all-members`.
             (WrongCommand::RecoverWithoutHosts, !is_recover_enough || disaster.hosts.len() == 2),
             (WrongCommand::Resume, has_recovered),
             (WrongCommand::Rollback, has_recovered),
@@ -296,7 +298,7 @@ impl Mistake {
             .collect();
         dice.one_in("wrong command", 2).then(|| Self {
             command: dice.pick("wrong command kind", &commands),
-            spot: dice.below("wrong command spot", 3600),
+            selector: dice.below("wrong command spot", 3600),
         })
     }
 }
@@ -397,26 +399,26 @@ fn draw_life(dice: Dice, deployment: &Deployment) -> Vec<Event> {
 impl Disaster {
     /// A disaster in which nothing happens.
     pub fn none(hosts: usize) -> Self {
-        Self { hosts: vec![Fate::default(); hosts], ..Self::default() }
+        Self { hosts: vec![HostFaults::default(); hosts], ..Self::default() }
     }
 
     fn draw(dice: Dice, deployment: &Deployment) -> Self {
         let has_archive = deployment.has_archive();
         let mut disaster = Self {
-            hosts: draw_fates(dice, deployment.hosts()),
+            hosts: draw_host_faults(dice, deployment.hosts()),
             restarts: dice.one_in("restarts", 2),
             is_store_down: has_archive && dice.one_in("store down", 6),
             alarm: dice
                 .one_in("alarm", 8)
                 .then(|| dice.pick("alarm kind", &[Alarm::Corrupt, Alarm::NoSpace])),
-            goes_back: has_archive && dice.one_in("goes back", 8),
+            is_pitr: has_archive && dice.one_in("goes back", 8),
             interference: None,
             is_left_to_agents: deployment.has_auto_recovery && dice.one_in("left to agents", 2),
             has_dry_runs: dice.one_in("dry runs", 2),
-            spot: dice.below("spot", 3600),
+            selector: dice.below("spot", 3600),
             mistake: None,
         };
-        // With fewer than three voters, only a person can tell which data is right.
+        // With fewer than three voters, only a person can decide which data is correct.
         disaster.alarm.take_if(|alarm| *alarm == Alarm::Corrupt && deployment.voters < 3);
         disaster.ensure_damage();
         let mut interferences =
@@ -435,20 +437,23 @@ impl Disaster {
 
     /// Makes all disks fail if nothing else happens.
     fn ensure_damage(&mut self) {
-        let is_harmless = self.hosts.iter().all(|fate| *fate == Fate::default());
-        if is_harmless && self.alarm.is_none() && !self.goes_back {
-            self.hosts.iter_mut().for_each(|fate| fate.disk = Disk::Lost);
+        let is_harmless = self.hosts.iter().all(|faults| *faults == HostFaults::default());
+        if is_harmless && self.alarm.is_none() && !self.is_pitr {
+            self.hosts.iter_mut().for_each(|faults| faults.disk = Disk::Lost);
         }
     }
 
     /// Whether some part of the outside world is broken at first, and repaired later.
     pub fn has_outage(&self) -> bool {
         self.is_store_down
-            || self.hosts.iter().any(|fate| fate.is_cut_off || fate.power == Power::OffForAWhile)
+            || self
+                .hosts
+                .iter()
+                .any(|faults| faults.is_cut_off || faults.power == Power::OffForAWhile)
     }
 }
 
-fn draw_fates(dice: Dice, hosts: usize) -> Vec<Fate> {
+fn draw_host_faults(dice: Dice, hosts: usize) -> Vec<HostFaults> {
     let affected = |name: &str, happens: bool| {
         if happens { dice.subset(&format!("{name} hosts"), hosts) } else { vec![false; hosts] }
     };
@@ -468,40 +473,40 @@ fn draw_fates(dice: Dice, hosts: usize) -> Vec<Fate> {
     ];
     let powers = [Power::Crashed, Power::OffForAWhile, Power::Gone];
     let is_uniform = dice.one_in("uniform", 2);
-    let fate = |host: usize| {
+    let faults = |host: usize| {
         let own = |name: &str| format!("{name} {}", if is_uniform { 0 } else { host });
-        Fate {
+        HostFaults {
             disk: if damaged[host] { dice.pick(&own("disk"), &disks) } else { Disk::Intact },
             power: if stopped[host] { dice.pick(&own("power"), &powers) } else { Power::On },
             has_new_address: moved[host],
             is_cut_off: cut_off[host],
         }
     };
-    let mut fates: Vec<_> = (0..hosts).map(fate).collect();
+    let mut host_faults: Vec<_> = (0..hosts).map(faults).collect();
     let spared = dice.below("spared", hosts);
-    if fates.iter().all(|fate| fate.power == Power::Gone) {
-        fates[spared].power = Power::On;
+    if host_faults.iter().all(|faults| faults.power == Power::Gone) {
+        host_faults[spared].power = Power::On;
     }
-    if fates.iter().all(|fate| fate.is_cut_off) {
-        fates[spared].is_cut_off = false;
+    if host_faults.iter().all(|faults| faults.is_cut_off) {
+        host_faults[spared].is_cut_off = false;
     }
-    fates
+    host_faults
 }
 
 fn named(flags: &[(bool, &str)]) -> Vec<String> {
     flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| (*name).to_owned()).collect()
 }
 
-/// The events and the disaster after them, as words.
+/// Formats the events and the disaster that follows them.
 fn describe(events: &[Event], disaster: &Disaster) -> String {
     let mut words: Vec<_> = events.iter().map(|event| format!("{event:?}")).collect();
     words.push("|".to_owned());
-    for (host, fate) in disaster.hosts.iter().enumerate() {
+    for (host, faults) in disaster.hosts.iter().enumerate() {
         let own = named(&[
-            (fate.disk != Disk::Intact, &format!("{:?}", fate.disk)),
-            (fate.power != Power::On, &format!("{:?}", fate.power)),
-            (fate.has_new_address, "NewAddress"),
-            (fate.is_cut_off, "CutOff"),
+            (faults.disk != Disk::Intact, &format!("{:?}", faults.disk)),
+            (faults.power != Power::On, &format!("{:?}", faults.power)),
+            (faults.has_new_address, "NewAddress"),
+            (faults.is_cut_off, "CutOff"),
         ]);
         words.push(format!(
             "m{host}={}",
@@ -512,7 +517,7 @@ fn describe(events: &[Event], disaster: &Disaster) -> String {
     words.extend(named(&[
         (disaster.restarts, "Restarts"),
         (disaster.is_store_down, "StoreDown"),
-        (disaster.goes_back, "GoesBack"),
+        (disaster.is_pitr, "GoesBack"),
     ]));
     words.push("|".to_owned());
     words.extend(disaster.interference.map(|(kind, line)| format!("{kind:?}@{line}")));
@@ -525,8 +530,8 @@ fn describe(events: &[Event], disaster: &Disaster) -> String {
     words.join(" ")
 }
 
-/// The choices as words, which `--with` can select. Those of the second incident are in lower case,
-/// so that a filter can tell the incidents apart.
+/// Formats the choices as words that `--with` can select. The words of the second incident are in
+/// lower case, so that a filter can distinguish the incidents.
 impl fmt::Display for Choices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { deployment: it, life, disaster, second } = self;

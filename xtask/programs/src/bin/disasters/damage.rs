@@ -1,4 +1,4 @@
-//! What a disaster does to a host's files.
+//! The damage that a disaster does to a host's files.
 
 use crate::choices::Disk;
 use crate::network;
@@ -36,7 +36,7 @@ pub fn damage(world: &World, host: usize, disk: Disk) {
         }
         Disk::CorruptMeta => overwrite(&database, 0, &[0; 2 * PAGE_BYTES]),
         Disk::CorruptPage => {
-            // These keys are never changed, so the oldest one is in use whatever was compacted.
+            // These keys never change, so the oldest one is in use after any compaction.
             let history = world.history();
             let oldest = history.lineage(history.tip).filter(|it| it.is_multiple_of(4)).last();
             let key = format!("/log/{}", oldest.unwrap());

@@ -1,13 +1,13 @@
 //! One disaster, from the first damage to the last check.
 
 use crate::administrator::{Administrator, Outcome};
-use crate::choices::{Alarm, Disaster, Disk, Fate, Interference, Power, Supervisor};
+use crate::choices::{Alarm, Disaster, Disk, HostFaults, Interference, Power, Supervisor};
 use crate::damage::{copy_disk, damage, move_host};
 use crate::history::Tip;
 use crate::invariants::{Invariant, Violation};
 use crate::life::back_up;
 use crate::setup::install_config;
-use crate::world::{CONFIG, PATIENCE, World, log, poll};
+use crate::world::{CONFIG, WAIT_TIMEOUT, World, log, poll};
 use crate::writer::Writer;
 use rekindle_client::AlarmKind;
 use std::fs;
@@ -19,16 +19,16 @@ use std::time::{Duration, Instant};
 const COMMANDS_MAX: usize = 5;
 /// Number of commands that the administrator tries before the outside world is repaired.
 const COMMANDS_DURING_OUTAGE: usize = 2;
-/// How long an outage lasts at least if the agents face it alone. It exceeds their leaderless timeout.
+/// Minimum duration of an outage that is left to the agents. It exceeds their leaderless timeout.
 const OUTAGE_FOR_AGENTS: Duration = Duration::from_secs(20);
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The newest writes of which a copy is left.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Survivors {
-    /// Among the copies that are reachable during the outage.
+    /// The newest write among the copies that are reachable during the outage.
     pub reachable: Tip,
-    /// Among all copies.
+    /// The newest write among all copies.
     pub all: Tip,
 }
 
@@ -44,8 +44,8 @@ pub enum Aftermath {
 pub struct Episode<'a> {
     pub world: &'a World,
     pub disaster: &'a Disaster,
-    /// The write to which the administrator wants to return.
-    pub wish: Tip,
+    /// The write that is the target of the point-in-time recovery.
+    pub pitr_target: Tip,
     pub survivors: Survivors,
     /// Each host whose disk stays intact, and the last write that it had applied.
     pub intact: Vec<(usize, Tip)>,
@@ -79,10 +79,11 @@ impl<'a> Episode<'a> {
 
     /// Makes the last writes before the disaster, and determines which of them will survive.
     fn prepare(world: &'a World, disaster: &'a Disaster) -> Result<Self, Violation> {
-        let fates = || disaster.hosts.iter().enumerate();
-        let set_back: Vec<_> = fates().filter(|(_, fate)| fate.disk == Disk::SetBack).collect();
+        let host_faults = || disaster.hosts.iter().enumerate();
+        let set_back: Vec<_> =
+            host_faults().filter(|(_, faults)| faults.disk == Disk::SetBack).collect();
         set_back.iter().for_each(|(host, _)| copy_disk(world, *host));
-        let wish = if disaster.goes_back { back_up(world, 5)? } else { None };
+        let pitr_target = if disaster.is_pitr { back_up(world, 5)? } else { None };
         let archived = back_up(world, 20)?;
         wait_for_agents(world)?;
         let earlier_alerts = crate::invariants::alerts(world).unwrap_or_default();
@@ -93,14 +94,14 @@ impl<'a> Episode<'a> {
         }
         let mut copies = vec![(archived, !disaster.is_store_down)];
         let mut intact = Vec::new();
-        for (host, fate) in fates().filter(|(_, fate)| fate.power != Power::Gone) {
-            if fate.disk == Disk::Intact {
+        for (host, faults) in host_faults().filter(|(_, faults)| faults.power != Power::Gone) {
+            if faults.disk == Disk::Intact {
                 // A learner answers no read if authentication is on.
                 let applied = Writer::new(world, host).applied().unwrap_or_default();
                 intact.push((host, applied));
-                copies.push((applied, fate.power != Power::OffForAWhile && !fate.is_cut_off));
+                copies.push((applied, faults.power != Power::OffForAWhile && !faults.is_cut_off));
             }
-            let stays_on = fate.power != Power::OffForAWhile && !fate.has_new_address;
+            let stays_on = faults.power != Power::OffForAWhile && !faults.has_new_address;
             // An agent that knows only a learner's endpoint cannot watch.
             let is_capturing = world.agents().contains(&host) && host < world.deployment.voters;
             if stays_on && world.deployment.has_change_log() && is_capturing {
@@ -109,7 +110,7 @@ impl<'a> Episode<'a> {
             }
         }
         if disaster.alarm == Some(Alarm::Corrupt) {
-            raise_corrupt_alarm(world, disaster.spot % world.deployment.voters);
+            raise_corrupt_alarm(world, disaster.selector % world.deployment.voters);
         }
         let newest = |only_reachable: bool| {
             let counted =
@@ -124,7 +125,7 @@ impl<'a> Episode<'a> {
         Ok(Self {
             world,
             disaster,
-            wish,
+            pitr_target,
             survivors,
             intact,
             earlier_alerts,
@@ -135,57 +136,58 @@ impl<'a> Episode<'a> {
 
     fn strike(&mut self) {
         let Self { world, disaster, .. } = *self;
-        let fates = || disaster.hosts.iter().enumerate();
-        let is_off = |fate: &Fate| matches!(fate.power, Power::OffForAWhile | Power::Gone);
-        for (host, fate) in fates() {
-            if is_off(fate) || fate.has_new_address {
+        let host_faults = || disaster.hosts.iter().enumerate();
+        let is_off =
+            |faults: &HostFaults| matches!(faults.power, Power::OffForAWhile | Power::Gone);
+        for (host, faults) in host_faults() {
+            if is_off(faults) || faults.has_new_address {
                 world.power_off(host);
-            } else if fate.power == Power::Crashed || fate.disk != Disk::Intact {
+            } else if faults.power == Power::Crashed || faults.disk != Disk::Intact {
                 world.node(host).kill_etcd();
             }
-            world.hosts[host].is_cut_off.store(fate.is_cut_off, Ordering::SeqCst);
+            world.hosts[host].is_cut_off.store(faults.is_cut_off, Ordering::SeqCst);
         }
-        for (host, fate) in fates() {
-            damage(world, host, fate.disk);
+        for (host, faults) in host_faults() {
+            damage(world, host, faults.disk);
         }
-        for (host, _) in fates().filter(|(_, fate)| fate.has_new_address) {
+        for (host, _) in host_faults().filter(|(_, faults)| faults.has_new_address) {
             move_host(world, host);
             // An agent reads its configuration when it starts.
             world.agents().into_iter().for_each(|host| world.restart_agent(host));
         }
         world.apply_partition();
         self.struck_at = Instant::now();
-        for (host, fate) in fates().filter(|(_, fate)| !is_off(fate)) {
-            if fate.has_new_address {
+        for (host, faults) in host_faults().filter(|(_, faults)| !is_off(faults)) {
+            if faults.has_new_address {
                 world.power_on(host);
-            } else if self.restarts_at_once(fate) {
+            } else if self.restarts_at_once(faults) {
                 world.node(host).end_back_off();
             }
         }
     }
 
-    /// The kubelet starts etcd whenever its disk is there.
-    fn restarts_at_once(&self, fate: &Fate) -> bool {
+    /// Whether etcd restarts immediately. The kubelet starts etcd whenever its disk is present.
+    fn restarts_at_once(&self, faults: &HostFaults) -> bool {
         let is_pod = self.world.deployment.supervisor == Supervisor::Kubelet;
-        self.disaster.restarts || (is_pod && fate.disk != Disk::Lost)
+        self.disaster.restarts || (is_pod && faults.disk != Disk::Lost)
     }
 
     /// Whether a supervisor may start etcd on an empty or outdated directory.
     pub fn may_start_stray(&self) -> bool {
         let is_guarded = self.world.deployment.supervisor == Supervisor::Reconfigure;
         let may_boot = matches!(self.disaster.interference, Some((Interference::PowerLoss, _)));
-        self.disaster.hosts.iter().any(|fate| {
-            let starts = self.restarts_at_once(fate)
+        self.disaster.hosts.iter().any(|faults| {
+            let starts = self.restarts_at_once(faults)
                 || may_boot
                 // Like a supervisor, automatic recovery starts a quorum of intact disks.
-                || (fate.disk == Disk::SetBack && self.world.deployment.has_auto_recovery)
-                || fate.has_new_address
-                || fate.power == Power::OffForAWhile;
-            starts && (fate.disk == Disk::SetBack || (fate.disk == Disk::Lost && !is_guarded))
+                || (faults.disk == Disk::SetBack && self.world.deployment.has_auto_recovery)
+                || faults.has_new_address
+                || faults.power == Power::OffForAWhile;
+            starts && (faults.disk == Disk::SetBack || (faults.disk == Disk::Lost && !is_guarded))
         })
     }
 
-    /// The hosts that are not gone for good.
+    /// The hosts that are not permanently lost.
     pub fn surviving_hosts(&self) -> Vec<usize> {
         (0..self.world.hosts.len())
             .filter(|host| self.disaster.hosts[*host].power != Power::Gone)
@@ -208,12 +210,13 @@ impl<'a> Episode<'a> {
         *repaired_at = Some(Instant::now());
     }
 
-    /// A host that is on and has the configuration. If there is none, one gets the configuration of
-    /// the first host, and its agent if that host is gone.
-    pub fn workplace(&self) -> Option<usize> {
+    /// Returns a running host that has the configuration. If there is none, one host gets the
+    /// configuration of the first host. It also gets the agent if the first host is permanently
+    /// lost.
+    pub fn admin_host(&self) -> Option<usize> {
         let world = self.world;
         let mut hosts = world.running();
-        let start = self.disaster.spot.checked_rem(hosts.len())?;
+        let start = self.disaster.selector.checked_rem(hosts.len())?;
         hosts.rotate_left(start);
         hosts.retain(|host| self.disaster.hosts[*host].power != Power::Gone);
         let host = *hosts.iter().find(|host| world.is_configured(**host)).or(hosts.first())?;
@@ -254,8 +257,8 @@ impl<'a> Episode<'a> {
         if self.disaster.is_left_to_agents {
             self.leave_to_agents()?;
         } else if self.disaster.has_outage()
-            && !self.disaster.goes_back
-            && self.workplace().is_some()
+            && !self.disaster.is_pitr
+            && self.admin_host().is_some()
         {
             administrator.follow(COMMANDS_DURING_OUTAGE)?;
         }
@@ -266,7 +269,8 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Gives the agents time. If only disks and processes were lost, they must restore the quorum.
+    /// Waits for automatic recovery. If only disks and processes were lost, the agents must restore
+    /// the quorum.
     fn leave_to_agents(&self) -> Result<(), Violation> {
         let Self { world, disaster, .. } = *self;
         let accepts_writes = |since: Instant| {
@@ -278,16 +282,16 @@ impl<'a> Episode<'a> {
                 poll(OUTAGE_FOR_AGENTS, || accepts_writes(self.struck_at + OUTAGE_FOR_AGENTS / 2));
         }
         self.repair_outside_world();
-        let is_covered = |fate: &Fate| {
-            matches!(fate.disk, Disk::Intact | Disk::Lost)
-                && fate.power != Power::Gone
-                && !fate.has_new_address
+        let is_covered = |faults: &HostFaults| {
+            matches!(faults.disk, Disk::Intact | Disk::Lost)
+                && faults.power != Power::Gone
+                && !faults.has_new_address
         };
         let must_succeed = disaster.hosts.iter().all(is_covered)
             && disaster.alarm.is_none()
             && !self.may_start_stray();
         let repaired_at = Instant::now();
-        let timeout = if must_succeed { 2 * PATIENCE } else { OUTAGE_FOR_AGENTS };
+        let timeout = if must_succeed { 2 * WAIT_TIMEOUT } else { OUTAGE_FOR_AGENTS };
         if poll(timeout, || accepts_writes(repaired_at)).is_err() && must_succeed {
             return Err(Invariant::Recovered.broken("the agents did not recover the cluster"));
         }
@@ -302,7 +306,7 @@ pub fn wait_for_agents(world: &World) -> Result<(), Violation> {
             let status = crate::invariants::auto_recovery_status(world, host);
             if status.contains("\"ready\"") { Ok(()) } else { Err(status) }
         };
-        poll(PATIENCE, is_ready).map_err(|status| {
+        poll(WAIT_TIMEOUT, is_ready).map_err(|status| {
             Invariant::Afterwards
                 .broken(format!("automatic recovery on m{host} is not ready: {status}"))
         })?;
@@ -322,7 +326,7 @@ fn wait_for_journal(world: &World, host: usize, tip: Tip) -> Result<(), Violatio
             Err(format!("the agent of m{host} is at {head:?}, before revision {revision}"))
         }
     };
-    poll(PATIENCE, has_received).map_err(|why| Invariant::Afterwards.broken(why))
+    poll(WAIT_TIMEOUT, has_received).map_err(|why| Invariant::Afterwards.broken(why))
 }
 
 /// For NOSPACE, overwrites one key until etcd raises the alarm. Returns the last write.
@@ -339,7 +343,7 @@ fn fill_database(world: &World, alarm: Alarm) -> Tip {
 
 fn raise_corrupt_alarm(world: &World, host: usize) {
     let mut writer = Writer::new(world, host);
-    let member_id = poll(PATIENCE, || writer.status()).unwrap().header.member_id;
+    let member_id = poll(WAIT_TIMEOUT, || writer.status()).unwrap().header.member_id;
     let alarm = rekindle_client::Alarm { member_id, kind: AlarmKind::Corrupt };
-    poll(PATIENCE, || writer.call(async |client| client.raise(alarm).await)).unwrap();
+    poll(WAIT_TIMEOUT, || writer.call(async |client| client.raise(alarm).await)).unwrap();
 }

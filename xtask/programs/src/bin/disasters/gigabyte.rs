@@ -5,7 +5,7 @@ use crate::damage::damage;
 use crate::disaster::wait_for_agents;
 use crate::invariants::auto_recovery_status;
 use crate::setup::Setup;
-use crate::world::{PATIENCE, World, poll};
+use crate::world::{WAIT_TIMEOUT, World, poll};
 use crate::writer::Writer;
 use rekindle_client::Put;
 use rekindle_testkit::Version;
@@ -46,7 +46,7 @@ pub fn measure(rekindle: &Path) {
     let mut writer = Writer::new(world, 0);
     for number in 0..VALUES {
         let put = Put::new(format!("/value/{number}"), value.clone());
-        poll(PATIENCE, || writer.call(async |client| client.put(put.clone()).await)).unwrap();
+        poll(WAIT_TIMEOUT, || writer.call(async |client| client.put(put.clone()).await)).unwrap();
     }
     (0..3).for_each(|host| world.start_agent(host));
     count_idle_requests(world);
@@ -87,12 +87,12 @@ fn time_recoveries(world: &World) {
     let began =
         time_of(&|| (0..3).any(|host| auto_recovery_status(world, host).contains("atWork")));
     let available = time_of(&|| (0..3).any(accepts_write));
-    let whole = time_of(&|| (0..3).all(accepts_write));
+    let all_available = time_of(&|| (0..3).all(accepts_write));
     println!(
         "three disks lost: the recovery began after {:.0?}; the cluster was available {:.0?} later, and all members {:.0?} later",
         began - lost,
         available - began,
-        whole - began,
+        all_available - began,
     );
     let lost = lose(&[1]);
     println!(

@@ -1,8 +1,8 @@
 //! The record of all writes, as a tree.
 //!
-//! Every write is a transaction that succeeds only if [`HEAD`] still names the write that its client
-//! has read. The value of that key therefore identifies the whole history of any copy of the data,
-//! whether or not each write was acknowledged.
+//! Every write is a transaction that succeeds only if [`HEAD`] still names the write that its
+//! client has read. The value of that key therefore identifies the entire history of any copy of
+//! the data, whether or not each write was acknowledged.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -44,7 +44,7 @@ pub struct History {
     /// The newest acknowledged write, apart from strays.
     pub tip: Tip,
     pub forks: Vec<Fork>,
-    /// A write that survived the present disaster, and the IDs of the clusters that existed before.
+    /// A write that survived the current disaster, and the IDs of the clusters that existed before.
     survivor: Option<(usize, Vec<u64>)>,
     /// The acknowledged writes of clusters that lack the survivor, and that no restore has created.
     pub strays: Vec<usize>,
@@ -108,8 +108,8 @@ impl History {
         self.lineage(one).find(|number| self.contains(other, Some(*number)))
     }
 
-    /// A fork that returns to writes which an earlier fork has left. Two clusters were then
-    /// accepting writes.
+    /// Returns a fork that resumes the writes that an earlier fork abandoned. Such a fork shows
+    /// that two clusters were accepting writes.
     pub fn split(&self) -> Option<Fork> {
         let returns = |earlier: &Fork, later: &Fork| {
             let abandoned = Some(earlier.abandoned);

@@ -1,15 +1,15 @@
-//! What must hold during and after every disaster.
+//! The invariants that must hold during and after every disaster.
 
 use crate::administrator::Decisions;
 use crate::choices::{Alarm, Disk, Power};
 use crate::disaster::Episode;
-use crate::world::{PATIENCE, World, log, poll};
+use crate::world::{WAIT_TIMEOUT, World, log, poll};
 use crate::writer::{Writer, tip_of};
 use rekindle_client::{Keys, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, fs};
 
-/// The alerts about the past or about a job. All others are about a present state.
+/// The alerts about past events or about a job. All other alerts describe the current state.
 const PAST_ALERTS: [&str; 6] =
     ["LogGap", "AnotherHistory", "BaseContradicts", "BaseFailed", "JobFailed", "JobOverdue"];
 /// The alerts about where backups are stored, which no recovery changes.
@@ -64,8 +64,8 @@ impl Episode<'_> {
         }
     }
 
-    /// Succeeds if the surviving hosts that are on form one cluster, and each voter accepts a write.
-    /// The error has a host that is not part of it.
+    /// Succeeds if the surviving hosts that are on form one cluster, and each voter accepts a
+    /// write. The error names a host that is not part of that cluster.
     pub fn check_serving(&self) -> Result<(), (usize, String)> {
         let mut clusters = BTreeSet::new();
         for host in self.world.running() {
@@ -81,7 +81,7 @@ impl Episode<'_> {
             if clusters.len() > 1 {
                 return Err(failure(format!("has another cluster or leader: {clusters:x?}")));
             }
-            // The other writers may come first, and a lease may be missing.
+            // Retry, because another writer may win the race, or a lease may be missing.
             if role == Role::Voter && (0..3).all(|_| writer.write(0).is_err()) {
                 writer.write(0).map_err(|why| failure(format!("accepts no write: {why}")))?;
             }
@@ -104,10 +104,11 @@ impl Episode<'_> {
     }
 
     pub fn check_no_copy(&self) -> Result<(), Violation> {
-        let is_old_copy =
-            |fate: &&crate::choices::Fate| fate.disk == Disk::SetBack && fate.power != Power::Gone;
+        let is_old_copy = |faults: &&crate::choices::HostFaults| {
+            faults.disk == Disk::SetBack && faults.power != Power::Gone
+        };
         if self.survivors.all.is_none()
-            && !self.disaster.hosts.iter().any(|fate| is_old_copy(&fate))
+            && !self.disaster.hosts.iter().any(|faults| is_old_copy(&faults))
         {
             return Ok(());
         }
@@ -115,14 +116,15 @@ impl Episode<'_> {
             .broken("Rekindle finds nothing to recover from, but a copy is left"))
     }
 
-    /// Checks that the cluster has the right history, and every member exactly its keys.
+    /// Checks that the cluster has the right history, and that every member has exactly the keys of
+    /// that history.
     pub fn check_data(&self, decisions: &Decisions) -> Result<(), Violation> {
         for host in self.surviving_hosts() {
             let mut writer = Writer::new(self.world, host);
             if matches!(writer.role(), Ok((_, None))) {
                 continue;
             }
-            let found = poll(PATIENCE, || writer.read(&Keys::all()))
+            let found = poll(WAIT_TIMEOUT, || writer.read(&Keys::all()))
                 .map_err(|why| Invariant::Recovered.broken(format!("m{host}: {why}")))?;
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let keys: BTreeMap<_, _> = found
@@ -156,14 +158,14 @@ impl Episode<'_> {
         let first_since = |time| {
             history.lineage(history.tip).take_while(|it| history.write(*it).began > time).last()
         };
-        if decisions.goes_back {
+        if decisions.is_pitr {
             let kept =
                 history.lineage(history.tip).find(|it| history.write(*it).began < self.struck_at);
-            if kept != self.wish {
+            if kept != self.pitr_target {
                 return Err(format!(
                     "the cluster continues {} instead of {}",
                     history.describe(kept),
-                    history.describe(self.wish)
+                    history.describe(self.pitr_target)
                 ));
             }
             return Ok(());
@@ -238,13 +240,13 @@ impl Episode<'_> {
                 Err(format!("alerts keep firing: {}", firing.join(" ")))
             }
         };
-        poll(PATIENCE, have_ended).map_err(broken)?;
+        poll(WAIT_TIMEOUT, have_ended).map_err(broken)?;
         log("recovered");
         Ok(())
     }
 }
 
-/// The labels of the agents' alerts about a present state.
+/// The labels of the agents' alerts about the current state.
 pub fn alerts(world: &World) -> Result<Vec<String>, String> {
     let mut firing = Vec::new();
     // An agent that knows only a learner's endpoint cannot back up, and reports that.
@@ -253,7 +255,7 @@ pub fn alerts(world: &World) -> Result<Vec<String>, String> {
     }
     firing
         .retain(|alert| !PAST_ALERTS.iter().chain(&SETUP_ALERTS).any(|name| alert.contains(name)));
-    // The learner is part of the deployment, and the elections of the last minutes are past.
+    // The learner is part of the deployment, and recent elections are past events.
     firing.retain(|alert| !alert.contains("Learner") && !alert.contains("Elections"));
     Ok(firing)
 }

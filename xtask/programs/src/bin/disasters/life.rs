@@ -5,7 +5,7 @@ use crate::disaster::{Aftermath, Episode};
 use crate::history::LEASE;
 use crate::invariants::{Invariant, Violation};
 use crate::setup::{IDENTITY, Setup, configure_password};
-use crate::world::{DATA_DIR, PASSWORDS, PATIENCE, World, log, poll};
+use crate::world::{DATA_DIR, PASSWORDS, WAIT_TIMEOUT, World, log, poll};
 use crate::writer::Writer;
 use age::secrecy::ExposeSecret;
 use rekindle_client::Compaction;
@@ -32,7 +32,7 @@ pub fn live(setup: &Setup<'_>, choices: &Choices, dice: Dice) -> Result<(), Viol
     let aftermath = Episode::play(world, &choices.disaster)?;
     let Some(second) = &choices.second else { return Ok(()) };
     if aftermath == Aftermath::DataLost {
-        log("no second incident, because the history does not tell which keys are left");
+        log("no second incident, because the history does not show which keys are left");
         return Ok(());
     }
     log("the second incident");
@@ -76,7 +76,7 @@ fn happen(setup: &Setup<'_>, event: Event, dice: Dice) -> Result<(), Violation> 
                 }
                 Ok(())
             };
-            poll(PATIENCE, || first.call(grant)).unwrap();
+            poll(WAIT_TIMEOUT, || first.call(grant)).unwrap();
             world.has_lease.store(true, Ordering::SeqCst);
         }
         Event::Compaction => {
@@ -88,7 +88,7 @@ fn happen(setup: &Setup<'_>, event: Event, dice: Dice) -> Result<(), Violation> 
                         .await
                 })
             };
-            poll(PATIENCE, compact).unwrap();
+            poll(WAIT_TIMEOUT, compact).unwrap();
         }
         Event::Prune => {
             rekindle(&format!("save {archive}"))?;
@@ -129,13 +129,13 @@ fn happen(setup: &Setup<'_>, event: Event, dice: Dice) -> Result<(), Violation> 
             Episode::play(world, &disaster)?;
         }
         Event::EarlierRecovery => {
-            disaster.hosts.iter_mut().for_each(|fate| fate.disk = Disk::Lost);
+            disaster.hosts.iter_mut().for_each(|faults| faults.disk = Disk::Lost);
             Episode::play(world, &disaster)?;
         }
         Event::EarlierRollback => {
             let line = dice.below("earlier rollback", 20);
             let interference = Some((Interference::Rollback, line));
-            Episode::play(world, &Disaster { goes_back: true, interference, ..disaster })?;
+            Episode::play(world, &Disaster { is_pitr: true, interference, ..disaster })?;
         }
     }
     Ok(())

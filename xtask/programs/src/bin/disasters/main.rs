@@ -39,7 +39,7 @@ struct Args {
     /// Measure automatic recovery with 1 GB of data, instead of running seeds
     #[arg(long)]
     gigabyte: bool,
-    /// Run this seed, or the measurement, in the present namespaces
+    /// Run this seed, or the measurement, in the current namespaces
     #[arg(long, hide = true)]
     inside: Option<u64>,
 }

@@ -1,6 +1,6 @@
 //! The host and the arguments of a wrong command.
 
-use crate::choices::{Disk, Fate, Mistake, WrongCommand};
+use crate::choices::{Disk, HostFaults, Mistake, WrongCommand};
 use crate::disaster::Episode;
 use crate::world::CONFIG;
 
@@ -34,19 +34,20 @@ impl Mistake {
 
     /// A host that is on. `coordinator` is the one that ran the earlier recovery.
     fn host(self, episode: &Episode<'_>, coordinator: Option<usize>) -> usize {
-        let (world, fates) = (episode.world, &episode.disaster.hosts);
+        let (world, host_faults) = (episode.world, &episode.disaster.hosts);
         let running = world.running();
         let mut preferred = running.clone();
         // Half of the commands run where they can do the most harm.
-        let is_aimed = (self.spot / 60).is_multiple_of(2);
+        let is_aimed = (self.selector / 60).is_multiple_of(2);
         match self.command {
-            // Beside a quorum, the command is wrong only on an intact disk.
+            // If the cluster has a quorum, the command is wrong only on an intact disk.
             WrongCommand::Replace => {
-                let voters = &fates[..world.deployment.voters];
-                let unharmed = voters.iter().filter(|fate| **fate == Fate::default()).count();
+                let voters = &host_faults[..world.deployment.voters];
+                let unharmed =
+                    voters.iter().filter(|faults| **faults == HostFaults::default()).count();
                 let has_quorum = unharmed > voters.len() / 2;
                 if has_quorum || is_aimed {
-                    preferred.retain(|host| fates[*host].disk == Disk::Intact);
+                    preferred.retain(|host| host_faults[*host].disk == Disk::Intact);
                 }
             }
             // Only that host has the record of the recovery.
@@ -56,6 +57,6 @@ impl Mistake {
             _ => {}
         }
         let hosts = if preferred.is_empty() { running } else { preferred };
-        hosts[self.spot % hosts.len()]
+        hosts[self.selector % hosts.len()]
     }
 }

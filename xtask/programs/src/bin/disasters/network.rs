@@ -44,7 +44,7 @@ pub fn disconnect(node: &Node) {
     ip(&format!("ip link del {}", node.name));
 }
 
-/// Makes a node's packets to these addresses vanish, and those to all others arrive.
+/// Drops a node's packets to these addresses, and delivers those to all other addresses.
 pub fn drop_packets(node: &Node, addresses: &[String]) {
     let drops =
         addresses.iter().map(|to| format!("ip neigh replace {to} lladdr {NOWHERE} dev eth0\n"));

@@ -59,8 +59,8 @@ impl Series {
         let (began, queue) = (Instant::now(), Mutex::new(seeds.into_iter()));
         let (passed, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let next = || {
-            let goes_on = !self.fail_fast || failed.load(Ordering::SeqCst) == 0;
-            queue.lock().unwrap().next().filter(|_| goes_on)
+            let may_continue = !self.fail_fast || failed.load(Ordering::SeqCst) == 0;
+            queue.lock().unwrap().next().filter(|_| may_continue)
         };
         std::thread::scope(|threads| {
             for _ in 0..self.at_once {
@@ -84,13 +84,13 @@ impl Series {
         if !self.only.is_empty() {
             return self.only.clone();
         }
-        let is_wanted = |seed: &u64| {
+        let is_selected = |seed: &u64| {
             let choices = Choices::of(*seed).to_string();
             self.with.iter().all(|text| choices.contains(text))
                 && !self.without.iter().any(|text| choices.contains(text))
         };
         // The limit ends a search for choices that no seed has.
-        (self.first_seed..).take(1_000_000).filter(is_wanted).take(self.seeds).collect()
+        (self.first_seed..).take(1_000_000).filter(is_selected).take(self.seeds).collect()
     }
 
     fn run_seed(&self, rekindle: &std::path::Path, seed: u64) -> bool {
@@ -122,12 +122,13 @@ impl Series {
     }
 }
 
-/// This program in new namespaces, whose processes and networks end with it.
+/// Returns a command that runs this program in new namespaces. Their processes and networks end
+/// when it exits.
 pub fn isolated(rekindle: &std::path::Path, seconds: &str) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--foreground", "--signal=KILL", seconds, "unshare"]);
     command.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child=KILL"]);
-    // Process 1 must collect the orphans, as a shell does.
+    // Process 1 must reap orphaned processes, which a shell does.
     command.args(["sh", "-c", "\"$@\"; exit", "sh"]);
     command.arg(std::env::current_exe().unwrap()).arg(rekindle).stdin(Stdio::null());
     command

@@ -2,7 +2,7 @@
 
 use crate::choices::{Agents, Bootstrap, Supervisor};
 use crate::world::{
-    CONFIG, DATA_DIR, METRICS_PORT, PASSWORDS, PATIENCE, PKI, UNIT, World, log, poll,
+    CONFIG, DATA_DIR, METRICS_PORT, PASSWORDS, PKI, UNIT, WAIT_TIMEOUT, World, log, poll,
 };
 use crate::writer::Writer;
 use rekindle_client::Role;
@@ -184,13 +184,13 @@ impl Setup<'_> {
                 Ok(())
             })
         };
-        poll(PATIENCE, add).unwrap();
+        poll(WAIT_TIMEOUT, add).unwrap();
         self.start_etcd(host, 0..host + 1, "existing");
         if role == Role::Voter {
             world.write(host, 1);
         } else {
             let mut learner = Writer::new(world, host);
-            poll(PATIENCE, || learner.role()).unwrap();
+            poll(WAIT_TIMEOUT, || learner.role()).unwrap();
         }
     }
 
@@ -278,7 +278,7 @@ pub fn install_config(world: &World, host: usize, config: &str, from: usize) {
 }
 
 /// Removes a host from the configurations that name it, and restarts their agents.
-pub fn forget_host(world: &World, gone: usize) {
+pub fn remove_host_from_configs(world: &World, gone: usize) {
     let address = format!("{}:", world.address(gone));
     for host in world.running().into_iter().filter(|host| world.is_configured(*host)) {
         let path = world.node(host).path(CONFIG);

@@ -1,4 +1,4 @@
-//! Runs one command on a host's terminal, and confirms whatever it asks.
+//! Runs one command on a host's terminal, and confirms every prompt.
 
 use crate::world::{PASSWORDS, World, log};
 use rekindle_os::command::ShellCommand;
@@ -13,8 +13,8 @@ pub const PID_FILE: &str = "/run/command.pid";
 /// The end of a question that `yes` answers.
 pub const PROMPT: &str = "Type yes to continue";
 
-/// How a command has ended.
-pub struct Ending {
+/// The result of a command.
+pub struct CommandResult {
     pub code: Option<i32>,
     pub output: String,
     /// The error's `kind`.
@@ -22,7 +22,7 @@ pub struct Ending {
     pub suggestions: Vec<Suggestion>,
 }
 
-impl Ending {
+impl CommandResult {
     /// The ID of the recovery, if the command printed one.
     pub fn recovery_id(&self) -> Option<&str> {
         self.output.split([' ', '(', ')', '`', '\n']).find(|word| word.starts_with("recover-2"))
@@ -30,7 +30,12 @@ impl Ending {
 }
 
 /// Runs `argv`, and passes each line of its output to `observe`.
-pub fn run(world: &World, host: usize, argv: &[String], mut observe: impl FnMut(&str)) -> Ending {
+pub fn run(
+    world: &World,
+    host: usize,
+    argv: &[String],
+    mut observe: impl FnMut(&str),
+) -> CommandResult {
     let command = ShellCommand::new(&argv[0]).args(&argv[1..]);
     log(format!("m{host}$ {command}"));
     let mut terminal = world
@@ -60,5 +65,5 @@ pub fn run(world: &World, host: usize, argv: &[String], mut observe: impl FnMut(
     log(format!("    exit code {code:?}"));
     let kind = failure["kind"].as_str().unwrap_or_default().to_owned();
     let suggestions = serde_json::from_value(failure["suggestions"].take()).unwrap_or_default();
-    Ending { code, output, kind, suggestions }
+    CommandResult { code, output, kind, suggestions }
 }

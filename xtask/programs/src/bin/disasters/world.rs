@@ -24,7 +24,7 @@ pub const PKI: &str = "/etc/kubernetes/pki/etcd";
 pub const UNIT: &str = "/etc/etcd/unit";
 pub const METRICS_PORT: u16 = 8379;
 /// Timeout for anything that must happen eventually. Many seeds share the machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct World {
     pub deployment: Deployment,
@@ -204,7 +204,8 @@ impl World {
         }
     }
 
-    /// A directory is down as an unmounted share is: its mount point is empty.
+    /// Makes the storage backend unavailable or available. An unavailable directory behaves like an
+    /// unmounted share: its mount point is empty.
     pub fn set_store_down(&self, is_down: bool) {
         if self.is_store_down.swap(is_down, Ordering::SeqCst) == is_down {
             return;
@@ -221,7 +222,7 @@ impl World {
             let _ = fs::remove_dir_all(&mounted);
             fs::rename(&hidden, &mounted)
         };
-        poll(PATIENCE, mount).unwrap();
+        poll(WAIT_TIMEOUT, mount).unwrap();
     }
 
     pub fn start_agent(&self, host: usize) {
@@ -253,7 +254,7 @@ impl World {
     pub fn metric(&self, host: usize, name: &str) -> Result<Vec<String>, String> {
         let fetch = || {
             let mut stream = TcpStream::connect((self.address(host), METRICS_PORT))?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
             let mut text = String::new();
             stream.read_to_string(&mut text).map(|_| text)
@@ -269,7 +270,8 @@ impl World {
     /// Makes `count` writes through a host, and returns the last one.
     pub fn write(&self, host: usize, count: usize) -> Tip {
         let mut writer = Writer::new(self, host);
-        let mut write = || poll(PATIENCE, || writer.write(0)).expect("the member accepts a write");
+        let mut write =
+            || poll(WAIT_TIMEOUT, || writer.write(0)).expect("the member accepts a write");
         (0..count).map(|_| write()).max()
     }
 
@@ -304,9 +306,9 @@ impl World {
     pub fn back_up(&self, tip: Tip) -> Result<(), String> {
         let archive = self.archive();
         if !self.deployment.has_change_log() {
-            return poll(PATIENCE / 4, || self.rekindle(&format!("save {archive}"))).map(drop);
+            return poll(WAIT_TIMEOUT / 4, || self.rekindle(&format!("save {archive}"))).map(drop);
         }
-        poll(PATIENCE, || {
+        poll(WAIT_TIMEOUT, || {
             let archived = self.with_latest(|point| self.tip_in(point))?;
             let history = self.history();
             if history.contains(archived, tip) {

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// A stray cluster gets few writes. Once it overtook the revision of the surviving data, the choice
-/// between the two would be a person's.
+/// Maximum number of writes to a stray cluster. If its revision overtook that of the surviving
+/// data, only a person could choose between the two.
 const STRAY_WRITES_MAX: usize = 5;
 
 pub struct Writer<'a> {
@@ -33,8 +33,8 @@ impl<'a> Writer<'a> {
         Self { world, host, connection: None, password, runtime }
     }
 
-    /// Makes a request. After a wrong password it tries the other one, which a restore may have put
-    /// back.
+    /// Sends a request. If the password is rejected, retries with the other one, which a restore
+    /// may have reinstated.
     pub fn call<T>(
         &mut self,
         request: impl AsyncFn(&Client) -> Result<T, Error>,
@@ -54,8 +54,10 @@ impl<'a> Writer<'a> {
 
     fn client(&mut self) -> Rc<Client> {
         let world = self.world;
-        let wanted = (world.client_url(self.host), self.password);
-        if let Some((client, _)) = self.connection.as_ref().filter(|(_, made)| *made == wanted) {
+        let settings = (world.client_url(self.host), self.password);
+        if let Some((client, _)) =
+            self.connection.as_ref().filter(|(_, existing)| *existing == settings)
+        {
             return client.clone();
         }
         let config = Config {
@@ -70,11 +72,11 @@ impl<'a> Writer<'a> {
                 .has_auth
                 .then(|| Credentials::new("root", PASSWORDS[self.password])),
             timeouts: Timeouts { command: TIMEOUT, ..Timeouts::default() },
-            ..Config::new([&wanted.0])
+            ..Config::new([&settings.0])
         };
         let _entered = self.runtime.enter();
         let client = Rc::new(Client::new(config).unwrap());
-        self.connection = Some((client.clone(), wanted));
+        self.connection = Some((client.clone(), settings));
         client
     }
 
