@@ -1,15 +1,15 @@
-//! Writes some of the keys that `fill` made again, chosen at random, and compacts the history.
+//! Overwrites a random subset of the keys that `fill` created, and compacts the history.
 //!
 //! `cargo run --release -p xtask-programs --bin churn -- ENDPOINT KEYS PERCENT [SEED]`
 //!
-//! Without a seed each call chooses others: the revision is the seed then.
+//! The default seed is the current revision, so each run selects different keys.
 
 use std::error::Error;
 
 use rekindle_client::{Client, Compaction, Config, Op, Put, Txn};
 
 const VALUE_BYTES: usize = 2000;
-/// Changes of one transaction.
+/// Number of puts per transaction.
 const BATCH: usize = 64;
 
 type Failure = Box<dyn Error>;
@@ -47,7 +47,7 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// splitmix64.
+/// The splitmix64 random number generator.
 struct Random(u64);
 
 impl Random {

@@ -1,5 +1,7 @@
-//! Drains a member's snapshot into nothing and says how fast it came. With a file, it also does the least that whoever
-//! keeps a snapshot must do: SHA-256 over all of it, and writing it, each in a thread of its own.
+//! Downloads a member's snapshot, discards it, and prints the throughput.
+//!
+//! With `FILE`, it also does the minimum work of saving a snapshot: one thread computes the
+//! SHA-256, and another writes the file.
 //!
 //! `cargo run --release -p xtask-programs --bin drain -- ENDPOINT [FILE]`
 
@@ -15,9 +17,10 @@ use bytes::Bytes;
 use rekindle_client::{Client, Config};
 use ring::digest::{Context, SHA256};
 
-/// Bytes that a thread gets at once, and so many times these may wait for it.
+/// Size in bytes of a batch that is sent to a consumer thread.
 const BATCH: usize = 2 << 20;
-const WAITING: usize = 4;
+/// Maximum number of batches that are queued for each consumer thread.
+const QUEUE_LENGTH: usize = 4;
 
 type Batch = Arc<Vec<Bytes>>;
 
@@ -25,14 +28,14 @@ type Batch = Arc<Vec<Bytes>>;
 async fn main() -> Result<(), Box<dyn Error>> {
     let client = Client::new(Config::new(std::env::args().nth(1)))?;
     let begin = Instant::now();
-    let (takers, threads): (Vec<_>, Vec<_>) = match std::env::args().nth(2) {
+    let (consumers, threads): (Vec<_>, Vec<_>) = match std::env::args().nth(2) {
         Some(file) => {
             let (mut digest, mut file) = (Context::new(&SHA256), File::create(file)?);
-            let digesting = taker(move |bytes| {
+            let digesting = spawn_consumer(move |bytes| {
                 digest.update(bytes);
                 Ok(())
             });
-            [digesting, taker(move |bytes| file.write_all(bytes))].into_iter().unzip()
+            [digesting, spawn_consumer(move |bytes| file.write_all(bytes))].into_iter().unzip()
         }
         None => Default::default(),
     };
@@ -42,32 +45,35 @@ async fn main() -> Result<(), Box<dyn Error>> {
         size += chunk.blob.len();
         batch.push(chunk.blob);
         if size >= BATCH {
-            hand_out(&takers, &mut batch)?;
+            send_batch(&consumers, &mut batch)?;
             size = 0;
         }
     }
-    hand_out(&takers, &mut batch)?;
-    drop(takers);
+    send_batch(&consumers, &mut batch)?;
+    drop(consumers);
     for thread in threads {
         thread.join().map_err(|_| "a thread has panicked")??;
     }
-    let (bytes, took) = (stream.received(), begin.elapsed());
-    let rate = bytes as f64 / took.as_secs_f64() / 1e6;
-    println!("{bytes} bytes in {:.2} s: {rate:.0} MB/s", took.as_secs_f64());
+    let (bytes, elapsed) = (stream.received(), begin.elapsed());
+    let rate = bytes as f64 / elapsed.as_secs_f64() / 1e6;
+    println!("{bytes} bytes in {:.2} s: {rate:.0} MB/s", elapsed.as_secs_f64());
     Ok(())
 }
 
-fn hand_out(takers: &[SyncSender<Batch>], batch: &mut Vec<Bytes>) -> Result<(), Box<dyn Error>> {
+fn send_batch(
+    consumers: &[SyncSender<Batch>],
+    batch: &mut Vec<Bytes>,
+) -> Result<(), Box<dyn Error>> {
     let batch = Arc::new(std::mem::take(batch));
-    Ok(takers.iter().try_for_each(|taker| taker.send(Arc::clone(&batch)))?)
+    Ok(consumers.iter().try_for_each(|consumer| consumer.send(Arc::clone(&batch)))?)
 }
 
-/// A thread that takes all that comes.
-fn taker(
-    mut take: impl FnMut(&[u8]) -> std::io::Result<()> + Send + 'static,
+/// Starts a thread that calls `consume` for each chunk that it receives.
+fn spawn_consumer(
+    mut consume: impl FnMut(&[u8]) -> std::io::Result<()> + Send + 'static,
 ) -> (SyncSender<Batch>, JoinHandle<std::io::Result<()>>) {
-    let (sender, batches): (_, Receiver<Batch>) = sync_channel(WAITING);
+    let (sender, batches): (_, Receiver<Batch>) = sync_channel(QUEUE_LENGTH);
     let work =
-        move || batches.iter().try_for_each(|batch| batch.iter().try_for_each(|it| take(it)));
+        move || batches.iter().try_for_each(|batch| batch.iter().try_for_each(|it| consume(it)));
     (sender, std::thread::spawn(work))
 }

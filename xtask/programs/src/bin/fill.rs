@@ -1,9 +1,10 @@
-//! Fills an etcd with keys whose 2 KB values do not compress; the same call makes the same keys.
+//! Fills etcd with keys that have incompressible 2 KB values. The same arguments produce the same
+//! keys.
 //!
 //! `cargo run --release -p xtask-programs --bin fill -- ENDPOINT KEYS [compacted]`
 //!
-//! `compacted`: every fourth key has a second version, every fiftieth is deleted after that, and all
-//! of the history is compacted.
+//! With `compacted`, every fourth key gets a second version, then every fiftieth key is deleted,
+//! and then the entire history is compacted.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -15,13 +16,13 @@ use tokio::task::{JoinSet, LocalSet};
 
 const VALUE_BYTES: usize = 2000;
 
-/// Changes of one transaction, and transactions under way at a time: together some megabytes, which
-/// is where etcd writes fastest.
+/// Number of changes per transaction, and number of concurrent transactions. Together they keep a
+/// few megabytes in flight, which gives etcd's highest write throughput.
 const BATCH: u64 = 32;
-const AT_A_TIME: u64 = 16;
+const CONCURRENCY: u64 = 16;
 
-/// A server under such load may take long for one answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The request timeout. A server under this load may respond slowly.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Failure = Box<dyn Error>;
 
@@ -37,7 +38,7 @@ async fn fill() -> Result<(), Failure> {
     };
     let keys: u64 = keys.parse()?;
     let mut config = Config::new([endpoint]);
-    config.timeouts.command = PATIENCE;
+    config.timeouts.command = TIMEOUT;
     let client = Rc::new(Client::new(config)?);
     change(&client, keys, |n| put(n, 1)).await?;
     if args.next().as_deref() == Some("compacted") {
@@ -50,11 +51,11 @@ async fn fill() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Does `count` changes, numbered from 0.
-async fn change(client: &Rc<Client>, count: u64, of: fn(u64) -> Op) -> Result<(), Failure> {
+/// Applies `count` operations, numbered from 0.
+async fn change(client: &Rc<Client>, count: u64, operation: fn(u64) -> Op) -> Result<(), Failure> {
     let next = Rc::new(Cell::new(0));
     let mut workers: JoinSet<Result<(), Failure>> = JoinSet::new();
-    for _ in 0..AT_A_TIME {
+    for _ in 0..CONCURRENCY {
         let (client, next) = (Rc::clone(client), Rc::clone(&next));
         workers.spawn_local(async move {
             loop {
@@ -63,12 +64,12 @@ async fn change(client: &Rc<Client>, count: u64, of: fn(u64) -> Op) -> Result<()
                     return Ok(());
                 }
                 let numbers = first..count.min(first + BATCH);
-                client.txn(numbers.fold(Txn::new(), |txn, n| txn.then(of(n)))).await?;
+                client.txn(numbers.fold(Txn::new(), |txn, n| txn.then(operation(n)))).await?;
             }
         });
     }
-    while let Some(ended) = workers.join_next().await {
-        ended??;
+    while let Some(result) = workers.join_next().await {
+        result??;
     }
     Ok(())
 }
@@ -81,7 +82,7 @@ fn put(number: u64, version: u64) -> Op {
     Op::Put(Put::new(key(number), value(number << 8 | version)))
 }
 
-/// Bytes of splitmix64.
+/// Generates a value with splitmix64.
 fn value(seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0xd134_2543_de82_ef95);
     let mut bytes = Vec::with_capacity(VALUE_BYTES);

@@ -1,12 +1,13 @@
-//! Writes the golden archives of a format version into an empty directory, once and for all:
-//! `golden DIRECTORY`. A version that has its archives keeps them: see tests/archive/golden.rs.
+//! Writes the golden archives of a format version. They are written once per version and never
+//! regenerated; see tests/archive/golden.rs.
 //!
-//! Two archives of the same keyspace, one of them sealed, to `identity.txt`: bases with dead
-//! records, a range of the log, and a last base that contradicts the one before and begins a timeline.
-//! A third one, `erased`, of which keys were forgotten.
+//! `golden DIRECTORY` creates the directory and three archives in it. `plain` and `sealed` hold the
+//! same keyspace, and `sealed` is encrypted to `identity.txt`. Both have base backups with obsolete
+//! records and a range of the change log. Their last base backup contradicts the previous one, and
+//! starts a new timeline. In the third archive, `erased`, some keys were erased.
 //!
-//! `golden --followed DIRECTORY` adds a fourth one to those, sealed to the same identity: a cluster that was followed, with a
-//! log from which something was erased, a witness, and files of a host.
+//! `golden --followed DIRECTORY` adds a fourth archive, encrypted to the same identity. It is a
+//! continuous backup, with a partly erased change log, a witness, and host files.
 
 #[path = "../../../../crates/archive/tests/keyspaces/mod.rs"]
 mod keyspaces;
@@ -19,24 +20,24 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-type Failed = Box<dyn std::error::Error>;
+type Failure = Box<dyn std::error::Error>;
 
-fn main() -> Result<(), Failed> {
+fn main() -> Result<(), Failure> {
     let args: Vec<_> = std::env::args().skip(1).collect();
     if let [flag, directory] = &args[..]
         && flag == "--followed"
     {
-        return followed(Path::new(directory));
+        return write_continuous_backup(Path::new(directory));
     }
     let [directory] = &args[..] else { return Err("golden [--followed] DIRECTORY".into()) };
     let directory = Path::new(directory);
     fs::create_dir(directory)?;
     let identity = Identity::generate();
     fs::write(directory.join("identity.txt"), identity.file_text().as_bytes())?;
-    let sealing = EncryptionMode::Recipients(vec![identity.public()]);
+    let encryption = EncryptionMode::Recipients(vec![identity.public()]);
     let plain = write(&directory.join("plain"), EncryptionMode::Unencrypted, &[])?;
-    let sealed = write(&directory.join("sealed"), sealing, &[identity])?;
-    assert_eq!(plain, sealed);
+    let encrypted = write(&directory.join("sealed"), encryption, &[identity])?;
+    assert_eq!(plain, encrypted);
     fs::write(directory.join("records.txt"), plain)?;
     let erased = directory.join("erased");
     write(&erased, EncryptionMode::Unencrypted, &[])?;
@@ -46,13 +47,13 @@ fn main() -> Result<(), Failed> {
     Ok(())
 }
 
-fn followed(directory: &Path) -> Result<(), Failed> {
+fn write_continuous_backup(directory: &Path) -> Result<(), Failure> {
     let identities = Identity::parse_file(&fs::read_to_string(directory.join("identity.txt"))?)?;
-    let place = directory.join("followed");
-    fs::create_dir(&place)?;
-    let sealing = EncryptionMode::Recipients(identities.iter().map(Identity::public).collect());
-    let protection = Protection { encryption: sealing, signers: Vec::new() };
-    let archive = Archive::init(Store::directory(&place)?, now(), &protection)?;
+    let archive_dir = directory.join("followed");
+    fs::create_dir(&archive_dir)?;
+    let encryption = EncryptionMode::Recipients(identities.iter().map(Identity::public).collect());
+    let protection = Protection { encryption, signers: Vec::new() };
+    let archive = Archive::init(Store::directory(&archive_dir)?, now(), &protection)?;
     let archive = archive.with_identities(&identities)?;
     let mut keyspace = Keyspace::new();
     let write = |keyspace: &mut Keyspace, count: i64| {
@@ -71,15 +72,15 @@ fn followed(directory: &Path) -> Result<(), Failed> {
         writer.append(&cut(&keyspace, first, keyspace.revision), now())?;
     }
     forget(&archive, &all_of("/secret"), &now)?;
-    archive.add_host_files(&some_files(), now())?;
+    archive.add_host_files(&sample_host_files(), now())?;
     fs::write(directory.join("followed.txt"), told_followed(&archive)?)?;
     Ok(())
 }
 
-fn some_files() -> HostFilesBackup {
-    let entry = |path: &str, mode, what| {
+fn sample_host_files() -> HostFilesBackup {
+    let entry = |path: &str, mode, kind| {
         let path = format!("/etc/kubernetes{path}");
-        FileEntry { path, mode, uid: 0, gid: 70_000, kind: what }
+        FileEntry { path, mode, uid: 0, gid: 70_000, kind }
     };
     HostFilesBackup {
         host: "node-1".to_owned(),
@@ -93,11 +94,16 @@ fn some_files() -> HostFilesBackup {
     }
 }
 
-/// Writes one, and tells what it brings back.
-fn write(place: &Path, sealing: EncryptionMode, identities: &[Identity]) -> Result<String, Failed> {
-    fs::create_dir(place)?;
-    let protection = Protection { encryption: sealing, signers: Vec::new() };
-    let archive = Archive::init(Store::directory(place)?, Moment(1_790_000_000_000), &protection)?;
+/// Writes one archive, and returns a listing of the data that it restores.
+fn write(
+    archive_dir: &Path,
+    encryption: EncryptionMode,
+    identities: &[Identity],
+) -> Result<String, Failure> {
+    fs::create_dir(archive_dir)?;
+    let protection = Protection { encryption, signers: Vec::new() };
+    let archive =
+        Archive::init(Store::directory(archive_dir)?, Moment(1_790_000_000_000), &protection)?;
     let spool = tempfile::tempdir()?;
     let clock = AtomicI64::new(1_790_000_000_000);
     let now = || Moment(clock.fetch_add(1000, Ordering::Relaxed));
@@ -122,8 +128,8 @@ fn keyspaces() -> Vec<Keyspace> {
     saved.push(keyspace.clone());
     keyspace.write(&[("/registry/pods/3", true)], 0);
     saved.push(keyspace.clone());
-    // One record is another than the archive has.
-    let newest = keyspace.records.values_mut().next_back().expect("a record");
+    // Change one record, so that this keyspace contradicts the archive.
+    let newest = keyspace.records.values_mut().next_back().expect("the keyspace has records");
     newest.0 = "/registry/pods/4".to_owned();
     saved.push(keyspace);
     saved

@@ -28,7 +28,7 @@ fn main() -> Result<(), Failure> {
         false => blocks.read_snapshot(Snapshot(File::open(&file)?))?,
     }
     for level in &mut blocks.levels {
-        level.work()?;
+        level.measure_block()?;
         println!("{}", level.line());
     }
     Ok(())
@@ -37,38 +37,38 @@ fn main() -> Result<(), Failure> {
 /// The settings and measurements of one level.
 struct Level {
     name: String,
-    packing: BlockSettings,
+    settings: BlockSettings,
     block: Builder,
     raw: usize,
     stored: usize,
     compressing: Duration,
-    opening: Duration,
+    decompressing: Duration,
 }
 
 impl Level {
     fn new(name: String) -> Result<Self, Failure> {
-        let packing = match &*name {
+        let settings = match &*name {
             "dense" => BlockSettings::DENSE,
             level => BlockSettings { level: level.parse()?, ..BlockSettings::FAST },
         };
-        let (compressing, opening) = (Duration::ZERO, Duration::ZERO);
+        let (compressing, decompressing) = (Duration::ZERO, Duration::ZERO);
         let (block, raw, stored) = (Builder::default(), 0, 0);
-        Ok(Self { name, packing, block, raw, stored, compressing, opening })
+        Ok(Self { name, settings, block, raw, stored, compressing, decompressing })
     }
 
     fn add(&mut self, key: RecordKey, value: &[u8], name: &[u8]) -> Result<(), Failure> {
-        if self.block.is_full_before(value.len(), self.packing) {
-            self.work()?;
+        if self.block.is_full_before(value.len(), self.settings) {
+            self.measure_block()?;
         }
         Ok(self.block.add(key, value, name)?)
     }
 
     /// Compresses the pending block, then decompresses it.
-    fn work(&mut self) -> Result<(), Failure> {
+    fn measure_block(&mut self) -> Result<(), Failure> {
         let Some(block) = self.block.take() else { return Ok(()) };
         let (stored, entry) =
-            timed(&mut self.compressing, || RawBlock::compress(block, self.packing))?;
-        let records = timed(&mut self.opening, || entry.open_unchecked(&stored))?;
+            timed(&mut self.compressing, || RawBlock::compress(block, self.settings))?;
+        let records = timed(&mut self.decompressing, || entry.open_unchecked(&stored))?;
         drop(records);
         self.raw += entry.raw_bytes;
         self.stored += stored.len();
@@ -76,12 +76,12 @@ impl Level {
     }
 
     fn line(&self) -> String {
-        let rate = |took: Duration| self.raw as f64 / took.as_secs_f64() / 1e6;
+        let rate = |elapsed: Duration| self.raw as f64 / elapsed.as_secs_f64() / 1e6;
         format!(
             "level {}: {:.0} MB/s, opened at {:.0} MB/s, {:.2} times smaller, {} bytes",
             self.name,
             rate(self.compressing),
-            rate(self.opening),
+            rate(self.decompressing),
             self.raw as f64 / self.stored as f64,
             self.stored
         )
@@ -95,7 +95,7 @@ fn timed<T>(sum: &mut Duration, work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// The records, at all levels.
+/// Passes each record to every level.
 struct Blocks {
     levels: Vec<Level>,
     in_records: bool,

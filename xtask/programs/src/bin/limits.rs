@@ -1,8 +1,10 @@
-//! What no restore on this machine can go below: the bare work on the same bytes.
+//! Measures the lower bounds for a restore on this machine: the raw work on the same bytes.
 //!
-//! `cargo run --release -p xtask-programs --bin limits -- sha256 FILE`: the digest alone,
-//! by the code that the product digests with. `… -- scan FILE`: the bytes read, and each looked at
-//! once. `… -- write FILE BYTES`: a new file, allocated at once, written and synced.
+//! Run `cargo run --release -p xtask-programs --bin limits -- COMMAND`. The commands are:
+//!
+//! - `sha256 FILE` computes only the digest, with the code that the product uses.
+//! - `scan FILE` reads the file and accesses each byte once.
+//! - `write FILE BYTES` creates a file, preallocates it, writes it and syncs it.
 
 use std::error::Error;
 use std::fs::File;
@@ -12,7 +14,7 @@ use std::path::Path;
 use rekindle_datadir::SnapshotDigest;
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// As large as it helps, and small enough for a core's cache.
+/// The buffer size in bytes. A larger buffer is no faster, and this one fits in a core's cache.
 const BUFFER: usize = 256 << 10;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -27,15 +29,15 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn sha256(file: &Path) -> Result<(), Box<dyn Error>> {
     let mut digest = SnapshotDigest::new();
-    each_part(file, |part| digest.update(part))?;
+    for_each_chunk(file, |chunk| digest.update(chunk))?;
     println!("{}", digest.finish()?);
     Ok(())
 }
 
 fn scan(file: &Path) -> Result<(), Box<dyn Error>> {
     let mut sum = 0_u64;
-    each_part(file, |part| {
-        for word in part.as_chunks::<8>().0 {
+    for_each_chunk(file, |chunk| {
+        for word in chunk.as_chunks::<8>().0 {
             sum = sum.wrapping_add(u64::from_le_bytes(*word));
         }
     })?;
@@ -43,13 +45,13 @@ fn scan(file: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn each_part(file: &Path, mut look: impl FnMut(&[u8])) -> Result<(), Box<dyn Error>> {
+fn for_each_chunk(file: &Path, mut visit: impl FnMut(&[u8])) -> Result<(), Box<dyn Error>> {
     let mut file = File::open(file)?;
     let mut buffer = vec![0; BUFFER];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(()),
-            read => look(&buffer[..read]),
+            read => visit(&buffer[..read]),
         }
     }
 }
@@ -60,9 +62,9 @@ fn write(file: &Path, bytes: u64) -> Result<(), Box<dyn Error>> {
     let buffer = vec![1; BUFFER];
     let mut left = bytes;
     while left > 0 {
-        let part = left.min(BUFFER as u64);
-        file.write_all(&buffer[..usize::try_from(part)?])?;
-        left -= part;
+        let chunk = left.min(BUFFER as u64);
+        file.write_all(&buffer[..usize::try_from(chunk)?])?;
+        left -= chunk;
     }
     Ok(file.sync_all()?)
 }

@@ -28,7 +28,8 @@ const RUNS: usize = 5;
 const REPLACED: usize = 9;
 /// Timeout for one recovery.
 const TIMEOUT: Duration = Duration::from_mins(5);
-/// A write that reaches a member without a leader may wait for seconds after the election.
+/// Timeout for one write. A write that reaches a member without a leader may otherwise wait for
+/// seconds after the election.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The names of the archive and of its private key.
@@ -58,23 +59,23 @@ fn main() {
     recover(program, &hosts, directory.path(), megabytes);
 }
 
-fn row(what: &str, took: Duration, beside: Option<(&str, Duration)>) {
-    let (beside, ratio) = match beside {
+fn row(what: &str, duration: Duration, baseline: Option<(&str, Duration)>) {
+    let (baseline, ratio) = match baseline {
         Some((name, other)) => {
-            let ratio = took.as_secs_f64() / other.as_secs_f64();
+            let ratio = duration.as_secs_f64() / other.as_secs_f64();
             (format!("{name}: {:.2} s", other.as_secs_f64()), format!("{ratio:.2}"))
         }
         None => (String::new(), String::new()),
     };
-    println!("| {what} | {:.2} s | {beside} | {ratio} |", took.as_secs_f64());
+    println!("| {what} | {:.2} s | {baseline} | {ratio} |", duration.as_secs_f64());
 }
 
 fn run(program: &str, words: &[&str]) -> Duration {
     let began = Instant::now();
     let mut command = Command::new(program);
     let output = command.args(words).stdin(Stdio::null()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success() || words[0] == "check", "{words:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success() || words[0] == "check", "{words:?}: {stderr}");
     began.elapsed()
 }
 
@@ -86,10 +87,10 @@ fn median(mut times: Vec<Duration>) -> Duration {
 fn check(program: &str) {
     let hosts = Hosts::start(Version::LATEST, Members(5), false);
     let endpoints = hosts.endpoints();
-    let look = || run(program, &["check", "--endpoints", &endpoints]);
-    row("check of 5 members", median((0..RUNS).map(|_| look()).collect()), None);
+    let run_check = || run(program, &["check", "--endpoints", &endpoints]);
+    row("check of 5 members", median((0..RUNS).map(|_| run_check()).collect()), None);
     hosts.iter().for_each(|host| host.signal(Signal::STOP));
-    row("check of 5 members that all hang", median((0..RUNS).map(|_| look()).collect()), None);
+    row("check of 5 members that all hang", median((0..RUNS).map(|_| run_check()).collect()), None);
     hosts.iter().for_each(|host| host.signal(Signal::CONT));
 }
 
@@ -134,57 +135,61 @@ fn member(hosts: &Hosts, host: &Host) -> Vec<String> {
 
 /// Times `rekindle replace` and the manual etcdctl procedure alternately.
 fn replace(program: &str, hosts: &Hosts) {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let (mut ours, mut manual) = (Vec::new(), Vec::new());
     for _ in 0..REPLACED {
         hosts.host(1).lose();
-        let own = member(hosts, hosts.host(1));
-        let words: Vec<_> =
-            ["replace", "--yes"].into_iter().chain(own.iter().map(String::as_str)).collect();
+        let member_flags = member(hosts, hosts.host(1));
+        let words: Vec<_> = ["replace", "--yes"]
+            .into_iter()
+            .chain(member_flags.iter().map(String::as_str))
+            .collect();
         ours.push(run(program, &words));
         hosts.wait_until_they_serve();
-        theirs.push(by_hand(hosts, hosts.host(1)));
+        manual.push(replace_manually(hosts, hosts.host(1)));
         hosts.wait_until_they_serve();
     }
     row(
         "replace a member, 1 GB",
         median(ours),
-        Some(("etcdctl member remove, add, promote by hand", median(theirs))),
+        Some(("etcdctl member remove, add, promote by hand", median(manual))),
     );
 }
 
-fn by_hand(hosts: &Hosts, host: &Host) -> Duration {
+fn replace_manually(hosts: &Hosts, host: &Host) -> Duration {
     let list = hosts.etcdctl_json(&["member", "list"]);
-    let own = |it: &&serde_json::Value| it["name"] == host.name;
-    let id = list["members"].as_array().unwrap().iter().find(own).unwrap()["ID"].as_u64().unwrap();
+    let is_host = |it: &&serde_json::Value| it["name"] == host.name;
+    let id =
+        list["members"].as_array().unwrap().iter().find(is_host).unwrap()["ID"].as_u64().unwrap();
     host.lose();
     let began = Instant::now();
-    let until = |words: &[&str]| while hosts.try_etcdctl(words).is_err() {};
-    until(&["member", "remove", &format!("{id:x}")]);
-    until(&["member", "add", &host.name, "--learner", &format!("--peer-urls={}", host.peer_url)]);
+    let retry = |words: &[&str]| while hosts.try_etcdctl(words).is_err() {};
+    retry(&["member", "remove", &format!("{id:x}")]);
+    retry(&["member", "add", &host.name, "--learner", &format!("--peer-urls={}", host.peer_url)]);
     let initial: Vec<_> = hosts.iter().map(Host::initial).collect();
     host.begin_as(&initial.join(","), "existing");
     let list = hosts.etcdctl_json(&["member", "list"]);
-    let learns = |it: &&serde_json::Value| it["isLearner"] == serde_json::Value::Bool(true);
-    let id =
-        list["members"].as_array().unwrap().iter().find(learns).unwrap()["ID"].as_u64().unwrap();
-    until(&["member", "promote", &format!("{id:x}")]);
+    let is_learner = |it: &&serde_json::Value| it["isLearner"] == serde_json::Value::Bool(true);
+    let id = list["members"].as_array().unwrap().iter().find(is_learner).unwrap()["ID"]
+        .as_u64()
+        .unwrap();
+    retry(&["member", "promote", &format!("{id:x}")]);
     // Wait as `replace` does: the member may be promoted before it has opened its database.
     hosts.wait_until_serving(&[&host.name]);
     began.elapsed()
 }
 
-/// Writes a configuration for each host. Returns a stand-in for ssh, whose target selects one of them, and
-/// the arguments of a recovery on all hosts.
+/// Writes a configuration for each host. Returns a stand-in for ssh, whose target selects a
+/// configuration, and the arguments that recover all hosts.
 fn recover_command(program: &str, hosts: &Hosts, directory: &Path) -> (PathBuf, Vec<String>) {
     for host in hosts.iter() {
-        let own = serde_json::json!({
+        let member_config = serde_json::json!({
             "name": host.name, "peerUrls": [host.peer_url], "dataDir": host.data_dir,
             "start": host.start, "stop": stop_command(host),
         });
         let (endpoints, archive) =
             (hosts.endpoints(), directory.join(ARCHIVE).display().to_string());
         let text = format!(
-            "clusters:\n- name: prod\n  endpoints: [{endpoints}]\n  member: {own}\n  archives: [{{place: {archive}}}]\n"
+            "clusters:\n- name: prod\n  endpoints: [{endpoints}]\n  member: {member_config}\n  archives: [{{place: {archive}}}]\n"
         );
         fs::write(directory.join(format!("{}.yaml", host.name)), text).unwrap();
     }
@@ -202,7 +207,7 @@ fn recover_command(program: &str, hosts: &Hosts, directory: &Path) -> (PathBuf, 
     (ssh, words)
 }
 
-/// Like a service manager, this command waits for etcd to exit by itself.
+/// Returns a stop command that waits for etcd to exit by itself, as a service manager does.
 fn stop_command(host: &Host) -> String {
     format!("PATIENCE=100000 {}", host.stop)
 }
@@ -219,7 +224,7 @@ fn recover(program: &str, hosts: &Hosts, directory: &Path, megabytes: usize) {
         run(program, &Vec::from_iter(words))
     };
     let measure = |method: &dyn Fn()| {
-        // No method pays for the unwritten pages of the previous one.
+        // Flush dirty pages, so that the previous method does not slow down this one.
         rustix::fs::sync();
         let pauses = pauses_during(hosts, method);
         hosts.wait_until_they_serve();
@@ -260,8 +265,8 @@ fn delete_old_data(host: &Host) {
     }
 }
 
-/// Runs `method` while a client writes to every member. Returns the times between the accepted writes, from
-/// the start of `method` until the first write after its end.
+/// Runs `method` while a client writes to every member. Returns the intervals between accepted
+/// writes, from the start of `method` until the first write after its end.
 fn pauses_during(hosts: &Hosts, method: &dyn Fn()) -> Vec<Duration> {
     let (began, has_ended) = (Instant::now(), Arc::new(AtomicBool::new(false)));
     let write = |endpoint: String, has_ended: Arc<AtomicBool>| async move {

@@ -28,13 +28,13 @@ struct Bytes {
     gzipped: u64,
 }
 
-/// The writing half of a capture.
+/// The part of capture that writes to the archive.
 struct Capture {
-    cutter: SegmentBuilder,
+    builder: SegmentBuilder,
     writer: LogWriter,
     log: Merged,
     bytes: Bytes,
-    /// The file of JSON that is being written. `None` if sizes are not compared.
+    /// The JSON file that is being written. `None` if sizes are not compared.
     file: Option<String>,
 }
 
@@ -47,20 +47,20 @@ pub(crate) fn run(
     with_json: bool,
 ) -> Result<String, Failure> {
     let (writer, next) = start(archive, super::PREFIX, 1)?;
-    let (cutter, log) = (SegmentBuilder::new(next), Merged::new(spool)?);
+    let (builder, log) = (SegmentBuilder::new(next), Merged::new(spool)?);
     let (bytes, file) = (Bytes::default(), with_json.then(String::new));
-    let mut capture = Capture { cutter, writer, log, bytes, file };
+    let mut capture = Capture { builder, writer, log, bytes, file };
     for (minute, path) in (1..).zip(minutes) {
         let records = std::fs::read(path)?;
         let records = split(&records)?;
         let (count, mut last) = (i64::try_from(records.len())?, minute * MINUTE);
         for (number, record) in (0..).zip(records) {
             let at = minute * MINUTE + number * MINUTE / count;
-            capture.pass(last, at)?;
-            capture.tell(&record, Moment(at))?;
+            capture.advance(last, at)?;
+            capture.add_record(&record, Moment(at))?;
             last = at;
         }
-        capture.pass(last, (minute + 1) * MINUTE)?;
+        capture.advance(last, (minute + 1) * MINUTE)?;
     }
     let (log, objects) = capture.log.finish(archive, &capture.writer)?;
     let Bytes { updates, flushed, records, json, gzipped } = capture.bytes;
@@ -75,7 +75,7 @@ pub(crate) fn split(mut bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, Failure> {
     let mut records = Vec::new();
     while let Some((len, rest)) = bytes.split_first_chunk::<4>() {
         let len = u32::from_le_bytes(*len) as usize;
-        let (record, rest) = rest.split_at_checked(len).ok_or("a record that is cut off")?;
+        let (record, rest) = rest.split_at_checked(len).ok_or("truncated record")?;
         records.push(KeyValue::parse(record)?);
         bytes = rest;
     }
@@ -84,12 +84,12 @@ pub(crate) fn split(mut bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, Failure> {
 
 impl Capture {
     /// Advances the clock from `from` to `to`, flushing what is due.
-    fn pass(&mut self, from: i64, to: i64) -> Result<(), Failure> {
+    fn advance(&mut self, from: i64, to: i64) -> Result<(), Failure> {
         let passes = |length: i64| from.div_euclid(length) != to.div_euclid(length);
-        if passes(FLUSH) && self.cutter.bytes() > 0 {
-            let (cut, now) = (self.cutter.take_segment(WITNESS, Moment(from))?, Moment(to));
-            self.bytes.records += cut.logical_bytes;
-            self.bytes.flushed += self.log.append(&mut self.writer, &cut, now)?;
+        if passes(FLUSH) && self.builder.bytes() > 0 {
+            let (segment, now) = (self.builder.take_segment(WITNESS, Moment(from))?, Moment(to));
+            self.bytes.records += segment.logical_bytes;
+            self.bytes.flushed += self.log.append(&mut self.writer, &segment, now)?;
         }
         if let Some(file) = self.file.as_mut().filter(|file| passes(FILE) && !file.is_empty()) {
             let json = format!("[{}]", std::mem::take(file));
@@ -99,21 +99,21 @@ impl Capture {
         Ok(())
     }
 
-    fn tell(&mut self, record: &KeyValue<'_>, at: Moment) -> Result<(), Failure> {
+    fn add_record(&mut self, record: &KeyValue<'_>, at: Moment) -> Result<(), Failure> {
         let is_delete = record.create_revision == 0;
         // Renumber the revisions, because the recorded ones are computed and have gaps.
-        let revision = self.cutter.next().get();
+        let revision = self.builder.next().get();
         let kv = KeyValue { create_revision: revision, mod_revision: revision, ..*record };
         self.bytes.updates += 1;
         if let Some(file) = &mut self.file {
             let comma = if file.is_empty() { "" } else { "," };
             *file += &format!("{comma}{}", json(&kv, is_delete, at));
         }
-        Ok(self.cutter.add(&[Change { kv, is_delete }], at)?)
+        Ok(self.builder.add(&[Change { kv, is_delete }], at)?)
     }
 }
 
-/// An update as etcdbrctl writes it: Go's JSON of an event of etcd's client.
+/// Encodes an update as etcdbrctl does: an event of etcd's Go client, as JSON.
 fn json(kv: &KeyValue<'_>, is_delete: bool, at: Moment) -> String {
     let r#type = if is_delete { "\"type\":1," } else { "" };
     let key = BASE64_STANDARD.encode(kv.key);
@@ -137,13 +137,13 @@ fn json(kv: &KeyValue<'_>, is_delete: bool, at: Moment) -> String {
 fn gzipped(json: String) -> Result<u64, Failure> {
     let mut gzip = Command::new("gzip");
     let mut gzip = gzip.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let mut input = gzip.stdin.take().ok_or("gzip has an input")?;
+    let mut input = gzip.stdin.take().ok_or("gzip has no stdin")?;
     let writing = std::thread::spawn(move || input.write_all(json.as_bytes()));
-    let mut packed = Vec::new();
-    gzip.stdout.take().ok_or("gzip has an output")?.read_to_end(&mut packed)?;
+    let mut compressed = Vec::new();
+    gzip.stdout.take().ok_or("gzip has no stdout")?.read_to_end(&mut compressed)?;
     writing.join().map_err(|_| "writing failed")??;
     match gzip.wait()?.success() {
-        true => Ok(packed.len() as u64),
+        true => Ok(compressed.len() as u64),
         false => Err("gzip failed".into()),
     }
 }

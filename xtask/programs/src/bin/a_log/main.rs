@@ -10,10 +10,11 @@
 //!   their `recordBytes`; `flushedBytes`, as written every 5 s; `logBytes` and `logObjects` after
 //!   merging; and `jsonBytes` and `gzippedBytes` in etcdbrctl's format, with 20 s per file and
 //!   without the checksum.
-//! - `a_log DIRECTORY --encrypted-kubernetes IDENTITY FILE...` does the same for an encrypted archive,
-//!   without the JSON.
+//! - `a_log DIRECTORY --encrypted-kubernetes IDENTITY FILE...` does the same for an encrypted
+//!   archive, without the JSON.
 //! - `a_log DIRECTORY --week IDENTITY FILE...` writes a week that ends now; see [`week`].
-//! - `a_log DIRECTORY --upload URL ENDPOINT` copies every file to a bucket, also those marked for deletion.
+//! - `a_log DIRECTORY --upload URL ENDPOINT` copies every file to a bucket, including those marked
+//!   for deletion.
 
 mod kubernetes;
 mod merged;
@@ -69,29 +70,39 @@ fn main() -> Result<(), Failure> {
             let identities = Identity::parse_file(&std::fs::read_to_string(identity)?)?;
             let archive = Archive::open(Store::scratch(Path::new(directory))?)?;
             let spool = tempfile::tempdir_in(format!("{directory}/.."))?;
-            println!("{}", week::run(&archive.with_identities(&identities)?, spool.path(), minutes)?);
+            println!(
+                "{}",
+                week::run(&archive.with_identities(&identities)?, spool.path(), minutes)?
+            );
             Ok(())
         }
-        [directory, flag, url, endpoint] if flag == "--upload" => week::upload(directory, url, endpoint),
+        [directory, flag, url, endpoint] if flag == "--upload" => {
+            week::upload(directory, url, endpoint)
+        }
         [directory, keys, updates, flag @ ..] if flag.is_empty() || flag == ["--registry"] => {
             let prefix = if flag.is_empty() { PREFIX } else { "/registry/configmaps/bench/" };
-            let append = |writer: &mut LogWriter, cut: &PendingSegment| Ok(writer.append(cut, cut.state_at).map(drop)?);
-            updates_of(&open(directory)?, prefix, keys.parse()?, updates.parse()?, append).map(drop)
+            let append = |writer: &mut LogWriter, segment: &PendingSegment| {
+                Ok(writer.append(segment, segment.state_at).map(drop)?)
+            };
+            write_updates(&open(directory)?, prefix, keys.parse()?, updates.parse()?, append)
+                .map(drop)
         }
         [directory, keys, updates, flag, identity] if flag == "--merged" => {
             let identities = Identity::parse_file(&std::fs::read_to_string(identity)?)?;
- let (archive, spool) = (open(directory)?.with_identities(&identities)?, tempfile::tempdir()?);
+            let (archive, spool) =
+                (open(directory)?.with_identities(&identities)?, tempfile::tempdir()?);
             let mut log = Merged::new(spool.path())?;
-            let append = |writer: &mut LogWriter, cut: &PendingSegment| log.append(writer, cut, cut.state_at).map(drop);
-            let writer = updates_of(&archive, PREFIX, keys.parse()?, updates.parse()?, append)?;
+            let append = |writer: &mut LogWriter, segment: &PendingSegment| {
+                log.append(writer, segment, segment.state_at).map(drop)
+            };
+            let writer = write_updates(&archive, PREFIX, keys.parse()?, updates.parse()?, append)?;
             let (_, objects) = log.finish(&archive, &writer)?;
-println!("{objects}");
+            println!("{objects}");
             Ok(())
         }
-        _ => {
-            Err("a_log DIRECTORY KEYS UPDATES [--merged IDENTITY], or a_log DIRECTORY --kubernetes SPOOL FILE..."
-                .into())
-        }
+        _ => Err("a_log DIRECTORY KEYS UPDATES [--merged IDENTITY], \
+                 or a_log DIRECTORY --kubernetes SPOOL FILE..."
+            .into()),
     }
 }
 
@@ -137,8 +148,8 @@ fn save(
     Ok(prepare_base(&request, backend)?.publish(now())?.facts.timeline)
 }
 
-/// Keys are updated, one after the other.
-fn updates_of(
+/// Writes a base backup with `keys` keys, then `updates` updates that cycle through the keys.
+fn write_updates(
     archive: &Archive,
     prefix: &str,
     keys: i64,
@@ -146,7 +157,7 @@ fn updates_of(
     mut append: impl FnMut(&mut LogWriter, &PendingSegment) -> Result<(), Failure>,
 ) -> Result<LogWriter, Failure> {
     let (mut writer, next) = start(archive, prefix, keys)?;
-    let mut cutter = SegmentBuilder::new(next);
+    let mut builder = SegmentBuilder::new(next);
     for number in 0..updates {
         let (key, value) = (name(prefix, number % keys), value(keys + number));
         let kv = KeyValue {
@@ -158,21 +169,22 @@ fn updates_of(
             ..KeyValue::default()
         };
         let at = Moment(2 + number / RATE);
-        cutter.add(&[Change { kv, is_delete: false }], at)?;
-        if cutter.bytes() >= SEGMENT_BYTES || number + 1 == updates {
-            append(&mut writer, &cutter.take_segment(WITNESS, at)?)?;
+        builder.add(&[Change { kv, is_delete: false }], at)?;
+        if builder.bytes() >= SEGMENT_BYTES || number + 1 == updates {
+            append(&mut writer, &builder.take_segment(WITNESS, at)?)?;
         }
     }
     Ok(writer)
 }
 
-/// A database of these records, each with its revision.
+/// Builds a database from records, each given with its revision.
 fn backend(
     records: impl Iterator<Item = (i64, impl AsRef<[u8]>)>,
     index: i64,
     compacted: Option<Revision>,
 ) -> Result<Backend<Vec<u8>>, Failure> {
-    let mut writer = BulkWriter::new(Vec::new(), Layout::new(PAGE, PAGE).ok_or("a page size")?)?;
+    let mut writer =
+        BulkWriter::new(Vec::new(), Layout::new(PAGE, PAGE).ok_or("invalid page size")?)?;
     let mut bucket = writer.bucket(schema::KEY)?;
     for (at, record) in records {
         bucket.put(&RecordKey::first_of(revision(at)?).to_bytes(), record.as_ref())?;
@@ -192,7 +204,7 @@ fn backend(
 }
 
 fn revision(number: i64) -> Result<Revision, Failure> {
-    Revision::new(number).ok_or_else(|| format!("{number} is no revision").into())
+    Revision::new(number).ok_or_else(|| format!("invalid revision {number}").into())
 }
 
 fn name(prefix: &str, number: i64) -> Vec<u8> {

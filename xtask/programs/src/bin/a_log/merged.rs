@@ -27,13 +27,16 @@ impl Merged {
     pub(crate) fn append(
         &mut self,
         writer: &mut LogWriter,
-        cut: &PendingSegment,
+        segment: &PendingSegment,
         now: Moment,
     ) -> Result<u64, Failure> {
-        self.journal.add(cut)?;
-        let written = writer.append(cut, now)?;
+        self.journal.add(segment)?;
+        let written = writer.append(segment, now)?;
         let bytes = written.bytes;
-        self.merging.record_segment(self.journal.newest().ok_or("it was kept")?.clone(), written);
+        self.merging.record_segment(
+            self.journal.newest().ok_or("the journal has no segment")?.clone(),
+            written,
+        );
         self.merge(writer, now).map(|()| bytes)
     }
 

@@ -8,13 +8,14 @@ use std::sync::{Arc, LazyLock};
 
 /// Age of the mass deletion, in minutes.
 const DELETION_AGE: i64 = 3 * 1440 + 217;
-/// Ages in minutes at which the cluster was down. It then came back with a new cluster ID.
+/// The range of ages, in minutes, in which the cluster was down. It was then restored with a new
+/// cluster ID.
 const OUTAGE: std::ops::Range<i64> = 700..800;
 
 /// The activity that all simulated clusters share.
 pub(super) static MONTH: LazyLock<Arc<Activity>> = LazyLock::new(|| {
     let (mut activity, now) = (Activity::default(), ago(0));
-    // Reports have the width of the buckets in which they end up.
+    // Each report covers the same time span as the bucket that stores it.
     let mut age = MINUTES * 60;
     while age > 0 {
         let step = match age / 60 {

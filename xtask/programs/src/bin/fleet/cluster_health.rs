@@ -1,6 +1,6 @@
 //! Simulated members, a month of measurements, and an outage.
 
-use super::{MINUTES, ago, used};
+use super::{MINUTES, ago, daily_usage_on};
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::trends::Trends;
 use rekindle_agent::state::{ClusterState, known_members};
@@ -32,7 +32,8 @@ fn measure(down: i64) -> Trends {
             };
             let lag = 1000 + minute * 7919 % 2300 + stalled.unsigned_abs() * 60_000;
             trends.lag.entry(name.to_owned()).or_default().record(at, lag);
-            let stored = used((MINUTES - age).min(MINUTES - 1) / 1440).stored * copies / 10;
+            let stored =
+                daily_usage_on((MINUTES - age).min(MINUTES - 1) / 1440).stored * copies / 10;
             trends.stored.entry(name.to_owned()).or_default().record(at, stored);
         }
         // The database grows, and is defragmented every week.

@@ -61,7 +61,7 @@ fn points() -> ArchivePoints {
 }
 
 /// Returns an archive's simulated storage usage on its `day`th day, with a weekly prune.
-fn used(day: i64) -> DayUse {
+fn daily_usage_on(day: i64) -> DayUse {
     let [day, since] = [day, day % 7].map(i64::unsigned_abs);
     DayUse {
         stored: (1500 + 25 * day + 60 * since) << 20,
@@ -84,10 +84,10 @@ fn record(cluster: &str, name: &str, minutes: i64, output: serde_json::Value) ->
 }
 
 /// Writes a sample job history to the cluster's state directory.
-fn remember(state: &Path, cluster: &str) -> Result<(), Box<dyn std::error::Error>> {
-    let own = state.join("clusters").join(cluster);
-    std::fs::create_dir_all(&own)?;
-    let store = Store::directory(&own)?;
+fn write_job_history(state: &Path, cluster: &str) -> Result<(), Box<dyn std::error::Error>> {
+    let directory = state.join("clusters").join(cluster);
+    std::fs::create_dir_all(&directory)?;
+    let store = Store::directory(&directory)?;
     let drill = json!({ "booted": true, "revision": 5_180_000, "seconds": 6.3, "restoreSeconds": 2.1,
         "verdict": "OK", "level": "drilled", "hash": 3_141_592_653_u32, "probes": [{"prefix": "/registry/pods/", "keys": 90}] });
     for day in 0..30 {
@@ -126,19 +126,20 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
         activity: Arc::clone(&activity::MONTH),
         ..ClusterState::default()
     };
-    for place in ["backups", "far"].map(|bucket| format!("s3://{bucket}/{name}")) {
+    for url in ["backups", "far"].map(|bucket| format!("s3://{bucket}/{name}")) {
         let mut archive = ArchiveState::default();
         archive.complete_at = Some(ago(0));
         let head = 1000 + 120 * MINUTES;
         (archive.status.written, archive.status.base) = (Some(head), Some(head - 60));
         (archive.status.proven, archive.status.base_time) = (Some(head - 60), Some(ago(1)));
-        state.archives.insert(place.clone(), archive);
-        let days =
-            (0..30).map(|day| (ago(1440 * (29 - day)).strftime("%Y-%m-%d").to_string(), used(day)));
+        state.archives.insert(url.clone(), archive);
+        let days = (0..30).map(|day| {
+            (ago(1440 * (29 - day)).strftime("%Y-%m-%d").to_string(), daily_usage_on(day))
+        });
         let points = Some((ago(1), Arc::clone(points)));
-        let holding =
+        let listing =
             ArchiveListing { points, failure: None, daily_usage: Arc::new(days.collect()) };
-        state.listings.insert(place, holding);
+        state.listings.insert(url, listing);
     }
     let drilled = json!({ "booted": true, "revision": 5_180_000, "seconds": 6.3 });
     let mut drill = job(name, "drill-main", 190, drilled);
@@ -151,8 +152,8 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
     state
 }
 
-fn wrong(agent_state: &mut AgentState, name: &str, kind: usize) {
-    let told = [
+fn add_alert(agent_state: &mut AgentState, name: &str, kind: usize) {
+    let alerts = [
         (
             AlertName::ArchiveBehind,
             Severity::Critical,
@@ -172,7 +173,7 @@ fn wrong(agent_state: &mut AgentState, name: &str, kind: usize) {
             "add an archive in another location",
         ),
     ];
-    let Some((alarm, severity, summary, remedy)) = told.get(kind) else { return };
+    let Some((alarm, severity, summary, remedy)) = alerts.get(kind) else { return };
     agent_state.alerts.push(Alarm {
         name: alarm.clone(),
         severity: *severity,
@@ -200,23 +201,23 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let name = format!("cluster-{number:03}");
         std::fs::create_dir_all(state.join("clusters").join(&name))?;
         if number < 3 {
-            remember(&state, &name)?;
+            write_job_history(&state, &name)?;
         }
-        let mut made_up = cluster(&name, &points);
+        let mut cluster_state = cluster(&name, &points);
         if number % 97 == 13 {
             let denied = Some((ago(9), "reading archive.json: access denied".to_owned()));
-            made_up.archives.clear();
-            made_up.listings.values_mut().for_each(|it| {
+            cluster_state.archives.clear();
+            cluster_state.listings.values_mut().for_each(|it| {
                 *it = ArchiveListing { failure: denied.clone(), ..ArchiveListing::default() };
             });
         }
         if number == 2 {
-            agent_state.alerts.extend(cluster_health::lose_quorum(&name, &mut made_up));
+            agent_state.alerts.extend(cluster_health::lose_quorum(&name, &mut cluster_state));
         }
         if number % 23 == 7 {
-            wrong(&mut agent_state, &name, number % 3);
+            add_alert(&mut agent_state, &name, number % 3);
         }
-        agent_state.clusters.insert(name, made_up);
+        agent_state.clusters.insert(name, cluster_state);
     }
     let address = start(
         ServerSettings {

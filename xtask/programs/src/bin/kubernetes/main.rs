@@ -1,27 +1,37 @@
-//! The load of a Kubernetes cluster on its etcd, a minute at a call; the same calls write the same.
+//! Simulates the writes of a Kubernetes cluster to its etcd, one minute per run. The same arguments
+//! produce the same writes.
 //!
 //! `cargo run --release -p xtask-programs --bin kubernetes -- ENDPOINT NODES MINUTE [RECORDS]`
 //!
-//! Minute 0 fills an empty etcd with a cluster at rest; 1, 2, 3, … do what that minute brings, as fast
-//! as etcd takes it. What is modelled (each change a request and a revision of its own, as the API
-//! server makes them; 16 are under way at a time, so neighbours may change places):
+//! Minute 0 fills an empty etcd with the initial state of a cluster. Minutes 1, 2, 3 and so on
+//! apply that minute's changes as fast as etcd accepts them. As with the API server, each change is
+//! one request and one revision. 16 requests run concurrently, so adjacent changes may be
+//! reordered.
 //!
-//! - 20 pods a node, 10 pods a replica set, each with a deployment, an endpoint slice and a secret.
-//! - Each node renews its lease every 10 s, and writes its status of some 8 KB every 5 minutes.
-//! - Three controllers hold a leader's lease, and renew it every 2 s.
-//! - Of 500 pods one is replaced each minute: the old one is marked and deleted, the new one created,
-//!   bound and told of as it starts; six events, and its slice and its replica set twice each.
-//! - Of 200 pods one crashes again and again: every 5 minutes its status changes, and an event counts.
-//! - Events go an hour after they came.
-//! - Every 5 minutes the history up to 5 minutes ago is compacted, by the key that API servers use.
+//! The model is:
 //!
-//! Values have the form and the sizes of Kubernetes' protobuf, with the same texts again and again, and
-//! what is random in reality (uids, names, addresses, digests, keys) random.
+//! - There are 20 pods per node and 10 pods per replica set. Each replica set has a deployment, an
+//!   endpoint slice and a secret.
+//! - Each node renews its lease every 10 s, and writes its status of about 8 KB every 5 minutes.
+//! - Three controllers each hold a leader election lease, and renew it every 2 s.
+//! - One in 500 pods is replaced each minute. The old pod is marked and deleted. The new pod is
+//!   created and bound, and its status is updated as it starts. A replacement also writes six
+//!   events, and updates the endpoint slice and the replica set twice each.
+//! - One in 200 pods is in a crash loop. Its status and one event are updated every 5 minutes.
+//! - Events are deleted one hour after they are created.
+//! - Every 5 minutes, the history older than 5 minutes is compacted. The revision is tracked in the
+//!   key that API servers use.
 //!
-//! With `create-shop` or `delete-shop` as the minute, a namespace with 4,999 secrets is created or deleted.
+//! Values have the structure and the sizes of Kubernetes' protobuf encoding, including its repeated
+//! strings. Fields that are random in a real cluster (UIDs, names, addresses, digests and keys) are
+//! pseudorandom.
 //!
-//! `RECORDS`: a file to which each record is appended as etcd stores it, 4 bytes of length before it;
-//! its revisions are reckoned. With `-` for an endpoint nothing else is done.
+//! If `MINUTE` is `create-shop` or `delete-shop`, a namespace with 4,999 secrets is created or
+//! deleted.
+//!
+//! `RECORDS` is a file to which each record is appended in etcd's encoding, prefixed by a 4-byte
+//! length. The revisions in this file are computed, not assigned by etcd. If `ENDPOINT` is `-`,
+//! only this file is written.
 
 mod objects;
 
@@ -38,27 +48,27 @@ use tokio::task::{JoinSet, LocalSet};
 
 const PODS_PER_NODE: u64 = 20;
 const PODS_PER_SET: u64 = 10;
-/// Of so many pods one is replaced each minute.
+/// One in this many pods is replaced each minute.
 const REPLACED: u64 = 500;
-/// Of so many pods one crashes again and again.
+/// One in this many pods is in a crash loop.
 const CRASHING: u64 = 200;
-/// Minutes that an event stays.
-const EVENT_STAYS: i64 = 60;
-/// Minutes between two compactions, and between two statuses of a node.
+/// Lifetime of an event, in minutes.
+const EVENT_TTL_MINUTES: i64 = 60;
+/// Interval in minutes between compactions, and between the status updates of a node.
 const PERIOD: i64 = 5;
-/// Parts of a minute: leases are renewed in each.
+/// Number of ticks per minute. Leases are renewed in each tick.
 const TICKS: u64 = 6;
 const LEADERS: [&str; 3] =
     ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager"];
 const RENEWALS_PER_TICK: u64 = 5;
 
-/// Where API servers keep the revision that they compact next.
+/// The key in which API servers store the next revision to compact.
 const COMPACT_KEY: &str = "compact_rev_key";
 
-/// Requests under way at a time.
-const AT_A_TIME: usize = 16;
-/// A server under such load may take long for one answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Number of concurrent requests.
+const CONCURRENCY: usize = 16;
+/// The request timeout. A server under this load may respond slowly.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Failure = Box<dyn Error>;
 
@@ -76,7 +86,7 @@ async fn run() -> Result<(), Failure> {
     };
     let cluster = Cluster { nodes: nodes.parse()? };
     let (minute, changes) = match minute.as_str() {
-        "0" => (0, cluster.at_rest()),
+        "0" => (0, cluster.initial_state()),
         "create-shop" => (0, shop().collect()),
         "delete-shop" => (0, shop().map(|change| Change { value: None, ..change }).collect()),
         minute => {
@@ -85,7 +95,11 @@ async fn run() -> Result<(), Failure> {
         }
     };
     if let Some(path) = records {
-        keep(&OpenOptions::new().create(true).append(true).open(path)?, minute, &changes)?;
+        append_records(
+            &OpenOptions::new().create(true).append(true).open(path)?,
+            minute,
+            &changes,
+        )?;
     }
     let count = changes.len();
     if endpoint == "-" {
@@ -93,9 +107,9 @@ async fn run() -> Result<(), Failure> {
         return Ok(());
     }
     let mut config = Config::new([endpoint.clone()]);
-    config.timeouts.command = PATIENCE;
+    config.timeouts.command = TIMEOUT;
     let client = Rc::new(Client::new(config)?);
-    carry_out(&client, changes).await?;
+    apply(&client, changes).await?;
     if minute % PERIOD == 0 {
         compact(&client).await?;
     }
@@ -109,7 +123,7 @@ struct Change {
     value: Option<Vec<u8>>,
 }
 
-/// A cluster of so many nodes. What is in it at a minute follows from the number of the minute.
+/// A simulated cluster. Its state at any minute is a function of the node count and the minute.
 struct Cluster {
     nodes: u64,
 }
@@ -123,7 +137,7 @@ impl Cluster {
         self.pods().div_ceil(PODS_PER_SET)
     }
 
-    fn at_rest(&self) -> Vec<Change> {
+    fn initial_state(&self) -> Vec<Change> {
         let system = "/registry/namespaces/kube-system".to_owned();
         let mut changes = vec![put(system, objects::namespace("kube-system"))];
         for node in 0..self.nodes {
@@ -135,14 +149,14 @@ impl Cluster {
         }
         for slot in 0..self.pods() {
             changes.push(put_pod(slot, generation(slot, 0), Phase::Running, 0));
-            for minute in 1 - EVENT_STAYS..=0 {
+            for minute in 1 - EVENT_TTL_MINUTES..=0 {
                 changes.extend(self.events_of(slot, minute).into_iter().map(put_event));
             }
         }
         changes
     }
 
-    /// What happens in a tenth second and up to the next.
+    /// Returns the changes of one 10-second tick.
     fn tick(&self, minute: i64, tick: u64) -> Vec<Change> {
         let mut changes: Vec<_> =
             (0..self.nodes).map(|node| put_lease(node, minute, tick)).collect();
@@ -162,8 +176,8 @@ impl Cluster {
                 changes.push(put_event(Event { slot, generation, number: CRASH, minute }));
                 changes.push(put_pod(slot, generation, Phase::Running, minute));
             }
-            let gone = self.events_of(slot, minute - EVENT_STAYS).into_iter();
-            changes.extend(gone.map(|event| Change { key: event.key(), value: None }));
+            let expired = self.events_of(slot, minute - EVENT_TTL_MINUTES).into_iter();
+            changes.extend(expired.map(|event| Change { key: event.key(), value: None }));
         }
         changes
     }
@@ -171,7 +185,7 @@ impl Cluster {
     fn replace(&self, slot: u64, minute: i64, changes: &mut Vec<Change>) {
         let (new, set) = (generation(slot, minute), slot / PODS_PER_SET);
         let old = new - 1;
-        changes.push(put_pod(slot, old, Phase::Leaving, minute));
+        changes.push(put_pod(slot, old, Phase::Terminating, minute));
         changes.push(put_pod(slot, new, Phase::Created, minute));
         changes.push(put_set(set, minute));
         changes.push(put_pod(slot, new, Phase::Bound, minute));
@@ -183,11 +197,12 @@ impl Cluster {
         changes.push(put_pod(slot, new, Phase::Running, minute));
         changes.push(self.put_slice(set, minute));
         changes.push(put_set(set, minute));
-        changes.push(put_pod(slot, old, Phase::Left, minute));
+        changes.push(put_pod(slot, old, Phase::Terminated, minute));
         changes.push(Change { key: pod_key(slot, old), value: None });
     }
 
-    /// Of a pod that is replaced in this minute.
+    /// Returns the events of the pod in `slot` if it is replaced in this minute, and otherwise
+    /// none.
     fn events_of(&self, slot: u64, minute: i64) -> Vec<Event> {
         let generation = generation(slot, minute);
         let event = |number| Event { slot, generation, number, minute };
@@ -209,7 +224,7 @@ impl Cluster {
     }
 }
 
-/// How far a pod is.
+/// The lifecycle phase of a pod.
 #[derive(Clone, Copy, PartialEq)]
 enum Phase {
     Created,
@@ -217,8 +232,8 @@ enum Phase {
     Starting,
     Running,
     Crashed,
-    Leaving,
-    Left,
+    Terminating,
+    Terminated,
 }
 
 /// An event about a pod.
@@ -229,7 +244,7 @@ struct Event {
     minute: i64,
 }
 
-/// Reasons and messages; the last is of those that crash.
+/// The reason and the message of each event. The last entry is for crashing pods.
 const EVENTS: [(&str, &str); 7] = [
     ("Scheduled", "Successfully assigned the pod to the node"),
     ("Pulling", "Pulling image \"registry.example.com/team/service:v1.2.3\""),
@@ -328,11 +343,11 @@ fn put_pod(slot: u64, generation: u64, phase: Phase, minute: i64) -> Change {
         address: started.then(|| address(slot, generation)),
         phase: match phase {
             Phase::Created | Phase::Bound | Phase::Starting => "Pending",
-            Phase::Running | Phase::Leaving => "Running",
+            Phase::Running | Phase::Terminating => "Running",
             Phase::Crashed => "CrashLoopBackOff",
-            Phase::Left => "Succeeded",
+            Phase::Terminated => "Succeeded",
         },
-        leaving: matches!(phase, Phase::Leaving | Phase::Left),
+        terminating: matches!(phase, Phase::Terminating | Phase::Terminated),
         minute,
     };
     put(pod_key(slot, generation), objects::pod(&pod))
@@ -371,9 +386,9 @@ fn address(slot: u64, generation: u64) -> String {
     format!("10.{}.{}.{}", 64 + random % 64, random >> 8 & 255, random >> 16 & 255)
 }
 
-/// How often a pod was replaced up to a minute, that one included.
+/// Returns how many times the pod in `slot` was replaced, up to and including `minute`.
 fn generation(slot: u64, minute: i64) -> u64 {
-    (1 - EVENT_STAYS..=minute).filter(|minute| is_replaced(slot, *minute)).count() as u64
+    (1 - EVENT_TTL_MINUTES..=minute).filter(|minute| is_replaced(slot, *minute)).count() as u64
 }
 
 fn is_replaced(slot: u64, minute: i64) -> bool {
@@ -384,13 +399,13 @@ fn crashes(slot: u64, minute: i64) -> bool {
     slot % CRASHING == 7 && due(slot / CRASHING, minute)
 }
 
-/// Each number is due once in a period.
+/// Whether `number` is due in this minute. Each number is due once per period.
 fn due(number: u64, minute: i64) -> bool {
     number % PERIOD.cast_unsigned() == minute.rem_euclid(PERIOD).cast_unsigned()
 }
 
-/// Appends the records as etcd would store them, but for the revisions.
-fn keep(file: &File, minute: i64, changes: &[Change]) -> Result<(), Failure> {
+/// Appends the records as etcd would store them, except that the revisions are computed.
+fn append_records(file: &File, minute: i64, changes: &[Change]) -> Result<(), Failure> {
     let mut file = BufWriter::new(file);
     for (number, change) in changes.iter().enumerate() {
         let revision = minute.cast_unsigned() * 100_000 + number as u64 + 2;
@@ -405,10 +420,10 @@ fn keep(file: &File, minute: i64, changes: &[Change]) -> Result<(), Failure> {
     Ok(file.flush()?)
 }
 
-async fn carry_out(client: &Rc<Client>, changes: Vec<Change>) -> Result<(), Failure> {
+async fn apply(client: &Rc<Client>, changes: Vec<Change>) -> Result<(), Failure> {
     let changes = Rc::new(Cell::new(changes.into_iter()));
     let mut workers: JoinSet<Result<(), Failure>> = JoinSet::new();
-    for _ in 0..AT_A_TIME {
+    for _ in 0..CONCURRENCY {
         let (client, changes) = (Rc::clone(client), Rc::clone(&changes));
         workers.spawn_local(async move {
             loop {
@@ -427,13 +442,14 @@ async fn carry_out(client: &Rc<Client>, changes: Vec<Change>) -> Result<(), Fail
             }
         });
     }
-    while let Some(ended) = workers.join_next().await {
-        ended??;
+    while let Some(result) = workers.join_next().await {
+        result??;
     }
     Ok(())
 }
 
-/// As API servers do: up to what was the head a period ago, which a key remembers.
+/// Compacts as API servers do: up to the revision that was current one period ago, which is stored
+/// in `COMPACT_KEY`.
 async fn compact(client: &Client) -> Result<(), Failure> {
     let found = client.range(Range::new(Keys::one(COMPACT_KEY))).await?;
     if let Some(kv) = found.kvs.first() {

@@ -1,12 +1,12 @@
-//! Objects in the form in which Kubernetes stores them: protobuf with a head of its own. Fields that
-//! nobody asks for are there for their sizes.
+//! Builds objects in Kubernetes' storage format: protobuf with a magic prefix. Fields that no test
+//! reads are included to make the sizes realistic.
 
-/// A protobuf message that is being written.
+/// A builder for a protobuf message.
 #[derive(Default)]
 pub struct Message(Vec<u8>);
 
-/// What stands before every object.
-const HEAD: &[u8] = b"k8s\0";
+/// The prefix of every stored object.
+const MAGIC: &[u8] = b"k8s\0";
 
 impl Message {
     pub fn bytes(mut self, field: u64, value: &[u8]) -> Self {
@@ -50,13 +50,13 @@ impl Message {
         self.0
     }
 
-    /// With the head before it.
+    /// Returns the encoded message with the magic prefix.
     pub fn into_object(self) -> Vec<u8> {
-        [HEAD, &self.0].concat()
+        [MAGIC, &self.0].concat()
     }
 }
 
-/// splitmix64.
+/// The splitmix64 random number generator.
 pub struct Random(pub u64);
 
 impl Random {
@@ -68,7 +68,7 @@ impl Random {
     }
 }
 
-/// A number that follows from these and looks random.
+/// Returns a deterministic pseudorandom hash of `numbers`.
 pub fn hash(numbers: &[u64]) -> u64 {
     let mix = |sum: u64, number: &u64| Random(sum.rotate_left(17) ^ number).next();
     numbers.iter().fold(0, mix)
@@ -89,20 +89,20 @@ fn hex_digest(seed: u64) -> String {
     (0..4).map(|part| format!("{:016x}", hash(&[seed, part]))).collect()
 }
 
-/// With microseconds, as in leases.
+/// Encodes a timestamp with microsecond precision, as leases use.
 pub fn time(minute: i64, second: u64, random: u64) -> Message {
     let seconds = 1_760_000_000_u64.wrapping_add_signed(minute * 60) + second;
     Message::default().number(1, seconds).number(2, random % 1_000_000 * 1000)
 }
 
-fn moment(minute: i64) -> Message {
+fn timestamp(minute: i64) -> Message {
     Message::default().number(1, 1_760_000_000_u64.wrapping_add_signed(minute * 60))
 }
 
-/// A whole object: type, and the rest as one field.
+/// Wraps an encoded object in the envelope that holds its API version and kind.
 fn object(version: &str, kind: &str, raw: Message) -> Message {
-    let of = Message::default().text(1, version).text(2, kind);
-    Message::default().message(1, of).message(2, raw).text(3, "").text(4, "")
+    let type_meta = Message::default().text(1, version).text(2, kind);
+    Message::default().message(1, type_meta).message(2, raw).text(3, "").text(4, "")
 }
 
 struct Meta<'a> {
@@ -111,7 +111,7 @@ struct Meta<'a> {
     uid: u64,
     labels: &'a [(&'a str, &'a str)],
     owner: Option<(&'a str, &'a str, u64)>,
-    /// Who wrote which fields: a manager, and the fields as JSON.
+    /// The `managedFields` entries: each has a manager, and its fields as JSON.
     managed: &'a [(&'a str, &'a str)],
     minute: i64,
 }
@@ -123,7 +123,7 @@ impl Meta<'_> {
             .text(3, self.namespace)
             .text(5, &uid(self.uid))
             .number(7, 1)
-            .message(8, moment(-1000 - (self.uid % 1000).cast_signed()))
+            .message(8, timestamp(-1000 - (self.uid % 1000).cast_signed()))
             .each(self.labels, |meta, (key, value)| meta.pair(11, key, value));
         let meta = meta.each(self.owner, |meta, (kind, name, id)| {
             let owner = Message::default().text(1, kind).text(3, name).text(4, &uid(id));
@@ -134,7 +134,7 @@ impl Meta<'_> {
             let fields = Message::default().text(1, fields);
             meta.message(
                 17,
-                entry.message(4, moment(self.minute)).text(6, "FieldsV1").message(7, fields),
+                entry.message(4, timestamp(self.minute)).text(6, "FieldsV1").message(7, fields),
             )
         })
     }
@@ -186,12 +186,12 @@ pub fn node(name: &str, number: u64, minute: i64) -> Message {
     };
     let condition = |status: Message, (name, message): (&str, &str)| {
         let condition = Message::default().text(1, name).text(2, "False");
-        let times = condition.message(3, moment(minute)).message(4, moment(-4000));
+        let times = condition.message(3, timestamp(minute)).message(4, timestamp(-4000));
         status.message(4, times.text(5, "KubeletIsHealthy").text(6, message))
     };
     let image = |status: Message, image: u64| {
         let repository = format!("registry.example.com/team/service-{:02}", image % 40);
-        // Nodes have the same images, each some others.
+        // Nodes use the same repositories, but each node has one of several sets of versions.
         let digest = hex_digest(hash(&[21, image]));
         let names = Message::default()
             .text(1, &format!("{repository}@sha256:{digest}"))
@@ -219,18 +219,18 @@ pub fn node(name: &str, number: u64, minute: i64) -> Message {
     object("v1", "Node", raw)
 }
 
-/// A pod, as far as it differs from others.
+/// The fields that differ between pods.
 pub struct Pod {
     pub name: String,
     pub namespace: String,
     pub app: String,
-    /// Name and uid of its replica set.
+    /// The name and the UID of the pod's replica set.
     pub owner: (String, u64),
     pub uid: u64,
     pub node: Option<String>,
     pub address: Option<String>,
     pub phase: &'static str,
-    pub leaving: bool,
+    pub terminating: bool,
     pub minute: i64,
 }
 
@@ -247,7 +247,7 @@ pub fn pod(pod: &Pod) -> Message {
         managed: if started { &managers } else { &managers[..1] },
         minute: pod.minute,
     };
-    let meta = meta.message().each(pod.leaving.then(|| moment(pod.minute)), |meta, at| {
+    let meta = meta.message().each(pod.terminating.then(|| timestamp(pod.minute)), |meta, at| {
         meta.message(9, at).number(10, 30)
     });
     let account = format!("kube-api-access-{:05x}", pod.uid >> 44);
@@ -298,7 +298,7 @@ fn containers(app: &str, account: &str) -> Message {
 fn pod_status(pod: &Pod) -> Message {
     let condition = |status: Message, name: &str| {
         let condition = Message::default().text(1, name).text(2, "True");
-        status.message(2, condition.message(3, moment(0)).message(4, moment(pod.minute)))
+        status.message(2, condition.message(3, timestamp(0)).message(4, timestamp(pod.minute)))
     };
     let conditions: &[&str] = match (&pod.node, &pod.address) {
         (None, _) => &[],
@@ -317,7 +317,7 @@ fn pod_status(pod: &Pod) -> Message {
         .each(&pod.node, |status, node| status.text(5, node));
     status.each(&pod.address, |status, address| {
         let image = format!("registry.example.com/team/{}", pod.app);
-        let state = Message::default().text(1, pod.phase).message(2, moment(pod.minute));
+        let state = Message::default().text(1, pod.phase).message(2, timestamp(pod.minute));
         let container = Message::default()
             .text(1, "service")
             .message(2, state)
@@ -328,7 +328,7 @@ fn pod_status(pod: &Pod) -> Message {
             .text(8, &format!("containerd://{}", hex_digest(pod.uid)));
         status
             .text(6, address)
-            .message(7, moment(pod.minute))
+            .message(7, timestamp(pod.minute))
             .message(8, container)
             .text(9, "Burstable")
     })
@@ -355,7 +355,7 @@ pub fn event(
         )],
         minute,
     };
-    let about = Message::default()
+    let reference = Message::default()
         .text(1, "Pod")
         .text(2, namespace)
         .text(3, pod)
@@ -364,12 +364,12 @@ pub fn event(
         .text(7, "spec.containers{service}");
     let raw = Message::default()
         .message(1, meta.message())
-        .message(2, about)
+        .message(2, reference)
         .text(3, reason)
         .text(4, message)
         .message(5, Message::default().text(1, "kubelet").text(2, node))
-        .message(6, moment(minute))
-        .message(7, moment(minute))
+        .message(6, timestamp(minute))
+        .message(7, timestamp(minute))
         .number(8, 1)
         .text(9, "Normal")
         .text(14, "kubelet")
@@ -402,10 +402,10 @@ pub fn endpoint_slice(
         minute,
     };
     let endpoint = |slice: Message, endpoint: Endpoint| {
-        let about = Message::default().text(1, "Pod").text(2, namespace).text(3, &endpoint.pod);
+        let reference = Message::default().text(1, "Pod").text(2, namespace).text(3, &endpoint.pod);
         let conditions = Message::default().number(1, 1).number(2, 1).number(3, 0);
         let found = Message::default().text(1, &endpoint.address).message(2, conditions);
-        let found = found.message(4, about.text(4, &self::uid(endpoint.uid)));
+        let found = found.message(4, reference.text(4, &self::uid(endpoint.uid)));
         slice.message(2, found.text(6, &endpoint.node).text(7, "eu-central-1a"))
     };
     let raw = Message::default().message(1, meta.message()).each(endpoints, endpoint);
@@ -413,7 +413,7 @@ pub fn endpoint_slice(
     object("discovery.k8s.io/v1", "EndpointSlice", raw.message(3, port).text(4, "IPv4"))
 }
 
-/// A deployment or a replica set.
+/// Builds a deployment or a replica set.
 pub fn workload(kind: &str, name: &str, namespace: &str, uid: u64, minute: i64) -> Message {
     let meta = Meta {
         name,
@@ -431,7 +431,8 @@ pub fn workload(kind: &str, name: &str, namespace: &str, uid: u64, minute: i64) 
     object("apps/v1", kind, raw)
 }
 
-/// A certificate and its key: base64, so it hardly compresses.
+/// Builds a secret with a certificate and its key. The data is random base64, so it compresses
+/// poorly.
 pub fn secret(name: &str, namespace: &str, uid: u64) -> Message {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut random = Random(uid);
