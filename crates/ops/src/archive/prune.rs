@@ -15,7 +15,6 @@ use rekindle_archive::{
     BaseEntry, Error, GRACE_PERIOD_MS, ListedObject, LogRange, PrunePlan, PruneRequest,
     PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
 };
-use rekindle_config::parse_duration;
 use rekindle_os::advice;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
@@ -23,7 +22,6 @@ use rekindle_protocol::jobs::{
     PruneOutput, PrunePlanOutput, RestorePointDecision, UndeletedObject,
 };
 use serde::Serialize;
-use std::time::Duration;
 
 /// The options of `rekindle archive prune`.
 #[derive(Clone, Debug, clap::Args)]
