@@ -66,7 +66,7 @@ use undo::UndoArgs;
 
 /// Backup, point-in-time recovery and disaster recovery for etcd.
 #[derive(Debug, Parser)]
-#[command(version, disable_help_subcommand = true, max_term_width = 100)]
+#[command(version = env!("REKINDLE_VERSION"), disable_help_subcommand = true, max_term_width = 100)]
 #[command(
     after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 corrupt data, 4 refused for \
                   safety, 5 temporary failure (try again), 6 not found, 130 interrupted."

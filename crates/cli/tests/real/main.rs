@@ -16,3 +16,4 @@ mod save;
 mod second_restore;
 mod stores;
 mod typed_input;
+mod version;

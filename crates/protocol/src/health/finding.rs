@@ -166,6 +166,8 @@ findings! {
     Quota: Urgent,
     /// The newest raft snapshot is unusable, but etcd can replay the WAL.
     RaftSnapshot: Warning,
+    /// The hosts run different versions of Rekindle.
+    RekindleVersions: Warning,
     /// The member's data belongs to a member that was removed.
     Removed: Urgent,
     /// A member serves reads slowly.

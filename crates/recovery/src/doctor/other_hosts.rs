@@ -15,7 +15,7 @@ const REMEDY: &str = "install Rekindle in that host's PATH, and let this user lo
      without a prompt. If the host needs other settings, add --host, --ssh or --remote-command to \
      `recover`";
 
-/// Returns a warning for each unusable host. Tests only a healthy cluster of several members.
+/// Warns of each unusable host, and of other versions. Tests only a healthy cluster of several members.
 pub(super) fn check_other_hosts(
     context: &Context,
     options: &DoctorOptions,
@@ -33,15 +33,34 @@ pub(super) fn check_other_hosts(
     let (context, DoctorOptions { connect, member, .. }) = (context.clone(), options.clone());
     std::thread::spawn(move || sender.send(probe_hosts(&context, &connect, &member, &peers)).ok());
     let warning = |message: String| Finding::new(FindingKind::HostUnreachable, message, REMEDY);
-    let Ok(failures) = receiver.recv_timeout(TIMEOUT) else {
+    let Ok(hosts) = receiver.recv_timeout(TIMEOUT) else {
         let seconds = TIMEOUT.as_secs();
         return vec![warning(format!(
             "a recovery may be unable to use the other hosts: one did not answer within {seconds} s"
         ))];
     };
-    let findings = failures.into_iter().map(|(name, failure)| Finding {
-        member: Some(name),
-        ..warning(format!("a recovery could not use the member's host: {}", failure.message))
+    let findings = hosts.into_iter().filter_map(|(name, report)| {
+        let finding = match report {
+            Ok(report) => check_version(report.version())?,
+            Err(failure) => {
+                warning(format!("a recovery could not use the member's host: {}", failure.message))
+            }
+        };
+        Some(Finding { member: Some(name), ..finding })
     });
     findings.collect()
+}
+
+fn check_version(theirs: &str) -> Option<Finding> {
+    let ours = env!("CARGO_PKG_VERSION");
+    (theirs != ours).then(|| {
+        Finding::new(
+            FindingKind::RekindleVersions,
+            format!(
+                "the member's host runs Rekindle {theirs}, but this host runs {ours}. A recovery \
+                 uses only the checks and steps that both versions have"
+            ),
+            "install the newer version on every host, and restart the agents",
+        )
+    })
 }

@@ -183,9 +183,17 @@ pub struct HostReport {
     /// reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) empty_start: Option<EmptyStart>,
+    /// The host's version of Rekindle. Version 0.1.0 reports none: use [`Self::version`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<String>,
 }
 
 impl HostReport {
+    /// The host's version of Rekindle.
+    pub(crate) fn version(&self) -> &str {
+        self.version.as_deref().unwrap_or("0.1.0")
+    }
+
     /// The obstacles to an operation that moves the member's data aside, or to one that does not.
     pub(crate) fn obstacles_if(&self, moves_data: bool) -> impl Iterator<Item = &Obstacle> {
         self.obstacles.iter().filter(move |obstacle| moves_data || !obstacle.is_only_for_moves)
@@ -332,6 +340,7 @@ pub(crate) fn inspect_host(
         has_moved: false,
         is_duplicate: false,
         relays: true,
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         contents: data_dir::classify(&local.paths).ok(),
         set_aside: fence.set_aside(),
         writes: data_paths(local, &fence)

@@ -138,7 +138,7 @@ impl Release {
         checkout::run_quietly(architecture.command(&binary).arg("status").arg(snapshot))?;
         let printed = checkout::run_quietly(architecture.command(&binary).arg("--version"))?;
         let printed = String::from_utf8_lossy(&printed.stdout).into_owned();
-        let version = printed.trim().strip_prefix("rekindle ").context("no version in output")?;
+        let version = printed.split_whitespace().nth(1).context("no version in output")?;
         let mut git = Process::new("git");
         git.args(["log", "-1", "--format=%ct"]).current_dir(checkout::root());
         let time = String::from_utf8(checkout::run_quietly(&mut git)?.stdout)?.trim().parse()?;

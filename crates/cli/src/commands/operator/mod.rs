@@ -329,7 +329,7 @@ mod tests {
             restore_namespace: Vec::new(),
             monitoring: false,
         };
-        let remedy = "rekindle operator manifests > dist/kubernetes/rekindle.yaml";
+        let remedy = "dist/regenerate.sh";
         assert!(kept == render_manifests(&args), "regenerate the manifests: {remedy}");
     }
 }

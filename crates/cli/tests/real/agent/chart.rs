@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::process::{Command, Output};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../dist/helm/rekindle");
-const REMEDY: &str = "run dist/helm/regenerate.sh, or update the chart's templates";
+const REMEDY: &str = "run dist/regenerate.sh, or update the chart's templates";
 /// The labels that only the chart sets.
 const HELM_LABELS: [&str; 3] =
     ["app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "helm.sh/chart"];

@@ -172,13 +172,14 @@ impl Routes {
     }
 }
 
-/// The members among `peers` whose hosts `recover --all-members` could not use, with the reasons.
+/// For each other member among `peers`, its host's report, or why `recover --all-members` could not
+/// use the host.
 pub(crate) fn probe_hosts(
     context: &Context,
     connect: &ConnectOptions,
     member: &MemberOptions,
     peers: &PeerList,
-) -> Vec<(String, Failure)> {
+) -> Vec<(String, Result<HostReport, Failure>)> {
     let resolved = member.resolve_paths(context, connect).ok();
     let resolved = resolved.as_ref();
     let local =
@@ -193,13 +194,13 @@ pub(crate) fn probe_hosts(
     let others: Vec<_> = others.cloned().collect();
     let look = HostStep::Look { id: "probe".to_owned(), since: None, allow_running: false };
     let found: Vec<_> = std::thread::scope(|threads| {
-        let connect = |voter| routes.connect_to_member(resolved, &voters, voter, &look).err();
+        let connect = |voter| routes.connect_to_member(resolved, &voters, voter, &look);
         let workers: Vec<_> =
             others.iter().map(|voter| threads.spawn(move || connect(voter))).collect();
-        workers.into_iter().map(|worker| worker.join().ok().flatten()).collect()
+        workers.into_iter().map(|worker| worker.join().ok()).collect()
     });
-    let failed = others.iter().zip(found);
-    failed.filter_map(|(voter, found)| Some((voter.label(), found?))).collect()
+    let found = others.iter().zip(found);
+    found.filter_map(|(voter, found)| Some((voter.label(), found?.map(|(_, it)| it)))).collect()
 }
 
 /// The value of `--local-etcd` that means the same on other hosts. A process ID does not.

@@ -1,11 +1,13 @@
 #!/bin/sh
-# Rewrites the chart's crds/ and files/ from their sources. Tests fail while they are outdated.
+# Rewrites the kustomize base, and the chart's version, crds/ and files/. Tests fail while they are outdated.
 #
-# Usage: dist/helm/regenerate.sh [REKINDLE]   (default: target/debug/rekindle)
+# Usage: dist/regenerate.sh [REKINDLE]   (default: target/debug/rekindle)
 set -eu
-dist=$(dirname "$0")/..
+dist=$(dirname "$0")
 chart=$dist/helm/rekindle
-manifests=$("${1:-$dist/../target/debug/rekindle}" operator manifests --restore-namespace other)
+rekindle=${1:-$dist/../target/debug/rekindle}
+version=$("$rekindle" --version | cut -d ' ' -f 2)
+manifests=$("$rekindle" operator manifests --restore-namespace other)
 
 # Prints the documents of kind $1 whose name matches $2.
 documents() {
@@ -19,3 +21,5 @@ documents CustomResourceDefinition '[a-z.]+' >"$chart/crds/rekindle.yaml"
 documents Role rekindle-operator >"$chart/files/role.yaml"
 documents Role rekindle-operator-restore >"$chart/files/restore-role.yaml"
 cp "$dist/prometheus/rekindle.rules.yaml" "$dist/grafana/rekindle.json" "$chart/files/"
+sed -i "s/^version: .*/version: $version/; s/^appVersion: .*/appVersion: \"$version\"/" "$chart/Chart.yaml"
+"$rekindle" operator manifests >"$dist/kubernetes/rekindle.yaml"
