@@ -182,8 +182,8 @@ impl AlertEvaluator<'_> {
             let ranges: Vec<_> =
                 recent.map(|gap| format!("{} to {}", gap.first, gap.last)).collect();
             let summary = format!(
-                "the change log in archive {place} has a gap, because etcd compacted revisions \
-                 before they were backed up: revisions {} cannot be restored",
+                "the change log in archive {place} has a gap: revisions {} cannot be restored. \
+                 etcd compacted them before they were backed up",
                 ranges.join(", ")
             );
             let remedy = format!(
@@ -296,8 +296,8 @@ impl AlertEvaluator<'_> {
         if let Some((since, text)) = &capture.timeline_change
             && self.elapsed_since(*since) < NEW_TIMELINE_ALERT_DURATION
         {
-            let remedy = "find out who restored or replaced the cluster; if that was intended, no action \
-                 is needed";
+            let remedy = "find out who restored or replaced the cluster. If that was intended, no \
+                 action is needed";
             self.raise(AlertName::AnotherHistory, "", text, remedy, *since);
         }
         for (place, archive) in &state.archives {
@@ -323,8 +323,8 @@ impl AlertEvaluator<'_> {
             }
             if let Some((since, text)) = &archive.base_conflict {
                 let remedy = &format!(
-                    "compare the members with `{}`; until the cause is known, the archive or the \
-                     cluster may have wrong data",
+                    "compare the members with `{}`. The archive or the cluster may have wrong \
+                     data",
                     self.command("check --deep")
                 );
                 self.raise(AlertName::BaseContradicts, place, text, remedy, *since);

@@ -53,11 +53,9 @@ impl Verdict {
         for SkippedComparison { base, error } in found.not_compared {
             let reason = match &error {
                 Some(error) => error.to_string(),
-                None => {
-                    "the base backup and the change log have no key version in common to compare, \
-                     because of compaction or erased keys"
-                        .to_owned()
-                }
+                None => "the base backup and the change log have no key version in common. etcd \
+                     compacted those versions, or their keys were erased"
+                    .to_owned(),
             };
             let is_transient =
                 |error: Error| matches!(error, Error::Store(_)) && !error.is_corrupt_or_missing();

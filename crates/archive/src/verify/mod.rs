@@ -185,10 +185,9 @@ impl<'a> Verification<'a> {
                 let object = error.object().unwrap_or_default();
                 let at = object.rfind(names::PRUNE).unwrap_or_default();
                 let reason = format!(
-                    "{error}. This file is a deletion mark: it lists pruned or erased objects. \
-                     The change log cannot be restored while the file is unreadable. If no keys \
-                     were erased, delete the file. Otherwise, erase the keys again and then \
-                     delete the file"
+                    "{error}. The change log cannot be restored while this file is unreadable. \
+                     The file is a deletion mark: it lists pruned or erased objects. If you \
+                     erased keys with archive forget, erase them again. Then delete the file"
                 );
                 let name = object.get(at..).unwrap_or_default().into();
                 self.observed.objects.insert(name, ObjectState::Lost(reason));
@@ -220,8 +219,8 @@ impl<'a> Verification<'a> {
                 if let Some(missing) = last.later(1).filter(|missing| first > *missing) {
                     let gap = (missing, Revision::new(first.get() - 1).unwrap_or(missing));
                     let name: Arc<str> = names::log(timeline).into();
-                    let reason = "no segment contains these revisions, so later revisions cannot be \
-                         restored until the next base backup";
+                    let reason = "no segment contains these revisions. The revisions from here to \
+                         the next base backup cannot be restored";
                     self.observed.revisions.insert(Arc::clone(&name), gap);
                     self.observed.objects.insert(name, ObjectState::Lost(reason.to_owned()));
                 }
@@ -348,8 +347,8 @@ impl<'a> Verification<'a> {
         verdict.findings.extend(missed.into_iter().map(|(object, at)| Finding {
             kind: FindingKind::Lost,
             reason: format!(
-                "this base backup existed at {} and is now missing, although it was not pruned; \
-                 to accept the loss, delete the archive's verified/ directory",
+                "this base backup is missing. It existed at {}, and no prune deleted it. To \
+                 accept the loss, delete the archive's verified/ directory",
                 format_time(at)
             ),
             revisions: None,

@@ -136,8 +136,14 @@ impl Verification<'_> {
             let mut state = object_state(checked)?;
             if let ObjectState::Lost(reason) = &mut state {
                 reason.push_str(match names::parse_point_name(&name) {
-                    Some(_) => ". Without a copy, remove it with rekindle archive remove-name",
-                    None => ". The record is ignored. Without a copy, delete it",
+                    Some(_) => {
+                        ". If the archive has no copy, remove the name with rekindle \
+                         archive remove-name"
+                    }
+                    None => {
+                        ". Restores ignore this record. If the archive has no copy, delete \
+                         the record"
+                    }
                 });
             }
             self.observed.objects.insert(name, state);

@@ -231,8 +231,8 @@ impl SnapshotWorker {
         match free >= need {
             true => Ok(()),
             false => Err(format!(
-                "not enough free space in {}: {} is free, and the snapshot may need {}; \
-                 free some space, or choose another directory with --spool (for the agent: stateDir)",
+                "not enough free space in {}: {} is free, and the snapshot may need {}. Free some \
+                 space, or choose another directory with --spool (for the agent: stateDir)",
                 self.spool.display(),
                 rekindle_os::text::format_bytes(free),
                 rekindle_os::text::format_bytes(need)
@@ -380,8 +380,9 @@ impl BaseTask<'_> {
         self.members.conflicts().record_conflict(member, state);
         let cause = format!(
             "the snapshot of member {member} conflicts with the changes that were backed up: \
-             {contradiction}. The next snapshot will show which data is correct; it is taken from \
-             another member if possible. Run `rekindle check --deep --force-hash-scan` to compare the members"
+             {contradiction}. The next snapshot will show which data is correct. It is taken from \
+             another member if possible. To compare the members, run `rekindle check --deep \
+             --force-hash-scan`"
         );
         Error::Spool { path: self.snapshot.path.display().to_string(), cause }
     }

@@ -249,9 +249,7 @@ fn verdict_word(verdict: &Verdict) -> String {
 fn member_hashes_line(verdict: &Verdict) -> String {
     let mut line = match verdict.matching_witnesses {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
-        0 => {
-            "none compared; verification relies on the comparison with each base backup".to_owned()
-        }
+        0 => "none compared. The data was compared only with each base backup".to_owned(),
         count => format!(
             "the archive matches {} HashKV value(s) reported by etcd members, up to revision {}",
             group_digits(count),
@@ -260,7 +258,10 @@ fn member_hashes_line(verdict: &Verdict) -> String {
     };
     if verdict.incomparable_witnesses > 0 {
         let count = group_digits(verdict.incomparable_witnesses);
-        line += &format!("; {count} value(s) need history that these restore points lack");
+        line += &format!(
+            ". {count} value(s) were not compared, because the key versions that \
+             they cover are not in these restore points"
+        );
     }
     line
 }
@@ -281,7 +282,7 @@ fn verdict_text(
     let erased = intact.iter().filter(|point| point.entry.header.facts.has_erased).count();
     if erased > 0 {
         let line = format!(
-            "{} restore points had keys erased by archive forget; only their remaining data was \
+            "{} restore points had keys erased by archive forget. Only their remaining data was \
              verified",
             group_digits(erased)
         );
@@ -381,12 +382,12 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             let repair = advice!("repair the archive from a copy with ", suggest::repair_archive());
             let mut lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
             let remedy = match lost.all(Finding::is_name_or_record) {
-                true => repair.then(". Without a copy, do what each finding says"),
+                true => repair.then(". If you have no copy, do what each finding says"),
                 false => advice!(
                     repair,
-                    ", or run ",
+                    ". If you have no copy, run ",
                     suggest::save_base_backup(),
-                    " to create a new restore point that does not depend on these objects"
+                    ". That creates a new restore point, which does not need these objects"
                 ),
             };
             Err(Failure::new(Code::BadData, message)
@@ -394,12 +395,12 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
                 .remedy(remedy))
         }
         Some(FindingKind::HashMismatch) => {
-            let message = "HashKV mismatch: the hash that a member reported differs from the hash of the \
-                 archived data";
+            let message = "HashKV mismatch: a member reported a different hash than the archived \
+                 data has";
             Err(Failure::new(Code::BadData, message).remedy(
-                "run `rekindle doctor` on a member's host, and do not replace any member yet: the \
-                 one that differs may have the only complete copy. Until the cause is known, do \
-                 not rely on either the member or the backup",
+                "do not replace any member yet. The member that differs may have the only \
+                 complete copy. Run `rekindle doctor` on a member's host. Until you know the \
+                 cause, trust neither that member nor the backup",
             ))
         }
         Some(FindingKind::Forked) => {
@@ -408,9 +409,8 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             Err(Failure::new(Code::BadData, message).remedy(advice!(
                 "run ",
                 suggest::save_base_backup(),
-                " to create a restore point of the current cluster. Restores of the \
-                 conflicting revisions are refused, but each base backup is still valid by \
-                 itself"
+                " to create a restore point of the current cluster. A restore of the conflicting \
+                 revisions is refused. You can still restore each base backup"
             )))
         }
         Some(_) => {

@@ -135,10 +135,8 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     reporter.finish();
     let ended = ended?;
     if !ended.is_complete {
-        context.warn(
-            "no member responded during shutdown, so the cluster may have newer \
-             revisions that were not backed up",
-        );
+        context
+            .warn("the newest revisions may not be backed up: no member responded during shutdown");
     }
     context.info(format!("continuous backup stopped: {}", reporter.format_status(&ended.status)));
     let incomplete: Vec<_> =
@@ -148,8 +146,8 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     }
     let message = format!("some received changes were not written to {}", incomplete.join(", "));
     Err(Failure::new(Code::Transient, message).remedy(
-        "run `rekindle capture` again on this host with the same --spool; it will resume from the \
-         journal or take a new base backup",
+        "run `rekindle capture` again on this host with the same --spool. It will resume from the \
+         journal, or take a new base backup",
     ))
 }
 

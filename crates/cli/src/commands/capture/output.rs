@@ -31,17 +31,18 @@ const FAILURE_REPEAT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of distinct failure messages remembered to suppress repeats.
 const MAX_TRACKED_FAILURES: usize = 32;
 
-const SPOOL_FULL_MESSAGE: &str = "the disk of the staging directory (--spool) is full: changes are buffered in memory only, \
-     and are lost if capture stops before they reach the archives; free up space on that disk";
+const SPOOL_FULL_MESSAGE: &str = "the disk of the staging directory (--spool) is full. Changes \
+     are buffered in memory only. If capture stops now, the archives will lack the buffered \
+     changes. Free some space on that disk";
 
 const STOPPING_MESSAGE: &str =
     "stopping after pending changes are written; interrupt again to exit immediately";
-const FOREIGN_ENDPOINTS_MESSAGE: &str = "ignoring endpoints that belong to a different cluster (to back up that cluster instead, \
-     start capture with only its endpoints)";
-const AUTH_REQUIRED_MESSAGE: &str = "cannot take base backups: etcd requires a user with the root role. The user is missing, \
-     lacks this role, or has a new password. Key changes are still backed up, but users and \
-     passwords are not, so a restored cluster may have no access control. Update the password \
-     file, or configure such a user (for capture: --user root)";
+const FOREIGN_ENDPOINTS_MESSAGE: &str = "ignoring endpoints that belong to a different cluster. \
+     To back up that cluster instead, start capture with only its endpoints";
+const AUTH_REQUIRED_MESSAGE: &str = "cannot take base backups: etcd requires a user with the root \
+     role. The user is missing, lacks this role, or has a new password. Key changes are still \
+     backed up, but users and passwords are not. A restored cluster may therefore have no access \
+     control. Update the password file, or configure such a user (for capture: --user root)";
 
 fn join_endpoints(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
@@ -315,7 +316,7 @@ impl CaptureReporter {
             match archive.is_standby {
                 true => text += &format!("; another host is the writer of {location}"),
                 false if archive.written.is_none() => {
-                    text += &format!("; no revision is known to be stored in {location} yet");
+                    text += &format!("; no revision is confirmed in {location} yet");
                 }
                 false => {
                     text += &format!("; {location} is at revision {}", revision(archive.written));
@@ -335,23 +336,23 @@ impl CaptureReporter {
             }
             Notice::MemberUnresponsive { member } => {
                 let text = format!(
-                    "member {member} is not responding; restarting the watch, on another member \
-                     if one is available"
+                    "member {member} is not responding. The watch restarts, on another member if \
+                     possible"
                 );
                 CaptureLine::Note { failed: true, archive: None, text }
             }
             Notice::WatchLagging { revisions } => {
                 let text = format!(
-                    "continuous backup is {} revisions behind; stopped the watch to reduce the \
-                     load on etcd, and now catching up from a snapshot",
+                    "continuous backup is {} revisions behind, and is catching up from a \
+                     snapshot. The watch was stopped to reduce the load on etcd",
                     group_digits(*revisions)
                 );
                 CaptureLine::Note { failed: true, archive: None, text }
             }
             Notice::MemberLagging { cluster } => {
                 let text = format!(
-                    "the watched member is lagging: it has not reached the cluster's revision {}; \
-                     switching to another member",
+                    "switching to another member: the watched member has not reached the \
+                     cluster's revision {}",
                     group_digits(cluster.get())
                 );
                 CaptureLine::Note { failed: true, archive: None, text }
@@ -380,9 +381,9 @@ impl CaptureReporter {
                 let (archive, first, last) =
                     (self.location(*archive).to_owned(), first.get(), last.get());
                 let text = format!(
-                    "revisions {} to {} cannot be restored from {archive} unless another timeline \
-                     has them: etcd compacted them, or the journal (local buffer) dropped them, \
-                     before they were written to this timeline. To see the gaps, run `{}`",
+                    "revisions {} to {} cannot be restored from {archive} in this timeline. They \
+                     were not written in time: etcd compacted them, or the journal (local buffer) \
+                     dropped them. Another timeline may have them. To see the gaps, run `{}`",
                     group_digits(first),
                     group_digits(last),
                     ShellCommand::rekindle("archive list").location(&archive),
@@ -405,8 +406,7 @@ impl CaptureReporter {
             BaseComparison::Agreed { older, counts, skips_log } => {
                 let but = match (skips_log, counts.unverified) {
                     (true, _) => {
-                        ", except for the change log after that revision, which this host cannot \
-                         check"
+                        ", except for the later change log. This host cannot check that part"
                             .to_owned()
                     }
                     (false, 0) => String::new(),
@@ -424,7 +424,7 @@ impl CaptureReporter {
             }
             BaseComparison::Contradicted { older, contradiction } => format!(
                 "the new backup CONFLICTS with the archive's data since revision {}: \
-                 {contradiction}; saved as a full backup on a new timeline",
+                 {contradiction}. It was saved as a full backup on a new timeline",
                 group_digits(older.get())
             ),
         };
@@ -454,10 +454,10 @@ impl CaptureReporter {
 fn new_timeline_text(timeline: TimelineId, location: &str, is_unconfirmed: bool) -> String {
     match is_unconfirmed {
         true => format!(
-            "continuing in timeline {timeline} of {location}, because this host cannot compare the \
-             cluster with the earlier change log. If the cluster was not restored or rolled back, \
-             commands that read the archive join the timelines. To check, run `{}` \
-             with the private key",
+            "continuing in timeline {timeline} of {location}. This host cannot compare the \
+             cluster with the earlier change log. Commands that read the archive join the \
+             timelines, unless the cluster was restored or rolled back. To check, run `{}` with \
+             the private key",
             ShellCommand::rekindle("archive list").location(location)
         ),
         false => format!("started new timeline {timeline} in {location}"),
@@ -515,7 +515,7 @@ fn skip_note(awaits_compactions: bool) -> CaptureLine {
         false => ("", "etcd before 3.5.10 has no reliable compaction hashes"),
     };
     let text = format!(
-        "member hashes are not recorded{until}: {reason}, and a HashKV scan could block writes for \
+        "member hashes are not recorded{until}: {reason}. A HashKV scan could block writes for \
          more than {} ms. Verification relies on the comparison with each base backup. To scan \
          anyway, use --force-hash-scan (agent: capture.forceHashScan)",
         rekindle_capture::hashes::SCAN_TIME_MAX.as_millis()

@@ -274,9 +274,9 @@ fn command_for_other_hosts_selects_same_base() {
     let [first, second] = sites.iter().collect::<Vec<_>>()[..] else { panic!("two") };
     let next = restored(&archive, first, &[format!("--to-time={between}")]);
     let (point, rest) = next.split_once(" (use this").unwrap();
-    let wanted = rest.split_once("shows cluster ").unwrap().1.split_once(';').unwrap().0;
+    let wanted = rest.split_once("shows cluster ").unwrap().1.split_once('.').unwrap().0;
     let other = restored(Path::new(point), second, &[]);
-    assert!(other.contains(&format!("shows cluster {wanted};")), "{next}\n{other}");
+    assert!(other.contains(&format!("shows cluster {wanted}.")), "{next}\n{other}");
 }
 
 /// A compaction between two saves leaves a gap in the change log. The later base backup still

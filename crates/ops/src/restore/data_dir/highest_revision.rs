@@ -86,17 +86,15 @@ pub(super) fn ensure_consistent_bump(
     match plan.bump {
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_explicit => {
             let message = format!(
-                "the default revision bump is too small: the archive or a data directory on this \
-                 host already reached revision {highest}. Adding {} to revision {} does not give \
-                 a safely higher revision, so clients that saw the higher revisions would miss \
-                 changes",
+                "the default revision bump is too small: clients could miss changes. The archive \
+                 or a data directory on this host already reached revision {highest}. Adding {} \
+                 to revision {} is not safely above that",
                 group_digits(DEFAULT_BUMP),
                 plan.revision
             );
             Err(Failure::refused(message).remedy(format!(
-                "restore every host with --bump-revision {} --mark-compacted. If other members \
-                 were already restored from this backup and are running, use the same \
-                 --bump-revision value as for those members",
+                "restore every host with --bump-revision {} --mark-compacted. If some members \
+                 already run from this backup, use their --bump-revision value instead",
                 bump.amount
             )))
         }

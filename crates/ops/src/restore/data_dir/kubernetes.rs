@@ -6,15 +6,15 @@ use rekindle_etcd::restore::Records;
 use rekindle_etcd::{Backend, read_record, schema};
 
 /// What to restart after a Kubernetes cluster's etcd was restored. One sentence without a final period.
-pub const RESTART_ADVICE: &str = "restart kube-apiserver, kube-controller-manager and kube-scheduler on \
-     every control plane node, then the kubelet on every node (systemctl restart kubelet), then \
-     kube-proxy, network plugins and other controllers, so that none keeps cached objects from \
-     before the restore";
+pub const RESTART_ADVICE: &str = "restart kube-apiserver, kube-controller-manager and \
+     kube-scheduler on every control plane node. Then restart the kubelet on every node \
+     (systemctl restart kubelet). Then restart kube-proxy, network plugins and other controllers. \
+     They all keep cached objects from before the restore";
 
 /// Like [`RESTART_ADVICE`], if the control-plane components have been restarted.
-pub const RESTART_NODES_ADVICE: &str = "restart the kubelet on every node (systemctl restart kubelet), then \
-     kube-proxy, network plugins and other controllers, so that none keeps cached objects from \
-     before the restore";
+pub const RESTART_NODES_ADVICE: &str = "restart the kubelet on every node (systemctl restart \
+     kubelet). Then restart kube-proxy, network plugins and other controllers. They all keep \
+     cached objects from before the restore";
 
 /// Number of records that are sampled from an archive. An API server writes its bootstrap objects first.
 const SAMPLED_RECORDS: usize = 1000;

@@ -40,8 +40,8 @@ pub(super) fn select(
     );
     let found = found.map_err(|failure| match lacks_kubeadm {
         true => failure.remedy(
-            "use --local-etcd instead of --from-manifest to search this host for etcd's settings, \
-             or name the manifest with --from-manifest=FILE",
+            "name the manifest with --from-manifest=FILE. To search this host for etcd's \
+             settings, use --local-etcd instead",
         ),
         false => failure,
     })?;
@@ -104,8 +104,9 @@ fn stray_manifest_warnings(manifest: &Path) -> Vec<String> {
     let strays = stray_manifests(if is_moved { kubeadm } else { manifest });
     let warning = |stray: &PathBuf| {
         format!(
-            "stray manifest {}: the kubelet runs every file in its manifest directory, so this copy \
-             can start etcd or the control plane with other settings. Move it elsewhere",
+            "stray manifest {}: this copy can start etcd or the control plane with other \
+             settings. The kubelet runs every file in its manifest directory. Move the file \
+             elsewhere",
             stray.display()
         )
     };

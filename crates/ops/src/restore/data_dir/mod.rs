@@ -242,9 +242,9 @@ fn warn_if_journal_is_newer(context: &Context, options: &RestoreOptions, source:
             .flag("--archive", base.archive.store().location())
             .optional_flag("--spool", options.spool.directory().map(Path::display));
         context.warn(format!(
-            "this host's journal has changes up to revision {} ({}) that were not yet \
-             uploaded to the archive. To include them, run {} before \
-             you restore. That command works even if the cluster is down",
+            "the archive lacks the newest changes. This host's journal has changes up to revision \
+             {} ({}) that were not yet uploaded. To include them, run {} before you restore. That \
+             command works even if the cluster is down",
             newest.last,
             format_time(newest.state_at),
             context.suggest(capture)

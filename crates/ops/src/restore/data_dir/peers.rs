@@ -43,16 +43,15 @@ pub(super) fn check(
     };
     if let Some(target) = targets.iter().find(|target| !reuses_ids && has_started(&target.member)) {
         let message = format!(
-            "cannot restore member {}: it has already run in cluster {}, which is still running. \
-             The restored member would forget the writes that it acknowledged, and they could be \
-             lost",
+            "cannot restore member {}: it has already run in cluster {}. That cluster is still \
+             running. A restore could lose writes that this member has acknowledged",
             target.member.name, cluster.id
         );
         let remedy = advice!(
             "use ",
             suggest::replace_member(),
-            " to replace a member that lost its data; to restore the whole cluster again, first stop \
-             etcd on every host"
+            " to replace a member that lost its data. To restore the whole cluster again, first \
+             stop etcd on every host"
         );
         return Err(Failure::refused(message).remedy(remedy));
     }
@@ -115,8 +114,8 @@ fn refusal(member: &Member, url: &str, cluster_id: ClusterId, server: &str) -> F
 }
 
 fn remedy(found: &AtPeerUrl, source: &Source) -> String {
-    let remedy = "stop etcd on every host of the old cluster before you restore; if this copy will never \
-         be started at these URLs, add --allow-live-peers";
+    let remedy = "stop etcd on every host of the old cluster before you restore. If this copy \
+         will never be started at these URLs, add --allow-live-peers";
     // The members that were already restored may have backed up to the archive, which makes their
     // new cluster the default source.
     match (found, &source.kind) {
@@ -125,9 +124,9 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
                 && let Some(before) = base.predecessor =>
         {
             format!(
-                "{remedy}. If the running members were just restored from this archive, \
-                     restore this host from the same backup: append @{before}:latest to the \
-                     archive name, and use the same flags as on those hosts"
+                "{remedy}. The running members may have just been restored from this archive. In \
+                 that case, this host needs the same backup. Append @{before}:latest to the \
+                 archive name, and use the same flags as on those hosts"
             )
         }
         _ => remedy.to_owned(),

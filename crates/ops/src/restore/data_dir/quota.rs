@@ -86,7 +86,7 @@ impl Quota {
         );
         let larger = suggested_quota(size);
         let raise = format!(
-            "set etcd's own --quota-backend-bytes to {larger} or more on every member, and add \
+            "set etcd's own --quota-backend-bytes to {larger} or more on every member. Then add \
              --quota-backend-bytes={larger} to this command"
         );
         let failure = Failure::refused(message).of_kind(FailureKind::QuotaExceeded);

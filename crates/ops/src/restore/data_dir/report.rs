@@ -202,25 +202,25 @@ impl PlanFormatter<'_> {
         warnings.extend(self.membership_warning());
         if let Some(highest) = plan.not_above {
             warnings.push(format!(
-                "the cluster had already reached revision {highest}: clients that saw this \
-                 revision will miss changes until the restored cluster reaches it. Use a larger \
-                 --bump-revision to prevent this"
+                "clients may miss changes: the cluster had already reached revision {highest}. \
+                 Clients that saw this revision get no changes until the restored cluster reaches \
+                 it. To prevent this, use a larger --bump-revision"
             ));
         }
         if let Some((data_dir, seen)) = self.newer_data_dir() {
             warnings.push(format!(
                 "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
-                 If etcd can still start on that directory, you can keep the newer data; check it \
-                 with {}",
+                 You can keep the newer data if etcd still starts on it. Check the directory with \
+                 {}",
                 plan.revision,
                 ShellCommand::rekindle("status").location(&data_dir)
             ));
         }
         if reuses_ids(self.facts, plan) {
             warnings.push(
-                "the restored members will reuse their old member IDs, so members of the old \
-                 cluster could accept them as peers. Omit --initial-cluster-token, or use a new \
-                 token"
+                "members of the old cluster could accept the restored members as peers. The \
+                 restored members will reuse their old member IDs. Omit --initial-cluster-token, \
+                 or use a new token"
                     .into(),
             );
         }
@@ -232,8 +232,8 @@ impl PlanFormatter<'_> {
                     text::format_bytes(self.quota.bytes())
                 ),
                 AlarmAction::Kept(alarm) => format!(
-                    "the {} alarm will stay active and block the cluster; after you fix its \
-                     cause, run etcdctl alarm disarm",
+                    "the {} alarm will stay active and block the cluster. Fix its cause, and then \
+                     run etcdctl alarm disarm",
                     alarm_name(alarm.kind)
                 ),
             });
@@ -253,8 +253,8 @@ impl PlanFormatter<'_> {
         }
         if let SourceKind::Database = &self.source.kind {
             warnings.push(
-                "this db file has no checksum, so its integrity cannot be verified. It is not a \
-                 valid backup if it is truncated, or if it was copied while etcd was running"
+                "this db file has no checksum, so its integrity cannot be verified. Do not use a \
+                 file that is truncated, or that was copied while etcd was running"
                     .into(),
             );
         }
@@ -417,8 +417,8 @@ pub(crate) fn result_text(
             _ => "the same source".to_owned(),
         };
         lines.push(format!(
-            "next: on the other {hosts}, restore {point} with the same flags and check that the \
-             plan shows cluster {}; then start etcd on all hosts",
+            "next: on the other {hosts}, restore {point} with the same flags. Check that the plan \
+             shows cluster {}. Then start etcd on all hosts",
             plan.cluster.id
         ));
     } else {
@@ -446,10 +446,9 @@ pub(crate) fn rollback_plan(place: &Place, undo: &Undo, now: &str) -> String {
     match undo {
         Undo::Interrupted => format!("will roll back the interrupted restore of {data_dir}\n"),
         Undo::Finished { before, time } => format!(
-            "will put back {}, which was moved aside at {time}\nthe current contents of \
-             {} will be moved to {}\nroll back either all members or none; then restart \
-             API servers and controllers, because clients that watched the restored cluster will \
-             miss changes until they restart\n",
+            "will put back {}, which was moved aside at {time}\nthe current contents of {} will \
+             be moved to {}\nroll back either all members or none. Then restart API servers and \
+             controllers. Until they restart, they will miss changes\n",
             before.display(),
             place.swapped().display(),
             place.undone(now).display()

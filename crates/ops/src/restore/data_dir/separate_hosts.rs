@@ -85,8 +85,8 @@ fn ensure_lists_all_members(
     }
     members.sort();
     let mut failure = Failure::refused(format!(
-        "{} lists {shared} of the backup's {} voting members{}, so the hosts would \
-         restore different clusters",
+        "the hosts would restore different clusters: {} lists {shared} of the backup's {} voting \
+         members{}",
         local.member_list_source(),
         voters.len(),
         if count > shared {
@@ -102,8 +102,8 @@ fn ensure_lists_all_members(
         );
     }
     Err(failure.remedy(format!(
-        "run this command on every host with --initial-cluster={} or, for a different set of \
-         members, with a list of those",
+        "run this command on every host with --initial-cluster={} added. For a different set of \
+         members, list those in the flag instead",
         quote_for_display(&members.join(","))
     )))
 }
