@@ -8,6 +8,8 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
+use crate::prerequisites::{GO, NPM};
+
 /// All crates but the fuzz targets, which are linked with libFuzzer.
 pub const TESTED: [&str; 3] = ["--workspace", "--exclude", "rekindle-fuzz"];
 
@@ -133,10 +135,8 @@ pub fn run_quietly(command: &mut Command) -> Result<Output> {
 pub fn missing(command: &Command) -> String {
     let program = command.get_program().to_string_lossy().into_owned();
     match program.as_str() {
-        "go" | "gofmt" => {
-            format!("cannot run `{program}`: install Go 1.26 or newer (https://go.dev/dl)")
-        }
-        "npm" => "cannot run `npm`: install Node.js 20 or newer (https://nodejs.org)".to_owned(),
+        "go" | "gofmt" => format!("cannot run `{program}`: {}", GO.advice),
+        "npm" => format!("cannot run `npm`: {}", NPM.advice),
         "micromamba" => {
             "cannot run `micromamba`, which gets packages from conda-forge: install it and put it in PATH"
                 .to_owned()

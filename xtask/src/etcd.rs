@@ -15,6 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
+use serde_json::{Value, json};
 
 use crate::checkout;
 use crate::interrupt::Interrupt;
@@ -71,6 +72,22 @@ impl Site {
         format!("http://127.0.0.1:{}", self.peer_port)
     }
 
+    /// Whether the member answers a linearizable read, which requires a leader.
+    pub fn is_healthy(&self) -> bool {
+        get(&self.endpoint(), "/health").is_ok_and(|answer| is_ok(&answer))
+    }
+
+    /// Sends a request to the member's JSON gateway, and returns the response.
+    pub fn call(&self, path: &str, body: &Value) -> Result<Value> {
+        // A response to HTTP/1.0 is never chunked.
+        let answer = request(&self.endpoint(), &format!("POST {path} HTTP/1.0"), &body.to_string())
+            .with_context(|| format!("etcd {} did not answer {path}", self.name))?;
+        match answer.split_once("\r\n\r\n") {
+            Some((head, body)) if is_ok(head) => Ok(serde_json::from_str(body)?),
+            _ => bail!("etcd {} rejected {path}:\n{answer}", self.name),
+        }
+    }
+
     /// The arguments that make etcd serve a data directory here.
     pub fn arguments(&self, data_dir: &str) -> Vec<String> {
         let client = format!("http://{}", self.endpoint());
@@ -118,14 +135,14 @@ impl Etcd {
     /// Waits until the server answers a linearizable read, which requires a leader.
     pub fn wait_until_healthy(&mut self, within: Duration, interrupt: &Interrupt) -> Result<()> {
         let deadline = Instant::now() + within;
-        while !is_healthy(self.site.client_port).unwrap_or(false) {
+        while !self.site.is_healthy() {
             interrupt.check()?;
             if let Some(status) = self.child.try_wait()? {
-                bail!("etcd {} exited ({status}):\n{}", self.site.name, self.log_end());
+                bail!("etcd {} exited ({status}):\n{}", self.site.name, log_end(&self.log));
             }
             if Instant::now() > deadline {
                 let seconds = within.as_secs();
-                bail!("etcd {} not ready in {seconds} s:\n{}", self.site.name, self.log_end());
+                bail!("etcd {} not ready in {seconds} s:\n{}", self.site.name, log_end(&self.log));
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -135,19 +152,15 @@ impl Etcd {
     /// Writes one key through etcd's JSON gateway.
     pub fn put(&self) -> Result<()> {
         // "bench" in base64.
-        let body = r#"{"key":"YmVuY2g="}"#;
-        let answer = request(&self.site.endpoint(), "POST", "/v3/kv/put", body)?;
-        if !is_ok(&answer) {
-            bail!("etcd {} rejected a write:\n{answer}", self.site.name);
-        }
-        Ok(())
+        self.site.call("/v3/kv/put", &json!({"key": "YmVuY2g="})).map(drop)
     }
+}
 
-    fn log_end(&self) -> String {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
-    }
+/// Returns the last lines of a server's log.
+pub(crate) fn log_end(log: &Path) -> String {
+    let text = fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
 }
 
 impl Drop for Etcd {
@@ -168,7 +181,7 @@ pub fn command(words: &[impl AsRef<OsStr>]) -> Command {
 }
 
 /// Removes the user's etcd and rekindle variables, so that the command cannot reach a real cluster.
-pub fn forget_settings(command: &mut Command) {
+fn forget_settings(command: &mut Command) {
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
         if ["ETCD_", "ETCDCTL_", "REKINDLE_"].iter().any(|prefix| text.starts_with(prefix)) {
@@ -177,25 +190,20 @@ pub fn forget_settings(command: &mut Command) {
     }
 }
 
-/// Queries etcd's `/health` endpoint, which performs a linearizable read.
-fn is_healthy(port: u16) -> io::Result<bool> {
-    Ok(is_ok(&get(&format!("127.0.0.1:{port}"), "/health")?))
-}
-
 fn is_ok(answer: &str) -> bool {
     answer.lines().next().is_some_and(|status| status.contains(" 200 "))
 }
 
 /// Sends a GET request to a local server, and returns the response's head and body.
 pub fn get(address: &str, path: &str) -> io::Result<String> {
-    request(address, "GET", path, "")
+    request(address, &format!("GET {path} HTTP/1.1"), "")
 }
 
-fn request(address: &str, method: &str, path: &str, body: &str) -> io::Result<String> {
+fn request(address: &str, request_line: &str, body: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
     let text = format!(
-        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        "{request_line}\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(text.as_bytes())?;

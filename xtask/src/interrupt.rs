@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,6 +23,13 @@ impl Interrupt {
                 .context("cannot listen for Ctrl-C")?;
         }
         Ok(Self(flag))
+    }
+
+    /// Also records SIGHUP, which a closed terminal sends. Long runs omit this, so that `nohup` works.
+    pub fn with_hangup(self) -> Result<Self> {
+        signal_hook::flag::register(SIGHUP, Arc::clone(&self.0))
+            .context("cannot listen for SIGHUP")?;
+        Ok(self)
     }
 
     /// Fails if a signal has been received. Call this between steps.

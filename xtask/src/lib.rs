@@ -12,6 +12,7 @@ pub mod etcd;
 pub mod interrupt;
 pub mod lanes;
 pub mod packages;
+mod prerequisites;
 mod quickstart;
 mod simulate;
 mod test;

@@ -445,11 +445,10 @@ mod tests {
 
     /// Packs and job runs are written in parallel, into directories that do not exist yet.
     #[test]
-    fn parallel_writers_agree_on_the_owner() {
+    fn needs_root_parallel_writers_agree_on_the_owner() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path();
-        // Only root can give the directory away. Other users test that they keep their files.
-        let _ = std::os::unix::fs::chown(path, Some(4321), Some(4321));
+        std::os::unix::fs::chown(path, Some(4321), Some(4321)).expect("this test requires root");
         let owner = path.metadata().unwrap().uid();
         let write = || {
             for round in 0..200 {

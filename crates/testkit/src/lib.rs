@@ -34,6 +34,28 @@ pub fn poll_again(deadline: Instant) -> bool {
     Instant::now() < deadline
 }
 
+/// Fails the calling test unless it runs as root.
+///
+/// The test's name must start with `needs_root_`, or with `needs_sshd_` if it boots a [`node`].
+/// `cargo xtask test` reports such tests as skipped where they cannot run.
+///
+/// # Panics
+///
+/// If the test has another name, or the user is not root.
+#[track_caller]
+pub fn require_root() {
+    let thread = std::thread::current();
+    // The harness names each thread after its test, unless it runs all tests on the main thread.
+    if let Some(test) = thread.name().filter(|name| *name != "main") {
+        let is_marked = test.contains("needs_root_") || test.contains("needs_sshd_");
+        assert!(is_marked, "the name of a test that requires root must start with needs_root_");
+    }
+    assert!(
+        rustix::process::geteuid().is_root(),
+        "this test requires root; `cargo xtask test` skips it for other users"
+    );
+}
+
 /// Makes ring the TLS provider of this process.
 ///
 /// rustls panics where two providers are compiled in and none was chosen, so everything here that

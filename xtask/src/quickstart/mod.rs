@@ -1,330 +1,199 @@
-//! Demonstrates backup and point-in-time recovery on a real etcd.
+//! Demonstrates the commands that the README recommends, on three real etcd members.
 //!
 //! Each command runs as it is shown, and the lines below it come from its output. An unexpected
-//! result ends the demonstration with an error. All servers are stopped at the end.
+//! result ends the demonstration with an error.
 
-mod load;
-mod shell;
+mod cluster;
+mod programs;
+mod sandbox;
+mod transcript;
 
-use std::fs;
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use lexopt::Parser;
+use serde_json::Value;
 
 use crate::background::Background;
-use crate::etcd::{self, Etcd, Site};
-use crate::interrupt::Interrupt;
-use crate::{Command, checkout, tools};
-use shell::Shell;
+use crate::{Command, checkout};
+use cluster::{Cluster, SSH};
+use programs::Programs;
+use sandbox::{Printed, Sandbox};
+use transcript::{checked, excerpt, line_starting, step};
 
 pub const COMMAND: Command = Command {
     name: "quickstart",
-    summary: "Demonstrate backup and point-in-time recovery on a temporary etcd",
+    summary: "Demonstrate backup, undo and disaster recovery on a temporary etcd cluster",
     help: "
 Usage: cargo xtask quickstart
 
-Builds rekindle and etcd 3.6, then demonstrates point-in-time recovery and prints each command. It
-loads an etcd, saves a snapshot, starts continuous backup, deletes keys by mistake, restores the state
-before the mistake as three members, and compares HashKV. It uses a temporary directory and free ports
-of 127.0.0.1, and removes everything afterwards.",
+Builds rekindle and starts three etcd members. Sets up backups, undoes a deletion, and recovers from
+the loss of all disks. Prints each command, and checks each result against the cluster.
+
+Uses the etcd in PATH if its version is 3.4 to 3.7, and otherwise builds one, which requires Go.
+Everything runs in a temporary directory, on free ports of 127.0.0.1, and is removed afterwards.
+If root starts the demonstration, it runs as the user nobody.",
     run,
 };
 
-/// The entry in `tools/versions` for the etcd that the demonstration runs.
-const ETCD: &str = "etcd-3.6";
+const ARCHIVE: &str = "backup";
+const CONFIG: &str = "config.yaml";
 
-/// Timeout for a server to become healthy.
-const START_WITHIN: Duration = Duration::from_secs(60);
+const CUSTOMERS: usize = 300;
+const ORDERS: usize = 500;
+const ORDERS_PREFIX: &str = "/shop/orders/";
 
-/// Lease TTL of one day, so that no lease expires during the demonstration.
-const LEASE_SECONDS: u32 = 86_400;
-const LEASES: usize = 3;
-
-/// The name of the first cluster's one member, and of its data directory.
-const SOURCE: &str = "source";
-
-/// The revision at which the history is compacted.
-const COMPACT_AT: u32 = 35;
+/// The exit code of `doctor` if it finds a critical problem.
+const CRITICAL: i32 = 10;
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     if let Some(arg) = args.next()? {
         return Err(arg.unexpected().into());
     }
-    let interrupt = Interrupt::listen()?;
-    let rekindle = build()?;
-    let etcd = tools::folder(ETCD)?;
-    interrupt.check()?;
-    let folder = tempfile::Builder::new().prefix("rekindle-quickstart-").tempdir()?;
-    let programs = [etcd.as_path(), rekindle.parent().context("the binary is in a folder")?];
-    let shell = Shell::new(folder.path().to_path_buf(), &programs)?;
-    let rekindle = rekindle.strip_prefix(checkout::root()).unwrap_or(&rekindle);
-    let rekindle = rekindle.display().to_string();
-    Story { shell, interrupt, rekindle, servers: Vec::new() }.tell()?;
+    let Programs { rekindle, etcd } = programs::get()?;
+    let sandbox = Sandbox::enter(&[("rekindle", &rekindle), ("etcd", &etcd)])?;
+    println!(
+        "Using {}.\nWorking in {}. The output of each command is shortened.",
+        etcd.display(),
+        sandbox.root().display()
+    );
+    demonstrate(&sandbox)?;
+    drop(sandbox);
+    println!(
+        "\nDone. Everything is stopped and removed. To back up your own cluster, see docs/start.md, \
+         or run:\n   {} init --help",
+        rekindle.strip_prefix(checkout::root()).unwrap_or(&rekindle).display()
+    );
     Ok(ExitCode::SUCCESS)
 }
 
-/// Builds rekindle and etcd at the same time, and returns the path of rekindle.
-fn build() -> Result<PathBuf> {
-    println!(
-        "Building rekindle (unoptimised, as the tests do) and etcd 3.6. The first build takes about \
-         10 minutes on 2 cores."
+fn demonstrate(sandbox: &Sandbox) -> Result<()> {
+    step(1, &format!("Start a cluster of three etcd members, and write {CUSTOMERS} keys."));
+    let mut cluster = Cluster::start(sandbox)?;
+    cluster.write("/shop/customers/", CUSTOMERS)?;
+    checked(&format!("m1, m2 and m3 have the same {} keys", cluster.check_data()?));
+
+    step(2, &format!("Set up encrypted backups, start the agent, and write {ORDERS} more keys."));
+    let mut agent = set_up_backups(sandbox, &cluster)?;
+    cluster.write(ORDERS_PREFIX, ORDERS)?;
+    let revision = wait_for_backup(sandbox, &cluster, &mut agent)?;
+    checked(&format!("the archive has every write, up to revision {revision}"));
+
+    step(
+        3,
+        &format!("A client deletes all {ORDERS} orders by mistake. Undo that while etcd runs."),
     );
-    let mut tools = std::process::Command::new(std::env::current_exe()?);
-    tools.args(["tools", ETCD]);
-    std::thread::scope(|threads| {
-        let etcd = threads.spawn(|| checkout::run_quietly(&mut tools));
-        let rekindle = checkout::build_workspace("rekindle")?;
-        etcd.join().map_err(|_| anyhow::anyhow!("building etcd panicked"))??;
-        Ok(rekindle)
+    undo_deletion(sandbox, &cluster)?;
+    checked(&format!("m1, m2 and m3 have all {} keys again", cluster.check_data()?));
+    wait_for_backup(sandbox, &cluster, &mut agent)?;
+
+    step(4, "All three members lose their disks. Ask doctor what to do.");
+    cluster.lose_all_disks()?;
+    let command = ask_doctor(sandbox)?;
+
+    step(5, "Run that command. The hosts are directories here, so a script stands in for ssh.");
+    let report = show_and_run(sandbox, &format!("{command} --ssh '{SSH}' --yes"))?;
+    excerpt(&report, &["All members will", "Recovered in", "restored ", "verified "])?;
+    let keys = cluster.check_data()?;
+    cluster.write_to_each_member("/shop/recovered/")?;
+    cluster.check_data()?;
+    checked(&format!("m1, m2 and m3 have all {keys} keys, and each accepts a write"));
+    let revision = wait_for_backup(sandbox, &cluster, &mut agent)?;
+    checked(&format!("backups have resumed, and the archive has reached revision {revision}"));
+    Ok(())
+}
+
+/// Runs `init`, and returns the running agent.
+fn set_up_backups(sandbox: &Sandbox, cluster: &Cluster<'_>) -> Result<Background> {
+    // The default address of the dashboard may belong to a real agent.
+    let init = format!(
+        "rekindle init {ARCHIVE} --endpoints {} --listen off --write-config {CONFIG} --yes",
+        cluster.endpoint()
+    );
+    excerpt(&show_and_run(sandbox, &init)?, &["Setup is complete", "backup         saved"])?;
+    cluster.describe_members(CONFIG, ARCHIVE)?;
+    let line = format!("rekindle agent --config {CONFIG}");
+    transcript::command(&format!("{line} &"));
+    let (agent, started) = sandbox.start(&line, "continuous backup started")?;
+    transcript::output(&started);
+    Ok(agent)
+}
+
+fn undo_deletion(sandbox: &Sandbox, cluster: &Cluster<'_>) -> Result<()> {
+    let deleted = cluster.delete(ORDERS_PREFIX)?;
+    ensure!(deleted == ORDERS as u64, "{deleted} keys were deleted instead of {ORDERS}");
+    let undo = format!("rekindle undo {ARCHIVE} --config {CONFIG} --prefix {ORDERS_PREFIX} --yes");
+    excerpt(&show_and_run(sandbox, &undo)?, &["Deletions", "* ", "Restored"])
+}
+
+/// Runs `doctor`, and returns the command that it recommends.
+fn ask_doctor(sandbox: &Sandbox) -> Result<String> {
+    let doctor = format!("rekindle doctor --config {CONFIG}");
+    transcript::command(&doctor);
+    let report = sandbox.run_expecting(CRITICAL, &doctor)?.stdout;
+    excerpt(&report, &["Critical:", "What to do:"])?;
+    recommended_command(&report).map(str::to_owned)
+}
+
+/// Extracts the one command from the advice at the top of `doctor`'s report.
+fn recommended_command(report: &str) -> Result<&str> {
+    let advice = line_starting(report, "What to do:")?;
+    let parts: Vec<&str> = advice.split('`').collect();
+    ensure!(parts.len() == 3, "doctor did not recommend exactly one command:\n{report}");
+    Ok(parts[1])
+}
+
+/// Waits until the archive has the cluster's current revision, and returns that revision.
+fn wait_for_backup(
+    sandbox: &Sandbox,
+    cluster: &Cluster<'_>,
+    agent: &mut Background,
+) -> Result<u64> {
+    let revision = cluster.revision()?;
+    let list = format!("rekindle archive list --config {CONFIG} -w json");
+    sandbox.wait_until(&format!("the archive has revision {revision}"), || {
+        ensure!(!agent.has_ended()?, "the agent exited:\n{}", agent.printed()?);
+        let listing =
+            serde_json::from_str(&sandbox.run(&list)?.stdout).context("invalid archive list")?;
+        Ok((newest_revision(&listing) >= Some(revision)).then_some(revision))
     })
 }
 
-struct Story {
-    shell: Shell,
-    interrupt: Interrupt,
-    /// Path of the binary, relative to the checkout root.
-    rekindle: String,
-    servers: Vec<Etcd>,
+/// The highest revision of the base backups and the change log in the output of `archive list`.
+fn newest_revision(listing: &Value) -> Option<u64> {
+    let revisions = [("restorePoints", "revision"), ("log", "last")].map(|(list, field)| {
+        listing[list].as_array()?.iter().filter_map(|entry| entry[field].as_u64()).max()
+    });
+    revisions.into_iter().flatten().max()
 }
 
-/// The cluster's state just before the accidental delete.
-struct Before {
-    time: String,
-    /// The cluster's revision at `time`.
-    revision: String,
-    /// The source cluster's HashKV at `revision`.
-    hash: String,
-}
-
-impl Story {
-    fn tell(mut self) -> Result<()> {
-        let [source] = Site::find([SOURCE])?;
-        self.load(&source)?;
-        self.save()?;
-        let Before { time, revision, hash } = self.follow()?;
-        let members = Site::find(["a", "b", "c"])?;
-        self.restore(&time, &members)?;
-        self.compare(&revision, &hash, &members)?;
-        drop(self.servers);
-        println!(
-            "Done. The servers are stopped and their files removed. To back up your own cluster: \
-             {} init --help",
-            self.rekindle
-        );
-        Ok(())
-    }
-
-    /// Starts an etcd and gives it keys, leases, deletes and a compacted history.
-    fn load(&mut self, source: &Site) -> Result<()> {
-        println!("1. Start etcd and write {} keys, some attached to leases.", load::keys());
-        self.start(source)?;
-        self.wait()?;
-        self.shell.export("ETCDCTL_ENDPOINTS", source.endpoint());
-        let grant = format!("etcdctl lease grant {LEASE_SECONDS}");
-        let leases: Vec<String> = (0..LEASES)
-            .map(|_| lease_id(&self.shell.run_unseen(&grant, None)?))
-            .collect::<Result<_>>()?;
-        shell::show(&format!("{grant}   # {LEASES} times"));
-        let transactions = load::transactions(&leases);
-        shell::show(&format!("etcdctl txn < changes.txt   # {} times", transactions.len()));
-        for transaction in transactions {
-            self.interrupt.check()?;
-            fs::write(self.shell.folder().join("changes.txt"), transaction)?;
-            self.shell.run_unseen("etcdctl txn", Some("changes.txt"))?;
-        }
-        self.shell.run(&format!("etcdctl compact {COMPACT_AT} --physical"))?;
-        Ok(())
-    }
-
-    fn save(&self) -> Result<()> {
-        self.interrupt.check()?;
-        println!("2. Save a snapshot, verify it, and compare its HashKV with the cluster's.");
-        let keys = |output: &str| Ok(format!("keys: {}", field(output, "keys")?));
-        let saved = self.shell.run_for("rekindle save backup.db", keys)?;
-        let expected = format!("keys: {} (", load::keys());
-        ensure!(saved.replace(',', "").starts_with(&expected), "not {} keys", load::keys());
-        let sound = |output: &str| field(output, "integrity");
-        let checked = self.shell.run_for("rekindle status backup.db", sound)?;
-        ensure!(checked.starts_with("OK"), "the snapshot is corrupt");
-        let hash = self.shell.run_for("rekindle hashkv backup.db -w simple", all)?;
-        let answer = self.shell.run_for("etcdctl endpoint hashkv", all)?;
-        check_hashes(&hash, &answer, 1)?;
-        Ok(())
-    }
-
-    fn follow(&self) -> Result<Before> {
-        self.interrupt.check()?;
-        println!("3. Start continuous backup to an archive, then delete keys by mistake.");
-        let id = |output: &str| field(output, "id");
-        self.shell.run_for("rekindle archive init --unencrypted archive", id)?;
-        let capture = "rekindle capture --archive archive --spool spool --flush-interval 1s";
-        shell::show(&format!("{capture} &"));
-        let words: Vec<&str> = capture.split_whitespace().collect();
-        let log = self.shell.folder().join("capture.log");
-        let mut capturing = Background::start(self.shell.command(&words), &log)?;
-        tell(&capturing.wait_for("saved base backup of revision", &self.interrupt)?);
-        capturing.wait_for("writing to archive", &self.interrupt)?;
-        self.shell.run("etcdctl put /shop/order/today the-last-one")?;
-        let last = |output: &str| revision_of(output);
-        let revision = self.shell.run_for("etcdctl get /shop/order/today -w fields", last)?;
-        let at = format!("etcdctl endpoint hashkv --rev {revision}");
-        let hash = self.shell.run_for(&at, all)?;
-        self.shell.run("sleep 1")?;
-        let time = self.shell.run_for("date -u +%FT%TZ", all)?;
-        let gone = |output: &str| Ok(format!("{} orders deleted", output.trim()));
-        self.shell.run_for("etcdctl del --prefix /shop/order/", gone)?;
-        shell::show(&format!("kill -INT {}", capturing.pid()));
-        tell(&capturing.stop()?);
-        Ok(Before { time, revision, hash })
-    }
-
-    fn restore(&mut self, time: &str, members: &[Site; 3]) -> Result<()> {
-        self.interrupt.check()?;
-        println!("4. Restore the state just before the mistake as three members, and start them.");
-        let cluster = etcd::initial_cluster(members);
-        let restored = self.shell.run(&format!(
-            "rekindle restore archive --to-time {time} --members cluster --initial-cluster \
-             {cluster}"
-        ))?;
-        tell(&format!("restored {}", field(&restored, "restored")?));
-        let began = Instant::now();
-        let [a, b, c] = members;
-        self.start(a)?;
-        self.start_unseen(b)?;
-        self.start_unseen(c)?;
-        self.wait()?;
-        let took = began.elapsed().as_secs_f64();
-        println!(
-            "     {} and {} start the same way. All three are healthy after {took:.1} s.",
-            b.name, c.name
-        );
-        Ok(())
-    }
-
-    fn compare(&mut self, revision: &str, hash: &str, members: &[Site; 3]) -> Result<()> {
-        self.interrupt.check()?;
-        println!(
-            "5. Check that every member has the original HashKV, and that the cluster accepts \
-             writes."
-        );
-        let endpoints = members.each_ref().map(Site::endpoint).join(",");
-        self.shell.export("ETCDCTL_ENDPOINTS", endpoints);
-        let answers = self.shell.run(&format!("etcdctl endpoint hashkv --rev {revision}"))?;
-        answers.lines().for_each(tell);
-        let (_, hash) = hash.split_once(", ").context("an endpoint, a hash and a revision")?;
-        check_hashes(&format!("{hash}, -1"), &answers, members.len())?;
-        let orders = "etcdctl get --prefix /shop/order/ --count-only -w fields";
-        let counted = |output: &str| {
-            let count = output.lines().find_map(|line| line.strip_prefix("\"Count\" : "));
-            Ok(format!("{} orders", count.context("no count")?))
-        };
-        let orders = self.shell.run_for(orders, counted)?;
-        ensure!(orders == format!("{} orders", load::orders() + 1), "orders are missing: {orders}");
-        let leases = self.shell.run_unseen("etcdctl lease list", None)?;
-        ensure!(leases.starts_with(&format!("found {LEASES} leases")), "lost leases: {leases}");
-        let put = self.shell.run_for("etcdctl put /shop/open yes", all)?;
-        ensure!(put == "OK", "the restored cluster rejected a write: {put}");
-        Ok(())
-    }
-
-    /// Prints the command that starts a server, and runs it.
-    fn start(&mut self, site: &Site) -> Result<()> {
-        let words = serve(site);
-        shell::show(&format!("{} &", words.join(" ")));
-        self.start_unseen(site)
-    }
-
-    fn start_unseen(&mut self, site: &Site) -> Result<()> {
-        let log = self.shell.folder().join(format!("{}.log", site.name));
-        self.servers.push(Etcd::start(site, self.shell.command(&serve(site)), &log)?);
-        Ok(())
-    }
-
-    fn wait(&mut self) -> Result<()> {
-        let Self { servers, interrupt, .. } = self;
-        servers.iter_mut().try_for_each(|etcd| etcd.wait_until_healthy(START_WITHIN, interrupt))
-    }
-}
-
-/// Returns the etcd command line for a site. Restored members have their data under `cluster`.
-fn serve(site: &Site) -> Vec<String> {
-    let data_dir = match site.name.as_str() {
-        SOURCE => SOURCE.to_owned(),
-        member => format!("cluster/{member}"),
-    };
-    let mut words = vec!["etcd".to_owned()];
-    words.extend(site.arguments(&data_dir));
-    words
-}
-
-fn tell(line: &str) {
-    println!("     {line}");
-}
-
-/// Returns the whole of a one-line output, trimmed.
-fn all(output: &str) -> Result<String> {
-    Ok(output.trim().to_owned())
-}
-
-/// Returns the rest of the line that starts with `word`.
-fn field(output: &str, word: &str) -> Result<String> {
-    let mut values = output.lines().filter_map(|line| line.trim_start().strip_prefix(word));
-    let value = values.find(|value| value.starts_with(' '));
-    Ok(value.with_context(|| format!("no `{word}` field in:\n{output}"))?.trim().to_owned())
-}
-
-/// Extracts the revision from a line such as `"Revision" : 57`.
-fn revision_of(fields: &str) -> Result<String> {
-    let found = fields.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
-    Ok(found.with_context(|| format!("no revision in:\n{fields}"))?.to_owned())
-}
-
-/// Extracts the ID from a line such as `lease 390da1fdf30fc103 granted with TTL(3600s)`.
-fn lease_id(granted: &str) -> Result<String> {
-    let id = granted.split_whitespace().nth(1);
-    Ok(id.with_context(|| format!("no lease id in `{granted}`"))?.to_owned())
-}
-
-/// Fails unless exactly `servers` lines of `answers` have the snapshot's hash and revision.
-/// `snapshot` is `HASH, REVISION, COMPACTED`, and each answer is `ENDPOINT, HASH, REVISION`.
-fn check_hashes(snapshot: &str, answers: &str, servers: usize) -> Result<()> {
-    let (wanted, _) = snapshot.trim().rsplit_once(", ").context("a hash and two revisions")?;
-    let equal = answers
-        .lines()
-        .filter(|line| line.split_once(", ").is_some_and(|(_, found)| found.trim() == wanted));
-    let equal = equal.count();
-    ensure!(equal == servers, "{equal} of {servers} servers have {wanted}:\n{answers}");
-    Ok(())
+/// Returns the plan and the progress of a command, followed by its result.
+fn show_and_run(sandbox: &Sandbox, line: &str) -> Result<String> {
+    transcript::command(line);
+    let Printed { stdout, stderr } = sandbox.run(line)?;
+    Ok(stderr + &stdout)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
-    fn one_differing_hash_is_found() {
-        let check = |answers| check_hashes("34, 7, 2\n", answers, 2).is_ok();
-        assert!(check("a:1, 34, 7\nb:2, 34, 7\n"));
-        assert!(!check("a:1, 34, 7\nb:2, 35, 7\n"));
-        assert!(!check("a:1, 34, 7\nb:2, 34, 8\n"));
-        assert!(!check("a:1, 34, 7\n"));
-        assert!(!check(""));
+    fn only_a_single_command_at_the_top_of_the_report_is_run() {
+        let report = "Critical: no data.\nWhat to do: run `rekindle recover`. It asks\n\n\
+                      !  Other\n   what to do: run `rekindle archive rekey`";
+        assert_eq!(recommended_command(report).unwrap(), "rekindle recover");
+        assert!(recommended_command("What to do: check the disk").is_err());
+        assert!(recommended_command("What to do: run `a`, then `b`").is_err());
     }
 
     #[test]
-    fn a_field_is_the_rest_of_its_line() {
-        let output = "saved     x\nkeys      1,012 in 2,000 records\n";
-        assert_eq!(field(output, "keys").unwrap(), "1,012 in 2,000 records");
-        assert!(field(output, "key").is_err());
-        assert!(field(output, "checker").is_err());
-    }
-
-    #[test]
-    fn the_id_of_a_lease_is_read() {
-        assert_eq!(lease_id("lease 390d granted with TTL(3600s)\n").unwrap(), "390d");
-        assert!(lease_id("").is_err());
+    fn the_newest_revision_is_in_a_base_backup_or_in_the_change_log() {
+        let listing =
+            |base, log| json!({"restorePoints": [{"revision": base}], "log": [{"last": log}]});
+        assert_eq!(newest_revision(&listing(4, 9)), Some(9));
+        assert_eq!(newest_revision(&listing(12, 9)), Some(12));
+        assert_eq!(newest_revision(&json!({"restorePoints": [], "log": []})), None);
     }
 }

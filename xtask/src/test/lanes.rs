@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use super::libtest::{self, Count};
+use super::needs::Exclusions;
 use crate::{checkout, disasters, packages, tools};
 
 /// One lane. `run` receives the test filters from the command line.
@@ -90,10 +91,11 @@ fn unit(filters: &[String]) -> Result<Count> {
     runs.extend(targets.map(|target| cargo_test(&["--test", &target])));
     let queue = Mutex::new(runs.into_iter());
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let exclusions = Exclusions::for_unit_tests();
     let work = || -> Result<Count> {
         let run = |mut cargo: Command| {
             cargo.arg("--").args(filters);
-            count_tests(cargo, Shown::ByBinary)
+            count_possible_tests(cargo, &exclusions, Shown::ByBinary)
         };
         std::iter::from_fn(&next).map(run).sum()
     };
@@ -120,11 +122,7 @@ fn real(filters: &[String]) -> Result<Count> {
     // These tests mostly wait for servers, so one thread per core would leave the cores idle.
     let threads = 2 * available_parallelism().map_or(2, NonZero::get);
     cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
-    if let Err(reason) = disasters::machine_is_fit() {
-        eprintln!("skipped the tests with a real sshd: {reason:#}");
-        cargo.args(["--skip", "recovery::over_ssh::"]);
-    }
-    count_tests(cargo, Shown::ByLine)
+    count_possible_tests(cargo, &Exclusions::for_real_tests(), Shown::ByLine)
 }
 
 /// The seeds of the disaster test that every run includes: two lost members beside a learner, two
@@ -135,9 +133,9 @@ const SEEDS: [&str; 4] = ["4", "9", "22", "24"];
 fn seeds(_: &[String]) -> Result<Count> {
     let rekindle = checkout::build_workspace("rekindle")?;
     if disasters::pass(&rekindle, &["--only", &SEEDS.join(",")])? {
-        Ok(Count { passed: SEEDS.len() as u64, failed: 0 })
+        Ok(Count::new(SEEDS.len() as u64, 0))
     } else {
-        Ok(Count { passed: 0, failed: 1 })
+        Ok(Count::new(0, 1))
     }
 }
 
@@ -191,6 +189,16 @@ enum Shown {
     ByBinary,
 }
 
+/// Like [`count_tests`], and reports the excluded tests as skipped.
+fn count_possible_tests(
+    mut cargo: Command,
+    exclusions: &Exclusions,
+    shown: Shown,
+) -> Result<Count> {
+    let skipped = exclusions.apply(&mut cargo)?;
+    Ok(Count { skipped, ..count_tests(cargo, shown)? })
+}
+
 /// Runs `cargo test`, forwards its output, and adds up the results.
 fn count_tests(mut cargo: Command, shown: Shown) -> Result<Count> {
     let mut child =
@@ -200,7 +208,7 @@ fn count_tests(mut cargo: Command, shown: Shown) -> Result<Count> {
         for line in BufReader::new(stdout).lines() {
             let line = line.context("cannot read the test output")?;
             let result = libtest::parse(&line);
-            count = [count].into_iter().chain(result).sum();
+            count = [count].into_iter().chain(result.clone()).sum();
             held.extend([&line, "\n"]);
             // Show the harness's "has been running for" warning at once, because the test may hang.
             if shown == Shown::ByLine || result.is_some() || line.contains("has been running for") {

@@ -1,12 +1,26 @@
-//! Parses the result counts that Rust's test harness prints.
+//! Parses the test lists and result counts that Rust's test harness prints.
 
 use std::iter::Sum;
 
-/// Tests that passed and failed.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+/// Tests that passed, failed or were skipped.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Count {
     pub passed: u64,
     pub failed: u64,
+    pub skipped: Vec<Skipped>,
+}
+
+/// A test that this machine cannot run.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Skipped {
+    pub test: String,
+    pub reason: String,
+}
+
+impl Count {
+    pub fn new(passed: u64, failed: u64) -> Self {
+        Self { passed, failed, skipped: Vec::new() }
+    }
 }
 
 impl Sum for Count {
@@ -14,6 +28,7 @@ impl Sum for Count {
         counts.fold(Self::default(), |a, b| Self {
             passed: a.passed + b.passed,
             failed: a.failed + b.failed,
+            skipped: [a.skipped, b.skipped].concat(),
         })
     }
 }
@@ -32,6 +47,11 @@ pub fn parse(line: &str) -> Option<Count> {
     Some(count)
 }
 
+/// The names of the tests in the output of `--list`.
+pub fn listed(output: &str) -> impl Iterator<Item = &str> {
+    output.lines().filter_map(|line| line.strip_suffix(": test"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -39,7 +59,7 @@ mod tests {
     #[test]
     fn results_are_read_and_all_else_is_not() {
         let check = |line, passed, failed| {
-            assert_eq!(parse(line), Some(Count { passed, failed }));
+            assert_eq!(parse(line), Some(Count::new(passed, failed)));
         };
         check(
             "test result: ok. 3 passed; 0 failed; 1 ignored; 0 measured; 9 filtered out; finished in 0.01s",

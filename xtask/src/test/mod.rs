@@ -6,6 +6,7 @@
 
 mod lanes;
 mod libtest;
+mod needs;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -13,9 +14,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use lexopt::{Arg, Parser};
 
-use crate::Command;
+use crate::{Command, prerequisites};
 use lanes::{LANES, Lane};
-use libtest::Count;
+use libtest::{Count, Skipped};
 
 pub const COMMAND: Command = Command {
     name: "test",
@@ -34,6 +35,8 @@ Lanes, in this order. A lane that exceeds its time budget prints a warning:
   seeds   180 s  a few fixed seeds of `cargo xtask disasters`; skipped without root and network namespaces
 
 With a FILTER, runs the setup, unit and real lanes, and only the tests whose names contain it.
+Missing tools are reported before the first lane. Tests named needs_root_* require root, and those
+named needs_sshd_* also network namespaces. Without these, the summary lists them as skipped.
 The last line is `N passed, N failed`.",
     run,
 };
@@ -48,8 +51,11 @@ fn run(mut args: Parser) -> Result<ExitCode> {
             other => return Err(other.unexpected().into()),
         }
     }
+    let lanes = choose(&names, !filters.is_empty())?;
+    let needed = lanes.iter().map(|lane| needs::programs(lane.name)).collect::<Result<Vec<_>>>()?;
+    prerequisites::check("test", &needed.concat())?;
     let mut reports = Vec::new();
-    for lane in choose(&names, !filters.is_empty())? {
+    for lane in lanes {
         let report = run_lane(lane, &filters);
         let stop = lane.name == "setup" && report.count.failed > 0;
         reports.push(report);
@@ -85,7 +91,7 @@ fn run_lane(lane: &Lane, filters: &[String]) -> Report {
         }
         None => (lane.run)(filters).unwrap_or_else(|error| {
             eprintln!("error: {error:#}");
-            Count { passed: 0, failed: 1 }
+            Count::new(0, 1)
         }),
     };
     Report { name: lane.name, count, skipped, took: began.elapsed(), budget: lane.budget }
@@ -110,13 +116,11 @@ impl Report {
         if let Some(reason) = &self.skipped {
             return format!("skipped: {}", reason.lines().next().unwrap_or_default());
         }
-        let Count { passed, failed } = self.count;
-        let result = match (passed, failed) {
-            (0, 0) => "ok".to_owned(),
-            (0, _) => format!("{failed} failed"),
-            (_, 0) => format!("{passed} passed"),
-            _ => format!("{passed} passed, {failed} failed"),
-        };
+        let Count { passed, failed, skipped } = &self.count;
+        let counts = [(*passed, "passed"), (*failed, "failed"), (skipped.len() as u64, "skipped")];
+        let counts = counts.iter().filter(|(count, _)| *count > 0);
+        let parts: Vec<_> = counts.map(|(count, outcome)| format!("{count} {outcome}")).collect();
+        let result = if parts.is_empty() { "ok".to_owned() } else { parts.join(", ") };
         if self.is_over_budget() { result + ", warning: over budget" } else { result }
     }
 }
@@ -132,7 +136,13 @@ fn summary(reports: &[Report]) -> String {
             report.verdict()
         );
     }
-    let total: Count = reports.iter().map(|report| report.count).sum();
+    let total: Count = reports.iter().map(|report| report.count.clone()).sum();
+    if !total.skipped.is_empty() {
+        text += &format!("{} skipped:\n", total.skipped.len());
+    }
+    for Skipped { test, reason } in &total.skipped {
+        text += &format!("  {test} ({})\n", reason.lines().next().unwrap_or_default());
+    }
     text + &format!("{} passed, {} failed", total.passed, total.failed)
 }
 
@@ -143,7 +153,7 @@ mod tests {
     fn a_report(name: &'static str, passed: u64, failed: u64, seconds: u64) -> Report {
         Report {
             name,
-            count: Count { passed, failed },
+            count: Count::new(passed, failed),
             skipped: None,
             took: Duration::from_secs(seconds),
             budget: Duration::from_secs(100),
@@ -185,7 +195,7 @@ unit      101.0 s    100 s  40 passed, warning: over budget
             name: "seeds",
             budget: Duration::from_secs(100),
             requires: || bail!("it requires root"),
-            run: |_| Ok(Count { passed: 6, failed: 0 }),
+            run: |_| Ok(Count::new(6, 0)),
         };
         check_summary(
             &[Report { took: Duration::ZERO, ..run_lane(&lane, &[]) }],
@@ -193,6 +203,21 @@ unit      101.0 s    100 s  40 passed, warning: over budget
 lane         took   budget  result
 seeds       0.0 s    100 s  skipped: it requires root
 0 passed, 0 failed",
+        );
+    }
+
+    #[test]
+    fn skipped_tests_are_named_and_do_not_count_as_passed() {
+        let mut report = a_report("real", 3, 0, 7);
+        report.count.skipped.push(Skipped { test: "a::b".into(), reason: "requires root".into() });
+        check_summary(
+            &[report],
+            "
+lane         took   budget  result
+real        7.0 s    100 s  3 passed, 1 skipped
+1 skipped:
+  a::b (requires root)
+3 passed, 0 failed",
         );
     }
 

@@ -54,11 +54,11 @@ impl Cache {
     }
 
     pub fn folder(&self, pin: &Pin) -> PathBuf {
-        self.root.join(format!("{}-{}", pin.name, pin.version))
+        folder(&self.root, pin)
     }
 
     pub fn has(&self, pin: &Pin, binaries: &[&str]) -> bool {
-        binaries.iter().all(|binary| self.folder(pin).join(binary).is_file())
+        has_all(&self.folder(pin), binaries)
     }
 
     /// Returns the total size of a tool's files, in bytes.
@@ -114,6 +114,19 @@ impl Cache {
         }
         Ok(())
     }
+}
+
+/// Returns the directory of a tool if it is installed. This neither creates nor locks the cache.
+pub fn find(pin: &Pin, binaries: &[&str]) -> Result<Option<PathBuf>> {
+    Ok(Some(folder(&place("tools")?, pin)).filter(|folder| has_all(folder, binaries)))
+}
+
+fn folder(root: &Path, pin: &Pin) -> PathBuf {
+    root.join(format!("{}-{}", pin.name, pin.version))
+}
+
+fn has_all(folder: &Path, binaries: &[&str]) -> bool {
+    binaries.iter().all(|binary| folder.join(binary).is_file())
 }
 
 fn remove(folder: &Path) -> Result<()> {

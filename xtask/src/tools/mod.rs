@@ -13,6 +13,7 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use lexopt::{Arg, Parser};
 
+use crate::prerequisites::Prerequisite;
 use crate::{Command, checkout};
 pub use cache::place;
 use cache::{Cache, Place};
@@ -64,6 +65,23 @@ fn run(mut args: Parser) -> Result<ExitCode> {
 pub fn folder(name: &str) -> Result<PathBuf> {
     let pins = choose(&versions::read()?, &[name.to_owned()])?;
     install(&pins)
+}
+
+/// Returns the directory of a tool's binaries if the tool is installed.
+pub(crate) fn installed(name: &str) -> Result<Option<PathBuf>> {
+    let pins = choose(&versions::read()?, &[name.to_owned()])?;
+    pins.first().map_or(Ok(None), |(pin, recipe)| cache::find(pin, recipe.binaries))
+}
+
+/// Returns the programs that [`install_for_tests`] needs for the tools that are not installed yet.
+pub(crate) fn prerequisites_for_tests() -> Result<Vec<Prerequisite>> {
+    let mut needed = Vec::new();
+    for (pin, recipe) in choose(&versions::read()?, &[])? {
+        if cache::find(&pin, recipe.binaries)?.is_none() {
+            needed.extend(recipe.prerequisite());
+        }
+    }
+    Ok(needed)
 }
 
 /// The version at which a tool is pinned.

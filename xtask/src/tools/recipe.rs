@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use super::cache::Place;
 use super::versions::Pin;
 use crate::checkout;
+use crate::prerequisites::{self, GO, NPM, Prerequisite};
 
 /// Describes how to install one tool.
 #[derive(Debug)]
@@ -225,6 +226,18 @@ pub fn go(verb: &str, name: &str) -> Command {
 }
 
 impl Recipe {
+    /// The toolchain without which [`Self::build`] cannot succeed on this machine, if it is Go or npm.
+    pub(super) fn prerequisite(&self) -> Option<Prerequisite> {
+        let go_without = |program| prerequisites::find(program).is_none().then_some(GO);
+        match self.source {
+            Source::Go(_) => Some(GO),
+            Source::Debian { .. } => go_without("apt-get"),
+            Source::CondaOrGo { .. } => go_without("micromamba"),
+            Source::Npm(_) => Some(NPM),
+            Source::DebianTree { .. } | Source::Conda | Source::Pip | Source::Cargo => None,
+        }
+    }
+
     /// Builds the binaries into `place`, and reports each step through `say`.
     pub fn build(&self, pin: &Pin, place: &Place, say: &mut dyn FnMut(&str)) -> Result<()> {
         match &self.source {

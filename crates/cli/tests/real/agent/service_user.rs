@@ -1,10 +1,9 @@
-//! Root and the agent's user share an archive and a state directory. Only root can act as two users,
-//! so these tests are skipped for others.
+//! Root and the agent's user share an archive and a state directory. Only root can act as two users.
 
 use crate::agent::harness::Guarding;
 use crate::harness::{BINARY, done, rekindle, told};
-use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::{Version, require_root};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown, symlink};
@@ -27,11 +26,8 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 }
 
 impl Host {
-    fn new() -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: this test requires root");
-            return None;
-        }
+    fn new() -> Self {
+        require_root();
         let directory = tempfile::tempdir().unwrap();
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let this = Self { directory, cluster: Cluster::start(Version::LATEST, Members(1)) };
@@ -56,7 +52,7 @@ impl Host {
                 chown(path, Some(SERVICE), Some(SERVICE)).unwrap();
             }
         }
-        Some(this)
+        this
     }
 
     fn path(&self, name: &str) -> String {
@@ -99,8 +95,8 @@ fn succeeds(mut command: Command) {
 }
 
 #[test]
-fn what_root_creates_for_the_agent_belongs_to_the_agent() {
-    let Some(host) = Host::new() else { return };
+fn needs_root_what_root_creates_for_the_agent_belongs_to_the_agent() {
+    let host = Host::new();
     let archive = host.path("archive");
     let snapshot = host.path("snapshots/%Y/latest.db");
     let files = host.path("etc/config.yaml");
@@ -145,8 +141,8 @@ fn what_root_creates_for_the_agent_belongs_to_the_agent() {
 
 /// The agent may have access to a destination through its group or an ACL.
 #[test]
-fn a_scheduled_snapshot_belongs_to_the_agent_in_a_directory_of_root() {
-    let Some(host) = Host::new() else { return };
+fn needs_root_a_scheduled_snapshot_belongs_to_the_agent_in_a_directory_of_root() {
+    let host = Host::new();
     chown(host.path("snapshots"), Some(0), None).unwrap();
     fs::set_permissions(host.path("snapshots"), fs::Permissions::from_mode(0o770)).unwrap();
     let save = ["save", &host.path("snapshots/%Y/latest.db")];
@@ -156,8 +152,8 @@ fn a_scheduled_snapshot_belongs_to_the_agent_in_a_directory_of_root() {
 }
 
 #[test]
-fn root_follows_no_link_that_the_agent_could_have_placed() {
-    let Some(host) = Host::new() else { return };
+fn needs_root_no_link_is_followed_that_the_agent_could_have_placed() {
+    let host = Host::new();
     let archive = host.path("archive");
     let victim = host.path("victim");
     fs::create_dir(&victim).unwrap();
@@ -181,8 +177,8 @@ fn root_follows_no_link_that_the_agent_could_have_placed() {
 }
 
 #[test]
-fn doctor_and_check_print_a_command_that_repairs_the_files() {
-    let Some(host) = Host::new() else { return };
+fn needs_root_doctor_and_check_print_a_command_that_repairs_the_files() {
+    let host = Host::new();
     let archive = host.path("archive");
     succeeds(host.as_root(&["save", &archive]));
     let check = ["agent", "--check", "--strict"];

@@ -6,7 +6,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
 #[test]
-fn recovered_files_get_the_owner_of_etcds_files() {
+fn needs_root_recovered_files_get_the_owner_of_etcds_files() {
+    rekindle_testkit::require_root();
     let scene = Scene::new(1);
     scene.fill(0, 3);
     scene.save();
@@ -15,8 +16,7 @@ fn recovered_files_get_the_owner_of_etcds_files() {
     fs::set_permissions(&host.data_dir, Permissions::from_mode(0o777)).unwrap();
     let paths = ["member", "member/wal", "member/snap/db"].map(|path| host.data_dir.join(path));
     for path in &paths {
-        // Only root can change the owner. For other users, the test runs with their own.
-        let _ = chown(path, Some(12_345), None);
+        chown(path, Some(12_345), None).unwrap();
     }
     let owners = || paths.each_ref().map(|path| path.metadata().unwrap().uid());
     let before = owners();

@@ -687,10 +687,10 @@ fn rollback_removes_restored_data_from_empty_host() {
 
 /// The restored files keep the old owner, so that an etcd that does not run as root can read them.
 #[test]
-fn restored_files_keep_their_owner() {
+fn needs_root_restored_files_keep_their_owner() {
+    rekindle_testkit::require_root();
     use std::os::unix::fs::{MetadataExt, chown};
-    let own = rustix::process::geteuid();
-    let owner = if own.is_root() { 1234 } else { own.as_raw() };
+    let owner = 1234;
     let scene = Scene::new(3);
     scene.fill(0, 5);
     scene.save();

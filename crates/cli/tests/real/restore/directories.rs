@@ -168,12 +168,12 @@ fn dry_run_prints_same_plan_and_changes_nothing() {
 }
 
 #[test]
-fn owner_and_mode_of_the_old_directory_are_kept() {
+fn needs_root_owner_and_mode_of_the_old_directory_are_kept() {
+    rekindle_testkit::require_root();
     let cluster = stopped(&[]);
     let data_dir = cluster.member(0).data_dir();
     fs::set_permissions(data_dir, fs::Permissions::from_mode(0o750)).unwrap();
-    // Only root can change the owner. For other users, the test runs with their own.
-    let _ = chown(data_dir, Some(12_345), Some(23_456));
+    chown(data_dir, Some(12_345), Some(23_456)).unwrap();
     let owner = listing(data_dir)[0].owner;
     let (_kept, snapshot) = snapshot();
     done(restore_alone(&snapshot, cluster.sites(), &["--bump-revision=0", "--yes"]));
@@ -185,9 +185,10 @@ fn owner_and_mode_of_the_old_directory_are_kept() {
 
 /// etcd often runs as its own user, and must be able to open a directory that root restored.
 #[test]
-fn new_directory_inherits_owner_of_parent() {
+fn needs_root_new_directory_inherits_owner_of_parent() {
+    rekindle_testkit::require_root();
     let (sites, (_kept, snapshot)) = (Sites::new(Members(1)), snapshot());
-    let _ = chown(sites.dir(), Some(12_345), Some(23_456));
+    chown(sites.dir(), Some(12_345), Some(23_456)).unwrap();
     let owner = listing(sites.dir())[0].owner;
     done(restore_alone(&snapshot, &sites, &[]));
     let restored = listing(only(&sites).data_dir());

@@ -11,14 +11,14 @@ use std::process::Command;
 const FLAGS: [&str; 2] = ["--bump-revision=0", "--yes"];
 
 #[test]
-fn new_files_get_the_owner_of_etcds_files() {
+fn needs_root_new_files_get_the_owner_of_etcds_files() {
+    rekindle_testkit::require_root();
     let cluster = stopped(&[]);
     let data_dir = cluster.member(0).data_dir();
     let member = data_dir.join("member");
     fs::set_permissions(data_dir, Permissions::from_mode(0o777)).unwrap();
     for entry in listing(&member) {
-        // Only root can change the owner. For other users, the test runs with their own.
-        let _ = chown(member.join(entry.path), Some(12_345), Some(23_456));
+        chown(member.join(entry.path), Some(12_345), Some(23_456)).unwrap();
     }
     let (top, owner) = (listing(data_dir).remove(0), listing(&member)[0].owner);
     let (_kept, snapshot) = snapshot();

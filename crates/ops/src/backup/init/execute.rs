@@ -4,7 +4,9 @@ use super::SetupOptions;
 use super::files::{PlannedFile, create_directory};
 use super::plan::{SetupPlan, directory_of, read_key};
 use super::storage::NETWORK_VARIABLES;
+use crate::access::cluster::env_var;
 use crate::access::storage_check::check_for_archive;
+use crate::local_etcd::{LOCAL_ETCD_VAR, NO_SEARCH};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::time::now;
@@ -126,12 +128,14 @@ fn run_step(
     stderr: Stdio,
 ) -> Result<Vec<u8>, Failure> {
     let kept = NETWORK_VARIABLES.into_iter().chain(["PATH", "NO_COLOR"]);
+    let no_search = env_var(LOCAL_ETCD_VAR).filter(|which| which == NO_SEARCH);
     let output = Command::new(&plan.program)
         .args(arguments)
         .arg("--config")
         .arg(&plan.paths.config)
         .env_clear()
         .envs(kept.filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .envs(no_search.map(|which| (LOCAL_ETCD_VAR, which)))
         .env(ORIGINAL_CONFIG_VARIABLE, &plan.paths.config)
         .stdin(Stdio::null())
         .stderr(stderr)

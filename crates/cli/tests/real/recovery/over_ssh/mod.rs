@@ -90,7 +90,7 @@ fn check_secrets_stayed([first, others @ ..]: &[Node; 3]) {
 }
 
 #[test]
-fn the_command_from_doctor_recovers_three_lost_disks() {
+fn needs_sshd_the_command_from_doctor_recovers_three_lost_disks() {
     let nodes = cluster(Bootstrap::Joined);
     let [first, second, _] = &nodes;
     let login = done(first.shell(&format!("ssh {} true", second.address)));
@@ -106,7 +106,7 @@ fn the_command_from_doctor_recovers_three_lost_disks() {
 
 /// etcd that is started on empty directories forms a healthy cluster with the same IDs.
 #[test]
-fn the_command_from_doctor_recovers_a_cluster_that_restarted_empty() {
+fn needs_sshd_the_command_from_doctor_recovers_a_cluster_that_restarted_empty() {
     let nodes = cluster(Bootstrap::Static);
     init(&nodes[0]);
     nodes.iter().for_each(Node::lose_disk);
@@ -119,7 +119,7 @@ fn the_command_from_doctor_recovers_a_cluster_that_restarted_empty() {
 
 /// The first manifest lists only its own member, which forms a new cluster on an empty directory.
 #[test]
-fn the_command_from_doctor_recovers_after_the_first_member_restarted_alone() {
+fn needs_sshd_the_command_from_doctor_recovers_after_the_first_member_restarted_alone() {
     let nodes = cluster(Bootstrap::Joined);
     init(&nodes[0]);
     nodes.iter().for_each(Node::lose_disk);
@@ -132,7 +132,7 @@ fn the_command_from_doctor_recovers_after_the_first_member_restarted_alone() {
 
 /// A restore would lose the key that no backup has.
 #[test]
-fn one_lost_member_is_replaced_from_another_host() {
+fn needs_sshd_one_lost_member_is_replaced_from_another_host() {
     let nodes = cluster(Bootstrap::Joined);
     let [first, second, third] = &nodes;
     init(first);
@@ -151,7 +151,7 @@ fn one_lost_member_is_replaced_from_another_host() {
 }
 
 #[test]
-fn a_killed_recovery_is_rolled_back_by_its_id_alone() {
+fn needs_sshd_a_killed_recovery_is_rolled_back_by_its_id_alone() {
     let nodes = cluster(Bootstrap::Static);
     let [first, _, third] = &nodes;
     init(first);

@@ -41,7 +41,7 @@ pub enum Bootstrap {
 
 /// Starts three nodes with one member each. Root on the first can log in to all of them.
 pub fn cluster(bootstrap: Bootstrap) -> [Node; 3] {
-    assert!(rustix::process::geteuid().is_root(), "sshd requires root");
+    rekindle_testkit::require_root();
     let key = SshKey::generate();
     let nodes = [0, 1, 2].map(|index| Node::boot(index, &key));
     let [first, second, _] = &nodes;
