@@ -23,7 +23,7 @@ use layout::Layout;
 pub const COMMAND: Command = Command {
     name: "package",
     help: "
-Usage: cargo xtask package [--arch amd64|arm64] [--to DIR] [--try]
+Usage: cargo xtask package [--arch amd64|arm64] [--to DIR] [--try [--upgrade FILE]]
 
 Builds rekindle as a static binary (musl, profile `dist`) for amd64 and arm64, which takes a few
 minutes each. --arch builds only one of them.
@@ -39,9 +39,10 @@ Checks the dependencies with cargo-deny first. Requires rustup and the Debian pa
 The other architecture requires its GCC, its musl-dev and qemu-user. As root, missing packages are
 installed, after `dpkg --add-architecture`. Each binary must read a snapshot, under QEMU if necessary.
 
---try tests the artifacts for this machine and requires root. It runs the binary in an empty chroot,
-then installs, upgrades and removes the package on a machine with a real systemd. To test the image, run
-`cargo xtask operator --image FILE`.",
+--try tests the artifacts for this machine and requires root. It runs the binary in an empty chroot.
+On machines with a real systemd and etcd, it then installs, upgrades and removes the package, and runs
+`init`, a backup and a restore. --upgrade names the package of an earlier release to upgrade from. The
+default is this build with a lower version. To test the image, run `cargo xtask operator --image FILE`.",
     run,
 };
 
@@ -57,7 +58,7 @@ struct Release {
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     let mut to = checkout::root().join("target/package");
-    let mut is_tried = false;
+    let (mut is_tried, mut released) = (false, None);
     let mut architectures = Architecture::ALL.to_vec();
     while let Some(arg) = args.next()? {
         match arg {
@@ -66,9 +67,11 @@ fn run(mut args: Parser) -> Result<ExitCode> {
             }
             Arg::Long("to") => to = PathBuf::from(args.value()?),
             Arg::Long("try") => is_tried = true,
+            Arg::Long("upgrade") => released = Some(PathBuf::from(args.value()?)),
             other => return Err(other.unexpected().into()),
         }
     }
+    ensure!(is_tried || released.is_none(), "--upgrade requires --try");
     if is_tried {
         packages::require_root("--try requires root")?;
         let has_native = architectures.iter().any(|architecture| architecture.is_native());
@@ -110,7 +113,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     }
     let native = built.iter().find(|(release, _)| release.architecture.is_native());
     if is_tried && let Some((release, layout)) = native {
-        trial::run(release, layout)?;
+        trial::run(release, layout, released.as_deref())?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -173,10 +176,14 @@ impl Release {
         tar
     }
 
+    fn debian_package_path(&self, version: &str) -> PathBuf {
+        self.to.join(format!("rekindle_{version}_{}.deb", self.architecture.name))
+    }
+
     /// Builds the Debian package. `version` differs from the binary's version in the upgrade test.
     fn debian_package(&self, layout: &Layout, version: &str) -> Result<PathBuf> {
         layout.write_control(self, version)?;
-        let path = self.to.join(format!("rekindle_{version}_{}.deb", self.architecture.name));
+        let path = self.debian_package_path(version);
         let mut dpkg = Process::new("dpkg-deb");
         dpkg.args(["--build", "--root-owner-group", "-Zxz"]).arg(&layout.root).arg(&path);
         dpkg.env("SOURCE_DATE_EPOCH", self.time.to_string());

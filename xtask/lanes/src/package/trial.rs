@@ -5,33 +5,35 @@ use std::path::Path;
 use std::process::Command as Process;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use xtask::checkout;
+use anyhow::{Context, Result, ensure};
+use rekindle_testkit::Version;
 use xtask::interrupt::Interrupt;
+use xtask::{checkout, tools};
 
 use super::Release;
 use super::layout::Layout;
+use crate::runbooks::CONFIG;
+use crate::systemd::deployment::{ARCHIVE, Deployment};
+use crate::systemd::layouts::LAYOUTS;
 use crate::systemd::machine::{self, Machine};
 
 const AGENT: &str = "rekindle.service";
-const CONFIG: &str = "/etc/rekindle/config.yaml";
-/// A stand-in for a private key, which must survive the removal of the package.
-const KEY: &str = "/etc/rekindle/one.txt";
-/// The package version that the test upgrades from.
+/// The version of the package that is upgraded if no released one is given.
 const BEFORE: &str = "0.0.1~before";
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// Agent configuration with an unreachable cluster, so that this test requires no etcd.
-/// `cargo xtask systemd` tests with a real one.
-const SETTINGS: &str = "listen: off\nclusters:\n- name: one\n  endpoints: ['http://127.0.0.1:1']\n  \
-                        archives: [{place: /var/lib/rekindle/archive}]\n";
-
-pub fn run(release: &Release, layout: &Layout) -> Result<()> {
+/// `released` is the package of an earlier release.
+pub fn run(release: &Release, layout: &Layout, released: Option<&Path>) -> Result<()> {
     println!("{:<10} {}", "alone", alone(release)?);
+    let package = release.debian_package_path(&release.version);
+    on_a_machine(|host| host.installs(&package))?;
+    if let Some(released) = released {
+        return on_a_machine(|host| host.upgrades(released, &package));
+    }
     let before = release.debian_package(layout, BEFORE)?;
-    let tried = on_a_machine(release, &before);
+    let result = on_a_machine(|host| host.upgrades(&before, &package));
     fs::remove_file(before)?;
-    tried
+    result
 }
 
 /// Runs the binary in a chroot that contains no other file.
@@ -51,66 +53,90 @@ fn alone(release: &Release) -> Result<String> {
     Ok("the static binary creates and reads an archive in an empty chroot".to_owned())
 }
 
-fn on_a_machine(release: &Release, before: &Path) -> Result<()> {
-    let interrupt = Interrupt::listen()?;
-    let machine = Machine::boot(&machine::root()?, &interrupt)?;
-    let now =
-        release.to.join(format!("rekindle_{}_{}.deb", release.version, release.architecture.name));
-    for (from, to) in [(before, "/before.deb"), (&*now, "/now.deb")] {
-        fs::copy(from, machine.path(to))?;
-    }
-    let tried = comes_and_goes(release, &machine);
-    if tried.is_err() {
+/// Runs `test` on a new machine that has etcd, but not Rekindle.
+fn on_a_machine(test: impl FnOnce(&Host<'_>) -> Result<()>) -> Result<()> {
+    let machine = Machine::boot(&machine::root()?, &Interrupt::listen()?)?;
+    let programs = tools::folder(Version::LATEST.tool_name())?;
+    let layout = LAYOUTS.iter().find(|layout| layout.has_tls).context("no layout has TLS")?;
+    let etcd = Deployment::install(&machine, layout, &programs)?;
+    etcd.start_new_cluster(1)?;
+    etcd.etcdctl(&["put", "/first", "1"])?;
+    let result = test(&Host { machine: &machine, etcd: &etcd });
+    if result.is_err() {
         eprintln!("{}", machine.journal_end()?.trim_end());
     }
-    tried
+    result
 }
 
-fn comes_and_goes(release: &Release, machine: &Machine) -> Result<()> {
-    machine.run(&["dpkg", "--install", "/before.deb"])?;
-    ensure!(state(machine)? == "inactive", "the agent was started without a configuration");
-    machine.run(&[
-        "systemd-analyze",
-        "verify",
-        "--man=no",
-        "/usr/lib/systemd/system/rekindle.service",
-    ])?;
-    println!("{:<10} {BEFORE}; nothing is started", "installed");
-
-    machine.write(CONFIG, SETTINGS)?;
-    machine.write(KEY, "a key")?;
-    machine.run(&["systemctl", "enable", "--now", AGENT])?;
-    let first = pid(machine)?;
-    println!("{:<10} the agent is active, process {first}", "started");
-
-    machine.run(&["dpkg", "--install", "/now.deb"])?;
-    let second = machine.wait_for("the agent of the new package", WITHIN, |machine| {
-        let new = pid(machine)?;
-        Ok((new != first && state(machine)? == "active").then_some(new))
-    })?;
-    let kept = fs::read_to_string(machine.path(CONFIG))?;
-    ensure!(kept == SETTINGS, "the configuration was changed: {kept}");
-    println!(
-        "{:<10} to {}: the agent is process {second}, the configuration is unchanged",
-        "upgraded", release.version
-    );
-
-    machine.run(&["dpkg", "--purge", "rekindle"])?;
-    ensure!(state(machine)? != "active", "the agent still runs");
-    ensure!(!machine.path("/usr/bin/rekindle").exists(), "the binary is still there");
-    ensure!(machine.path(KEY).exists(), "the purge removed a private key file");
-    println!(
-        "{:<10} the agent is stopped, /etc/rekindle and /var/lib/rekindle are kept",
-        "removed"
-    );
-    Ok(())
+struct Host<'a> {
+    machine: &'a Machine,
+    etcd: &'a Deployment<'a>,
 }
 
-fn state(machine: &Machine) -> Result<String> {
-    Ok(machine.output(&["systemctl", "is-active", AGENT])?.trim().to_owned())
-}
+impl Host<'_> {
+    fn installs(&self, package: &Path) -> Result<()> {
+        let version = self.install(package)?;
+        ensure!(self.state()? == "inactive", "the agent was started without a configuration");
+        let unit = format!("/usr/lib/systemd/system/{AGENT}");
+        self.machine.run(&["systemd-analyze", "verify", "--man=no", &unit])?;
+        self.etcd.set_up_backups()?;
+        self.restore(&["/first"])?;
+        println!("{:<10} {version} ran init, a backup and a restore", "installed");
 
-fn pid(machine: &Machine) -> Result<String> {
-    let shown = machine.run(&["systemctl", "show", "--value", "--property=MainPID", AGENT])?;
-    Ok(shown.trim().to_owned())
+        let kept = self.machine.run(&["find", "/etc/rekindle", "-type", "f"])?;
+        self.machine.run(&["dpkg", "--purge", "rekindle"])?;
+        ensure!(self.state()? != "active", "the agent still runs");
+        ensure!(!self.machine.path("/usr/bin/rekindle").exists(), "the binary is still there");
+        for file in kept.lines().chain(["/var/lib/rekindle"]) {
+            ensure!(self.machine.path(file).exists(), "the purge removed {file}");
+        }
+        println!("{:<10} the agent is stopped, and its keys and state are kept", "removed");
+        Ok(())
+    }
+
+    fn upgrades(&self, before: &Path, package: &Path) -> Result<()> {
+        let old = self.install(before)?;
+        self.etcd.set_up_backups()?;
+        let (pid, settings) = (self.pid()?, fs::read(self.machine.path(CONFIG))?);
+        self.etcd.etcdctl(&["put", "/second", "2"])?;
+
+        let new = self.install(package)?;
+        self.machine.run(&["dpkg", "--compare-versions", &new, "gt", &old])?;
+        self.machine.wait_for("the agent of the new package runs", WITHIN, |_| {
+            Ok((self.pid()? != pid && self.state()? == "active").then_some(()))
+        })?;
+        ensure!(fs::read(self.machine.path(CONFIG))? == settings, "{CONFIG} was changed");
+        self.etcd.etcdctl(&["put", "/third", "3"])?;
+        self.etcd.back_up_now()?;
+        self.machine.run(&["rekindle", "archive", "verify", ARCHIVE, "--config", CONFIG])?;
+        self.restore(&["/first", "/second", "/third"])?;
+        println!("{:<10} {old} to {new} with the agent running, and restored", "upgraded");
+        Ok(())
+    }
+
+    /// Installs a package, and returns its version.
+    fn install(&self, package: &Path) -> Result<String> {
+        fs::copy(package, self.machine.path("/rekindle.deb"))
+            .with_context(|| format!("cannot read {}", package.display()))?;
+        self.machine.run(&["dpkg", "--install", "/rekindle.deb"])?;
+        self.machine.run(&["dpkg-query", "--show", "--showformat=${Version}", "rekindle"])
+    }
+
+    /// Deletes etcd's data, and restores it from the archive. It must have exactly `keys`.
+    fn restore(&self, keys: &[&str]) -> Result<()> {
+        self.etcd.lose_data()?;
+        self.machine.run(&["rekindle", "restore", ARCHIVE, "--local-etcd", "--yes"])?;
+        self.machine.run(&["systemctl", "start", "etcd"])?;
+        let found = self.etcd.etcdctl(&["get", "--prefix", "/", "--keys-only"])?;
+        ensure!(found.split_whitespace().eq(keys.iter().copied()), "etcd has {found}");
+        Ok(())
+    }
+
+    fn state(&self) -> Result<String> {
+        Ok(self.machine.output(&["systemctl", "is-active", AGENT])?.trim().to_owned())
+    }
+
+    fn pid(&self) -> Result<String> {
+        self.machine.run(&["systemctl", "show", "--value", "--property=MainPID", AGENT])
+    }
 }

@@ -14,6 +14,7 @@ use super::layouts::{CERTIFICATES, Layout, Settings};
 use super::machine::Machine;
 use super::steps::WITHIN;
 
+pub const ARCHIVE: &str = "/backup/etcd";
 const DROP_IN: &str = "/etc/systemd/system/etcd.service.d/rekindle.conf";
 const SNAPSHOT: &str = "/var/tmp/snapshot.db";
 
@@ -28,13 +29,8 @@ pub struct Deployment<'a> {
 }
 
 impl<'a> Deployment<'a> {
-    pub fn install(
-        machine: &'a Machine,
-        layout: &'a Layout,
-        programs: &'a Path,
-        rekindle: &Path,
-    ) -> Result<Self> {
-        fs::copy(rekindle, machine.path("/usr/local/bin/rekindle"))?;
+    /// Installs the etcd in `programs`, without starting it.
+    pub fn install(machine: &'a Machine, layout: &'a Layout, programs: &'a Path) -> Result<Self> {
         fs::copy(programs.join("etcd"), machine.path("/usr/local/bin/etcd"))?;
         let outside = tempfile::Builder::new().prefix("rekindle-layout-").tempdir()?;
         let Layout { user, service, .. } = layout;
@@ -101,13 +97,28 @@ impl<'a> Deployment<'a> {
         self.rekindle(&["check"])?;
         let doctor = self.rekindle(&["doctor"])?;
         ensure!(doctor.contains(self.layout.data_dir), "{doctor}");
-        let init = self.rekindle(&["init", "/backup/etcd", "--yes", "--listen=off", "-w=json"])?;
+        self.set_up_backups()?;
+        self.machine.run(&["systemctl", "disable", "--now", "rekindle"]).map(drop)
+    }
+
+    /// Runs `init` and the commands that it prints, and lets the agent take a backup.
+    pub fn set_up_backups(&self) -> Result<()> {
+        let init = self.rekindle(&["init", ARCHIVE, "--yes", "--listen=off", "-w=json"])?;
         let init: Value = serde_json::from_str(&init)?;
         for command in init["systemdCommands"].as_array().context("init printed no commands")? {
             self.machine.run(&["sh", "-ec", command.as_str().unwrap_or_default()])?;
         }
-        self.rekindle(&["agent", "backup-now", "--wait", "--timeout=60s"])?;
-        self.machine.run(&["systemctl", "disable", "--now", "rekindle"]).map(drop)
+        self.back_up_now()
+    }
+
+    pub fn back_up_now(&self) -> Result<()> {
+        self.rekindle(&["agent", "backup-now", "--wait", "--timeout=60s"]).map(drop)
+    }
+
+    /// Stops the machine's member, and deletes its data.
+    pub fn lose_data(&self) -> Result<()> {
+        self.machine.run(&["systemctl", "stop", "etcd"])?;
+        Ok(fs::remove_dir_all(self.machine.path(self.layout.data_dir).join("member"))?)
     }
 
     /// With the drop-in of docs/recovery-protocol.md, etcd starts on intact data, and lost data is restored.
@@ -120,8 +131,7 @@ impl<'a> Deployment<'a> {
         self.machine.write(DROP_IN, &drop_in.replace("/usr/bin/", "/usr/local/bin/"))?;
         self.machine.run(&["systemctl", "daemon-reload"])?;
         self.machine.run(&["systemctl", "restart", "etcd"])?;
-        self.machine.run(&["systemctl", "stop", "etcd"])?;
-        fs::remove_dir_all(self.machine.path(self.layout.data_dir).join("member"))?;
+        self.lose_data()?;
         self.machine.run(&["systemctl", "start", "etcd"])?;
         fs::remove_file(self.machine.path(DROP_IN))?;
         self.machine.run(&["systemctl", "daemon-reload"])?;
@@ -136,8 +146,7 @@ impl<'a> Deployment<'a> {
         self.machine.run(&["systemctl", "start", "etcd"])?;
         self.ensure_has_only("/saved", &settings)?;
 
-        self.machine.run(&["systemctl", "stop", "etcd"])?;
-        fs::remove_dir_all(self.machine.path(self.layout.data_dir).join("member"))?;
+        self.lose_data()?;
         let printed = self.rekindle(&["recover", SNAPSHOT, "--yes"])?;
         ensure!(!printed.contains("ExecStart"), "recover changed the unit's flags:\n{printed}");
         self.ensure_has_only("/saved", &settings)
@@ -172,7 +181,7 @@ impl<'a> Deployment<'a> {
     }
 
     /// Starts an empty cluster, and returns its members outside the machine.
-    pub(super) fn start_new_cluster(&self, size: usize) -> Result<Vec<Etcd>> {
+    pub fn start_new_cluster(&self, size: usize) -> Result<Vec<Etcd>> {
         let Layout { data_dir, settings_file, render, .. } = self.layout;
         let (sites, outside) = (&self.sites[..size], self.outside.path().display().to_string());
         self.machine.run(&["systemctl", "stop", "etcd"])?;
@@ -231,7 +240,7 @@ impl<'a> Deployment<'a> {
     }
 
     /// Runs etcdctl against the machine's member, once that member is healthy.
-    pub(super) fn etcdctl(&self, words: &[&str]) -> Result<String> {
+    pub fn etcdctl(&self, words: &[&str]) -> Result<String> {
         let run = |words: &[&str]| checkout::run_quietly(self.etcdctl_command().args(words));
         self.machine
             .wait_for("etcd is healthy", WITHIN, |_| Ok(run(&["endpoint", "health"]).ok()))?;

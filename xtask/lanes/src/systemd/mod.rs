@@ -3,14 +3,15 @@
 //! Each printed line reports an observed result. Each machine's test stops at its first failure and prints the end
 //! of the machine's journal.
 
-mod deployment;
+pub mod deployment;
 mod init;
-mod layouts;
+pub mod layouts;
 pub mod machine;
 mod recover;
 mod start;
 mod steps;
 
+use std::fs;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
@@ -73,6 +74,11 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     let etcd = tools::folder(ETCD.tool_name())?;
     let rekindle = checkout::build_workspace("rekindle")?;
     interrupt.check()?;
+    let boot = || -> Result<Machine> {
+        let machine = Machine::boot(&root, &interrupt)?;
+        fs::copy(&rekindle, machine.path("/usr/local/bin/rekindle"))?;
+        Ok(machine)
+    };
     let mut has_passed = true;
     let runs = |part| only.is_none_or(|only| only == part);
     if runs(Part::Units) {
@@ -80,14 +86,14 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         has_passed &= report(&trial.machine, trial.run())?;
     }
     if runs(Part::Start) {
-        let machine = Machine::boot(&root, &interrupt)?;
+        let machine = boot()?;
         let layout = LAYOUTS.iter().find(|layout| layout.has_tls).context("no layout has TLS")?;
-        let etcd = Deployment::install(&machine, layout, &etcd, &rekindle)?;
+        let etcd = Deployment::install(&machine, layout, &etcd)?;
         has_passed &= report(&machine, GettingStarted { machine: &machine, etcd: &etcd }.run())?;
     }
     for layout in LAYOUTS.iter().filter(|_| runs(Part::Layouts)) {
-        let machine = Machine::boot(&root, &interrupt)?;
-        let result = Deployment::install(&machine, layout, &etcd, &rekindle)?.run();
+        let machine = boot()?;
+        let result = Deployment::install(&machine, layout, &etcd)?.run();
         let printed = result.map(|line| println!("{:<12} {line}", layout.name));
         has_passed &=
             report(&machine, printed.with_context(|| format!("layout `{}`", layout.name)))?;

@@ -9,13 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::deployment::Deployment;
+use super::deployment::{ARCHIVE, Deployment};
 use super::layouts::CERTIFICATES;
 use super::machine::Machine;
 use super::steps::WITHIN;
 use crate::runbooks::{self, CONFIG, between};
 
-const ARCHIVE: &str = "/backup/etcd";
 /// The endpoint in the page's examples.
 const EXAMPLE_ENDPOINT: &str = "https://10.0.0.1:2379";
 const METRICS: &str = "http://127.0.0.1:8379/metrics";
