@@ -51,8 +51,8 @@ fn map_commands(parent: Command, path: &str, change: fn(Command, &str) -> Comman
 /// Parses the program name and its arguments. Also returns the flags that suggestions inherit.
 pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<(Args, AccessFlags), ParseError> {
     let wants_all = short_help::take_all_flag(&mut arguments);
-    let root = if wants_all { definition() } else { short_help::shorten(definition()) };
-    let mut root = ignored::add_to(root).disable_help_subcommand(false);
+    let parser = |root: Command| ignored::add_to(root).disable_help_subcommand(false);
+    let mut root = parser(definition());
     let mut config_note = None;
     let arguments = match Invocation::scan(&root, &arguments) {
         Some(mut invocation) => {
@@ -67,7 +67,12 @@ pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<(Args, AccessFlags),
         }
         None => arguments,
     };
-    let matches = root.try_get_matches_from_mut(arguments).map_err(ParseError::Clap)?;
+    let matches = root.try_get_matches_from_mut(&arguments).map_err(|error| {
+        // Shortening the help is slow, so it is done only if the help may be printed.
+        let short = (!wants_all).then(|| parser(short_help::shorten(definition())));
+        let shortened = short.and_then(|root| root.try_get_matches_from(&arguments).err());
+        ParseError::Clap(shortened.unwrap_or(error))
+    })?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
     let access_flags = AccessFlags::new(&root, &matches);
     Ok((Args { config_note, ..args.map_err(ParseError::Clap)? }, access_flags))
