@@ -456,7 +456,7 @@ fn new_timeline_text(timeline: TimelineId, location: &str, is_unconfirmed: bool)
         true => format!(
             "continuing in timeline {timeline} of {location}. This host cannot compare the \
              cluster with the earlier change log. Commands that read the archive join the \
-             timelines, unless the cluster was restored or rolled back. To check, run `{}` with \
+             timelines, unless a restore or a rollback separates them. To check, run `{}` with \
              the private key",
             ShellCommand::rekindle("archive list").location(location)
         ),
