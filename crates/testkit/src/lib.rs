@@ -29,7 +29,7 @@ pub use tools::{Version, tool};
 /// Sleeps for one polling interval and returns whether the deadline is still ahead. A busy loop
 /// would take a core from the process that the test waits for.
 pub fn poll_again(deadline: Instant) -> bool {
-    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
     std::thread::sleep(POLL_INTERVAL);
     Instant::now() < deadline
 }
