@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 use rekindle_bolt::{BulkError, Layout};
 use rekindle_etcd::restore::{
-    AlarmFate, BumpRequest, Content, LeaseAction, Plan, RebuildError, Request, SourceFacts,
+    AlarmAction, BumpRequest, Content, LeaseAction, Plan, RebuildError, Request, SourceFacts,
     directory, plan, rebuild,
 };
 use rekindle_etcd::wal::{Chain, SegmentReader};
@@ -82,8 +82,8 @@ fn check_facts(plan: &Plan, source: &Facts, restored: &Facts) {
     assert_eq!(restored.term, Some(plan.hard_state().term));
     assert_eq!(restored.downgrade, None);
     let kept = plan.alarms.iter().filter_map(|outcome| match outcome {
-        AlarmFate::Kept(alarm) => Some(*alarm),
-        AlarmFate::Cleared(_) => None,
+        AlarmAction::Kept(alarm) => Some(*alarm),
+        AlarmAction::Cleared(_) => None,
     });
     assert_eq!(restored.alarms, kept.collect::<Vec<_>>());
     assert_eq!((restored.auth, restored.marks.storage), (source.auth, source.marks.storage));
