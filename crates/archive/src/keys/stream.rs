@@ -52,7 +52,7 @@ impl PayloadKey {
     ) -> Result<(), CorruptPayload> {
         let end = bytes.len();
         let pieces = end.checked_sub(start).ok_or(CorruptPayload)?.div_ceil(CHUNK_LEN).max(1);
-        bytes.resize(end + head.len() + pieces * TAG_LEN, 0);
+        append_zeros(bytes, head.len() + pieces * TAG_LEN);
         // Start with the last chunk: each one shifts towards the end, into space that the later
         // chunks have vacated.
         for number in (0..pieces).rev() {
@@ -82,7 +82,7 @@ impl PayloadKey {
             return Err(CorruptPayload);
         }
         let start = out.len();
-        out.resize(start + ciphertext.len() - pieces * TAG_LEN, 0);
+        append_zeros(out, ciphertext.len() - pieces * TAG_LEN);
         let out = out.get_mut(start..).unwrap_or_default();
         let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         let share = pieces.div_ceil(threads).max(MIN_CHUNKS_PER_THREAD);
@@ -164,6 +164,16 @@ fn nonce(number: usize, last: bool) -> Nonce {
     let counter = (number as u128) << 8 | u128::from(last);
     let [_, _, _, _, nonce @ ..] = counter.to_be_bytes();
     Nonce::assume_unique_for_key(nonce)
+}
+
+/// `Vec::resize` writes one byte at a time unless it is optimised for speed.
+fn append_zeros(bytes: &mut Vec<u8>, count: usize) {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    let end = bytes.len() + count;
+    bytes.reserve(count);
+    while bytes.len() < end {
+        bytes.extend_from_slice(ZEROS.get(..end - bytes.len()).unwrap_or(&ZEROS));
+    }
 }
 
 #[cfg(test)]
