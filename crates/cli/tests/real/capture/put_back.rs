@@ -153,7 +153,7 @@ const MANY: usize = 1000;
 fn begin(scene: &Scene) -> (Child, BufReader<ChildStdout>) {
     let snapshot = scene.snapshot();
     let mut command = rekindle(scene.words(&snapshot, &["many/", "--prefix", "--yes"]));
-    let printed = File::create(scene.place.path().join("said")).unwrap();
+    let printed = File::create(scene.place.path().join("printed")).unwrap();
     let mut child = command.stdout(Stdio::piped()).stderr(printed).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap());
     lines.read_line(&mut String::new()).unwrap();
@@ -184,7 +184,7 @@ fn interrupted_run_can_be_repeated() {
     signal("-INT", interrupted.id());
     lines.read_to_end(&mut Vec::new()).unwrap();
     let code = interrupted.wait().unwrap().code();
-    let printed = std::fs::read_to_string(scene.place.path().join("said")).unwrap();
+    let printed = std::fs::read_to_string(scene.place.path().join("printed")).unwrap();
     assert_eq!(code, Some(130), "{printed:.2000}");
     let done = after_the_first - missing();
     let so_far = format!("interrupted: restored {done} of {after_the_first} keys; run");

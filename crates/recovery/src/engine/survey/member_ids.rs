@@ -33,10 +33,9 @@ impl Survey {
             None => !report.stops.contains(HELD_DIR),
         });
         let names: Vec<_> = exposed.map(|report| &*report.name).collect();
-        let reason = if self.reports().any(|report| report.empty_start.is_none()) {
-            "a host has an older release"
-        } else {
-            "its initial-cluster-token is unknown or differs between the hosts"
+        let reason = match self.reports().find(|report| report.empty_start.is_none()) {
+            Some(report) => format!("the host of {} has an older release", report.name),
+            None => "its initial-cluster-token is unknown or differs between the hosts".to_owned(),
         };
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(
