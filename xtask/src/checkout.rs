@@ -49,7 +49,15 @@ pub fn build_rekindle() -> Result<PathBuf> {
 pub fn build_static(target: &str, environment: &[(String, String)]) -> Result<PathBuf> {
     let mut build = cargo();
     build.envs(environment.iter().cloned());
-    build.args(["build", "--release", "--locked", "--package", "rekindle", "--target", target]);
+    build.args([
+        "build",
+        "--profile=dist",
+        "--locked",
+        "--package",
+        "rekindle",
+        "--target",
+        target,
+    ]);
     build_binary(build, "rekindle")
 }
 

@@ -25,8 +25,8 @@ pub const COMMAND: Command = Command {
     help: "
 Usage: cargo xtask package [--arch amd64|arm64] [--to DIR] [--try [--upgrade FILE]]
 
-Builds rekindle as a static binary (musl) for amd64 and arm64, which takes a few
-minutes each. --arch builds only one of them.
+Builds rekindle as a static binary (musl, profile `dist`) for amd64 and arm64, which takes about 20
+minutes each on 2 cores. --arch builds only one of them.
 Creates these files in DIR (default target/package):
   rekindle-VERSION-linux-ARCH.tar.gz   the binary, man pages, completions, systemd units, samples
   rekindle_VERSION_ARCH.deb            the same as a Debian package
