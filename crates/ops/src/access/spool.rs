@@ -2,8 +2,6 @@
 //! warning.
 
 use super::agent::is_agent_job;
-use super::cluster::env_var;
-use crate::local_etcd::{LOCAL_ETCD_VAR, NO_SEARCH};
 use crate::runtime::configured;
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
@@ -87,13 +85,9 @@ impl Spool {
 }
 
 /// The spools of this host: the command's own first, then the default one and those of the agent.
-/// A command that has its own configuration and must not search the host leaves the agent's alone.
 pub(crate) fn host_spools(context: &Context, own: Option<&Path>) -> Vec<PathBuf> {
     let own = Spool::new(context, own, "any").map(|spool| spool.directory().to_owned());
-    let is_isolated =
-        context.config().is_some() && env_var(LOCAL_ETCD_VAR).as_deref() == Some(NO_SEARCH);
-    let paths = context.host_configs().iter().filter(|_| !is_isolated);
-    let agents = paths.filter_map(|path| configured::read(path).ok());
+    let agents = context.host_configs().iter().filter_map(|path| configured::read(path).ok());
     let agents = agents.flat_map(|config| {
         Vec::from_iter(config.clusters.iter().map(|cluster| config.spool_dir_of(cluster)))
     });
