@@ -70,6 +70,8 @@ const CLUSTER_WIDE_FLAGS: [&str; 4] =
     ["quota-backend-bytes", "auto-compaction-mode", "auto-compaction-retention", "max-learners"];
 /// Delay before the stop is repeated. A supervisor may restart etcd between the stop and the fence.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(3);
+/// The same delay while the process that was told to stop is still exiting. A leader takes 7 s.
+const SLOW_EXIT_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 const HEADING: &str = "Local etcd member";
 
@@ -251,9 +253,16 @@ impl LocalMember {
     fn stop_then(&self, act: impl Fn() -> Result<(), Error>) -> Result<(), Failure> {
         let deadline = Instant::now() + EXIT_TIMEOUT;
         loop {
+            let target = self.etcd_pid();
             self.host.stop()?;
             let stopped = Instant::now();
-            while data_dir::is_running(&self.paths)? && stopped.elapsed() < STOP_RETRY_DELAY {
+            // A stop command may act after it has returned, so a needless one can end the next etcd.
+            let is_due = || {
+                stopped.elapsed() >= SLOW_EXIT_RETRY_DELAY
+                    || (stopped.elapsed() >= STOP_RETRY_DELAY
+                        && (target.is_none() || self.etcd_pid() != target))
+            };
+            while data_dir::is_running(&self.paths)? && !is_due() {
                 std::thread::sleep(POLL_INTERVAL);
             }
             match act() {
@@ -261,6 +270,11 @@ impl LocalMember {
                 acted => return Ok(acted?),
             }
         }
+    }
+
+    /// The ID of the process that uses the data directory, if it is visible.
+    fn etcd_pid(&self) -> Option<u32> {
+        etcd_processes().iter().find(|it| it.has_data_dir(&self.paths.data_dir)).map(|it| it.pid)
     }
 
     /// Waits for the peer URLs to close. An etcd whose files were deleted holds no lock, but serves

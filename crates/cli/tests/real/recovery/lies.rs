@@ -130,6 +130,21 @@ fn stops_etcd_again_after_supervisor_restart() {
     assert!(fs::read_to_string(&count).unwrap().lines().count() > 2);
 }
 
+/// The stop command returns at once, and acts 4 s later. A second one would end the restored etcd.
+#[test]
+fn does_not_repeat_stop_while_etcd_is_exiting() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    scene.save();
+    scene.fill(5, 7);
+    let (host, count) = (scene.hosts.host(0), scene.path("count"));
+    let stop = format!("echo x >> {count}\n(sleep 4; exec {}) >/dev/null 2>&1 &", host.stop);
+    scene.configure(host, &scene.script("stop", &stop), "");
+    done(scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]));
+    assert_eq!(fs::read_to_string(&count).unwrap(), "x\n");
+    scene.has(5);
+}
+
 /// The last disk has newer data than the backup, but that data is corrupt.
 #[test]
 fn never_recovers_from_corrupt_data() {
