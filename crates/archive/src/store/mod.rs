@@ -67,7 +67,7 @@ use parking_lot::Mutex;
 use rekindle_os::fs::Durability;
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Weak};
@@ -324,10 +324,8 @@ impl Store {
                 // An empty range cannot be requested.
                 return Ok(Bytes::new());
             }
-            let (path, len) = (object_path(&name), range.end - range.start);
-            let read = self.inner.store.get_range(&path, range).await;
-            let read = read.map_err(|error| self.inner.error("reading", &name, &error))?;
-            self.inner.check_length(&name, read, len)
+            let len = range.end - range.start;
+            self.inner.read_body(&name, self.inner.get_chunk(&name, range, None).await?, len).await
         };
         self.runtime
             .block_on(stream::iter(ranges).map(read).buffered(MAX_CONCURRENT_REQUESTS).collect())
@@ -460,7 +458,7 @@ impl StoreInner {
     async fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
         let failed = |error| self.error("reading", name, &error);
         let found = self.store.get(&object_path(name)).await.map_err(failed)?;
-        let (size, range) = (found.meta.size, found.range.clone());
+        let size = found.meta.size;
         if size > max_bytes {
             return Err(StoreError {
                 doing: "reading",
@@ -469,16 +467,26 @@ impl StoreInner {
                 cause: format!("the object is too large: {size} bytes (maximum: {max_bytes})"),
             });
         }
+        self.read_body(name, found, size).await
+    }
+
+    /// Reads the `want` bytes of a response.
+    async fn read_body(
+        &self,
+        name: &str,
+        found: GetResult,
+        want: u64,
+    ) -> Result<Bytes, StoreError> {
         let bytes = match found.payload {
             // Read the file directly, because `object_store` would first fill the buffer with
             // zeros.
-            GetResultPayload::File(file, _) if range == (0..size) => {
-                let memory = self.buffers.take(usize::try_from(size).unwrap_or_default());
-                read_file(file, size, memory).await.map_err(failed)?
+            GetResultPayload::File(file, _) => {
+                let memory = self.buffers.take(usize::try_from(want).unwrap_or_default());
+                read_file(file, found.range, memory).await
             }
-            payload => GetResult { payload, ..found }.bytes().await.map_err(failed)?,
+            payload => GetResult { payload, ..found }.bytes().await,
         };
-        self.check_length(name, bytes, size)
+        self.check_length(name, bytes.map_err(|error| self.error("reading", name, &error))?, want)
     }
 
     /// Checks the length of a read, because a store can return truncated data without an error.
@@ -506,10 +514,15 @@ fn chunked_payload(bytes: &Bytes) -> PutPayload {
     starts.map(|start| bytes.slice(start..bytes.len().min(start + WRITE_CHUNK_BYTES))).collect()
 }
 
-/// Reads `size` bytes of a file into `bytes`, which must already have enough capacity.
-async fn read_file(mut file: File, size: u64, mut bytes: Vec<u8>) -> object_store::Result<Bytes> {
+/// Reads a range of a file into `bytes`, which must already have enough capacity.
+async fn read_file(
+    mut file: File,
+    range: Range<u64>,
+    mut bytes: Vec<u8>,
+) -> object_store::Result<Bytes> {
     let read = tokio::task::spawn_blocking(move || {
-        file.by_ref().take(size).read_to_end(&mut bytes).map(|_| bytes.into())
+        file.seek(SeekFrom::Start(range.start))?;
+        file.take(range.end - range.start).read_to_end(&mut bytes).map(|_| bytes.into())
     });
     let read = read.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
     read.map_err(|error| object_store::Error::Generic {

@@ -108,14 +108,14 @@ impl StoreInner {
         to: &Sender<Result<Bytes, StoreError>>,
     ) {
         let size = first.meta.size;
-        let first = self.chunk_bytes(name, first, size.min(CHUNK_BYTES));
+        let first = self.read_body(name, first, size.min(CHUNK_BYTES));
         let rest = (1..size.div_ceil(CHUNK_BYTES)).map(|number| {
             let begin = number.saturating_mul(CHUNK_BYTES);
             let end = begin.saturating_add(CHUNK_BYTES).min(size);
             let tag = tag.clone();
             async move {
                 let found = self.get_chunk(name, begin..end, tag).await?;
-                self.chunk_bytes(name, found, end - begin).await
+                self.read_body(name, found, end - begin).await
             }
         });
         let rest = stream::iter(rest).buffered(READ_AHEAD);
@@ -126,16 +126,6 @@ impl StoreInner {
                 return;
             }
         }
-    }
-
-    async fn chunk_bytes(
-        &self,
-        name: &str,
-        found: GetResult,
-        len: u64,
-    ) -> Result<Bytes, StoreError> {
-        let bytes = found.bytes().await;
-        self.check_length(name, bytes.map_err(|error| self.error("reading", name, &error))?, len)
     }
 }
 
