@@ -23,5 +23,6 @@ pub mod resources;
 pub mod restore;
 mod secret_hints;
 pub mod settings;
+mod typed;
 pub mod url_policy;
 pub mod workloads;

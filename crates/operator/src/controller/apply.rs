@@ -4,13 +4,13 @@ use super::cache::WatchCache;
 use crate::agent_config::Secrets;
 use crate::desired::Access;
 use crate::resources::{EtcdBackupConfiguration, default_configuration};
+use crate::typed::from_json;
 use crate::workloads::MANAGER;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::GroupVersionKind;
 use kube::discovery::ApiResource;
 use kube::{Api, Client};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -164,7 +164,7 @@ impl Applier {
         name: &str,
         template: &Value,
     ) -> Result<(), kube::Error> {
-        let Ok(mut pod @ Pod { spec: Some(_), .. }) = Pod::deserialize(template) else {
+        let Ok(mut pod @ Pod { spec: Some(_), .. }) = from_json(template) else {
             return Ok(());
         };
         pod.metadata.name = Some(format!("{name}-dry-run"));

@@ -1,5 +1,6 @@
 //! The settings that a configuration may give to the pods of its agents and Jobs.
 
+use crate::typed::from_json;
 use k8s_openapi::api::core::v1::PodSpec;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -104,7 +105,7 @@ impl PodTemplate {
         }
         let mut pod = json!({"spec": {"containers": [{"name": "main"}]}});
         self.apply(&mut pod);
-        let spec = PodSpec::deserialize(&pod["spec"]).map_err(|error| error.to_string())?;
+        let spec: PodSpec = from_json(&pod["spec"]).map_err(|error| error.to_string())?;
         unknown_field(&pod["spec"], &json!(spec))
             .map_or(Ok(()), |field| Err(format!("unknown field {field:?}")))
     }

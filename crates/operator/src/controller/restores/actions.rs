@@ -14,6 +14,7 @@ use crate::restore::machine::{Action, FINALIZER, JobOrder, Observed};
 use crate::restore::members;
 use crate::restore::source::Source;
 use crate::settings::RESTORE_SECRET;
+use crate::typed::from_json;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, ServiceAccount};
@@ -203,7 +204,7 @@ impl Executor {
             image: &self.settings.image,
             pull_secrets: &account.and_then(|it| it.image_pull_secrets).unwrap_or_default(),
         };
-        serde_json::from_value(jobs::job(&context, order, source)).map_err(kube::Error::SerdeError)
+        from_json(&jobs::job(&context, order, source)).map_err(kube::Error::SerdeError)
     }
 }
 
