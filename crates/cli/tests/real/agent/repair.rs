@@ -3,7 +3,7 @@
 use crate::agent::harness::{Guarding, Place};
 use crate::harness::{DEADLINE, done};
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Hosts, Members};
+use rekindle_testkit::etcd::{Host, Hosts, Members};
 use rekindle_testkit::poll_again;
 use rustix::process::Signal;
 use std::fs;
@@ -37,6 +37,13 @@ fn three_hosts() -> Hosts {
     hosts
 }
 
+/// Removes the data before etcd exits. Otherwise the agent can find a stopped member that still has
+/// its data, and try to start it.
+fn lose_disk(host: &Host) {
+    fs::rename(&host.data_dir, host.data_dir.with_extension("lost")).unwrap();
+    host.signal(Signal::KILL);
+}
+
 fn is_set_aside(hosts: &Hosts) -> bool {
     let parent = hosts.host(0).data_dir.parent().unwrap();
     let mut entries = fs::read_dir(parent).unwrap().map(|it| it.unwrap().file_name());
@@ -55,7 +62,7 @@ fn a_crashed_member_is_started_again_and_a_lost_one_replaced() {
     agent.wait_for("repair ended: Succeeded");
     hosts.wait_until_they_serve();
     assert!(!is_set_aside(&hosts), "a member with intact data must not be replaced");
-    hosts.host(0).lose();
+    lose_disk(hosts.host(0));
     agent.wait_for("rekindle replace --yes");
     agent.wait_for("repair ended: Succeeded");
     hosts.wait_until_they_serve();
@@ -72,7 +79,7 @@ fn without_auto_repair_only_advice_is_given() {
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, false));
     agent.wait_for("agent started");
-    hosts.host(0).lose();
+    lose_disk(hosts.host(0));
     let printed = agent.wait_for("MemberUnwell m0 Down");
     assert!(printed.contains("ALERT"), "{printed}");
     let printed = agent.wait_for("RecoveryWanted");
@@ -95,7 +102,7 @@ fn no_member_is_replaced_without_agent_agreement() {
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
     agent.wait_for("agent started");
     fs::rename(place.path("archive"), place.path("away")).unwrap();
-    hosts.host(0).lose();
+    lose_disk(hosts.host(0));
     agent.wait_for("cannot coordinate with the other agents");
     assert!(!is_set_aside(&hosts) && !hosts.host(0).data_dir.exists());
     assert_eq!(hosts.voters().len(), 3, "the member must not be removed");
