@@ -120,7 +120,7 @@ fn real(filters: &[String]) -> Result<Count> {
         cargo.args(["--test", &target]);
     }
     // These tests mostly wait for servers, so one thread per core would leave the cores idle.
-    let threads = 2 * available_parallelism().map_or(2, NonZero::get);
+    let threads = 3 * available_parallelism().map_or(2, NonZero::get);
     cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
     count_possible_tests(cargo, &Exclusions::for_real_tests(), Shown::ByLine)
 }
