@@ -275,9 +275,10 @@ impl Setup {
         setup
     }
 
-    /// Creates [`ROOT_USER`] and turns authentication on.
+    /// Creates [`ROOT_USER`] and turns authentication on. Passwords get the lowest bcrypt cost,
+    /// because a login at the default cost can time out on a busy machine.
     pub fn auth(self) -> Self {
-        Self { auth: Auth::Enable, ..self }
+        Self { auth: Auth::Enable, ..self }.flag("--bcrypt-cost=4")
     }
 
     /// Declares that the existing data directories already have authentication enabled, with
