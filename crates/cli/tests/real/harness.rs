@@ -17,11 +17,24 @@ pub const DEADLINE: Duration = Duration::from_secs(120);
 /// The prefix of every test secret, plain and in base64. It must never appear in output.
 const CANARIES: [&str; 2] = ["canary-", "Y2FuYXJ5"];
 
+/// The environment of a command that is or starts `rekindle`.
+pub trait CleanEnv {
+    /// Inherits no variables. Sets only the cache directory, in which users other than root have
+    /// their spool.
+    fn clean_env(&mut self) -> &mut Self;
+}
+
+impl CleanEnv for Command {
+    fn clean_env(&mut self) -> &mut Self {
+        self.env_clear().env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"))
+    }
+}
+
 /// A `rekindle` command without arguments or a terminal. It inherits no variables, and looks for
 /// neither a local etcd nor EC2's metadata service.
 pub fn bare() -> Command {
     let mut command = Command::new(BINARY);
-    command.env_clear().stdin(Stdio::null());
+    command.clean_env().stdin(Stdio::null());
     command.env("REKINDLE_LOCAL_ETCD", "none").env("AWS_EC2_METADATA_DISABLED", "true");
     command
 }

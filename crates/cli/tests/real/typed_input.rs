@@ -1,6 +1,6 @@
 //! What Rekindle, its manual and other tools print is accepted as input.
 
-use crate::harness::{BINARY, bare, done, endpoints, exits, failed};
+use crate::harness::{BINARY, CleanEnv, bare, done, endpoints, exits, failed};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -151,7 +151,7 @@ fn the_storage_examples_run_as_printed() {
         .replace("/etc/rekindle/", "");
     let mut shell = Command::new("/bin/sh");
     shell.arg("-exc").arg(format!("rekindle() {{ '{BINARY}' \"$@\"; }}\n{script}"));
-    shell.current_dir(&scene.directory).env_clear().envs(bucket.variables.clone());
+    shell.current_dir(&scene.directory).clean_env().envs(bucket.variables.clone());
     shell.envs(scene.command(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
     done(shell.env("HOME", scene.directory.path()));
     assert!(scene.directory.path().join("restored/member/snap/db").exists());

@@ -2,7 +2,7 @@
 
 use crate::agent::harness::{Guarding, Place};
 use crate::agent::told::listener;
-use crate::harness::{BINARY, DEADLINE, done, rekindle};
+use crate::harness::{BINARY, CleanEnv, DEADLINE, done, rekindle};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{Version, poll_again};
@@ -214,7 +214,7 @@ fn an_incident_is_resolved_after_the_host_is_renamed() {
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--uts", "sh", "-c", script]);
         command.args([BINARY, host]).arg(&config);
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command.clean_env().env("PATH", std::env::var_os("PATH").unwrap());
         command.env("REKINDLE_LOCAL_ETCD", "none");
         let agent = Guarding::run(command);
         let mut bodies = std::iter::repeat_with(|| requests.recv_timeout(DEADLINE).unwrap().1);

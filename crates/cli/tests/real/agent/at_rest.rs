@@ -1,7 +1,7 @@
 //! A rotation of the key with which Kubernetes encrypts Secrets, on a host with kubeadm's layout.
 
 use crate::agent::harness::{Guarding, Place};
-use crate::harness::{BINARY, done, endpoints, told};
+use crate::harness::{BINARY, CleanEnv, done, endpoints, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::ffi::OsStr;
@@ -36,7 +36,7 @@ fn on_control_plane(place: &Place, script: &str) -> Command {
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-ec", &script]).current_dir(place.path(""));
     let programs = std::path::Path::new(BINARY).parent().unwrap().display();
-    command.env_clear().env("PATH", format!("{programs}:/usr/bin:/bin"));
+    command.clean_env().env("PATH", format!("{programs}:/usr/bin:/bin"));
     command.env("REKINDLE_LOCAL_ETCD", "none").env("HOME", place.path(""));
     command
 }

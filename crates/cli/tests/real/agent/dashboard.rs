@@ -1,7 +1,7 @@
 //! The dashboard's commands run as printed, in the state for which they are shown.
 
 use crate::agent::harness::{Guarding, Place};
-use crate::harness::{BINARY, DEADLINE, done, told};
+use crate::harness::{BINARY, CleanEnv, DEADLINE, done, told};
 use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Hosts, Members};
 use rekindle_testkit::{Version, poll_again};
@@ -62,7 +62,7 @@ fn preview(place: &Place, line: &str) {
     assert_eq!(line.matches("--host=").count(), 3, "{line}");
     let dry_run = if line.contains("--dry-run") { "" } else { " --dry-run" };
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", &format!("{line}{dry_run}")]).stdin(Stdio::null()).env_clear();
+    shell.args(["-c", &format!("{line}{dry_run}")]).stdin(Stdio::null()).clean_env();
     shell.env("PATH", format!("{}:/usr/bin:/bin", place.path("")));
     let output = shell.env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
     assert!(output.status.success(), "{line}: {}", told(&output));

@@ -1,7 +1,7 @@
 //! `rekindle init` sets up a working agent, overwrites nothing, and can be repeated.
 
 use crate::agent::harness::Guarding;
-use crate::harness::{BINARY, DEADLINE, rekindle, told};
+use crate::harness::{BINARY, CleanEnv, DEADLINE, rekindle, told};
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rekindle_testkit::etcd::{Cluster, Member, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::stores::{Bucket, Minio, S3Server};
@@ -327,7 +327,7 @@ fn run_as_root(host: &Host, cluster: &Cluster, script: &str) -> String {
     let script = format!("mount -t tmpfs tmpfs /etc; mount -t tmpfs tmpfs /var/lib; {script}");
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-ec", &script]).current_dir(host.path(""));
-    command.env_clear().env("PATH", "/usr/bin:/bin").env("REKINDLE_LOCAL_ETCD", "none");
+    command.clean_env().env("PATH", "/usr/bin:/bin").env("REKINDLE_LOCAL_ETCD", "none");
     command.env("rekindle", BINARY);
     let output = command.env("ETCDCTL_ENDPOINTS", cluster.member(0).client_url()).output().unwrap();
     assert!(output.status.success(), "{}", told(&output));

@@ -1,7 +1,7 @@
 //! The commands in the printed runbook must recover the cluster.
 
 use crate::agent::harness::Place;
-use crate::harness::{BINARY, done, rekindle, told};
+use crate::harness::{BINARY, CleanEnv, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use std::fs;
@@ -69,7 +69,7 @@ fn runbook_commands_recover_the_cluster() {
             .stdin(Stdio::null());
         let path = Path::new(BINARY).parent().unwrap();
         let restored =
-            bash.env_clear().env("REKINDLE_LOCAL_ETCD", "none").env("PATH", path).output().unwrap();
+            bash.clean_env().env("REKINDLE_LOCAL_ETCD", "none").env("PATH", path).output().unwrap();
         assert!(restored.status.success(), "{command}: {}", told(&restored));
     }
     // Start the members concurrently, because each becomes ready only with a quorum.

@@ -1,7 +1,7 @@
 //! Colour and key presses on a terminal.
 
 use crate::agent::harness::{Guarding, Place};
-use crate::harness::{BINARY, done};
+use crate::harness::{BINARY, CleanEnv, done};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,7 +15,7 @@ fn on_terminal(command: &str) -> Child {
     let mut script = Command::new("script");
     script.args(["--quiet", "--command", command, "/dev/null"]);
     script
-        .env_clear()
+        .clean_env()
         .env("REKINDLE_LOCAL_ETCD", "none")
         .env("PATH", std::env::var_os("PATH").unwrap())
         .env("TERM", "xterm");

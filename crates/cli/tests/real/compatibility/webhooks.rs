@@ -3,7 +3,7 @@
 use crate::compatibility::agent::{RECORDED_WEBHOOKS, recorded_config};
 use crate::compatibility::golden::{self, Release, Scratch};
 use crate::compatibility::schema::{add_shape, elements, fields};
-use crate::harness::{BINARY, Background, DEADLINE};
+use crate::harness::{BINARY, Background, CleanEnv, DEADLINE};
 use rekindle_testkit::HeldPort;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -108,7 +108,7 @@ impl Scene {
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--uts", "sh", "-c", script]);
         command.arg(BINARY).current_dir(self.scratch.root());
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command.clean_env().env("PATH", std::env::var_os("PATH").unwrap());
         command.env("REKINDLE_LOCAL_ETCD", "none").stdin(Stdio::null());
         let log = fs::File::create(self.scratch.path("agent.log")).unwrap();
         Background(command.stderr(log).spawn().unwrap())

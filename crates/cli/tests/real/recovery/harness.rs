@@ -1,6 +1,6 @@
 //! Helpers for running the recovery commands.
 
-use crate::harness::{BINARY, told};
+use crate::harness::{BINARY, CleanEnv, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts};
 use rustix::process::{Pid, Signal};
@@ -14,7 +14,7 @@ pub fn pasted(line: &str, directory: &Path) -> Command {
     let [own, tools] =
         [Path::new(BINARY), &etcdctl].map(|program| program.parent().unwrap().display());
     let mut bash = Command::new("/bin/bash");
-    bash.env_clear().env("REKINDLE_LOCAL_ETCD", "none");
+    bash.clean_env().env("REKINDLE_LOCAL_ETCD", "none");
     bash.env("PATH", format!("{own}:{tools}:{}", std::env::var("PATH").unwrap()));
     bash.args(["-c", line]).current_dir(directory).stdin(Stdio::null());
     bash

@@ -28,8 +28,13 @@ fn accepts_clients(host: &Host) -> bool {
 }
 
 /// Refusals come before any change, so `systemctl` has only to describe `etcd.service`. `--dry-run` keeps a regression away from
-/// this machine's units.
-fn units_that_cannot_join_are_refused(scene: &Scene, host: &Host) {
+/// this machine's units. The plan checks that the directory of units is writable.
+#[test]
+fn needs_root_units_that_cannot_join_are_refused() {
+    rekindle_testkit::require_root();
+    let scene = Scene::grown(Version::V3_5_16);
+    let host = scene.hosts.host(0);
+    scene.hosts.take_down(0, Host::lose);
     let (etcd, k3s) = (scene.script("etcd", "exec etcd3 \"$@\""), "/usr/local/bin/k3s server");
     let config = scene.path("missing.yml");
     for (argv, state, code) in [
@@ -45,7 +50,7 @@ fn units_that_cannot_join_are_refused(scene: &Scene, host: &Host) {
         let shown = format!("Id=etcd.service\nLoadState={state}\nExecStart={exec}");
         scene
             .script("systemctl", &format!("case \"$*\" in *--value*) ;; *) echo '{shown}';; esac"));
-        let mut replace = command(scene, host, &["replace", "--dry-run"], &["--unit=etcd"]);
+        let mut replace = command(&scene, host, &["replace", "--dry-run"], &["--unit=etcd"]);
         replace.env("PATH", scene.path(""));
         ends_with(code, replace);
     }
@@ -57,7 +62,6 @@ fn replace_leaves_no_empty_cluster_at_the_clients_address() {
     scene.fill(0, 5);
     let first = scene.hosts.host(0);
     scene.hosts.take_down(0, Host::lose);
-    units_that_cannot_join_are_refused(&scene, first);
     let manifest = scene.path("etcd.yaml");
     let yaml = "kind: Pod\nspec:\n  containers:\n  - command:\n    - etcd\n    - --config-file=/etcd.yml\n";
     fs::write(&manifest, yaml).unwrap();

@@ -1,7 +1,7 @@
 //! Runs the commands of docs/incident.md on a host without systemd, which is a set of namespaces.
 //! The `systemd` and `kubeadm` lanes run the sections on `replace` and `recover`.
 
-use crate::harness::{BINARY, told};
+use crate::harness::{BINARY, CleanEnv, told};
 use crate::restore::pages::{code_lines, read_page};
 use rekindle_testkit::tool;
 use std::path::Path;
@@ -60,7 +60,7 @@ fn run_on_host(script: &str) {
     ]);
     command.args(["--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-exc"]);
     command.arg(format!("{HOST}{script}")).current_dir(directory.path()).stdin(Stdio::null());
-    command.env_clear().env("PATH", format!("{ours}:{etcds}:/usr/sbin:/usr/bin:/sbin:/bin"));
+    command.clean_env().env("PATH", format!("{ours}:{etcds}:/usr/sbin:/usr/bin:/sbin:/bin"));
     let output = command.output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
 }

@@ -1,7 +1,7 @@
 //! Tests restores that are killed partway. At every point, the old directory stays intact, etcd
 //! cannot start on a mix of old and new data, and the restore can be resumed or rolled back.
 
-use crate::harness::{BINARY, done, failed, rekindle};
+use crate::harness::{BINARY, CleanEnv, done, failed, rekindle};
 use crate::restore::booted::hashes;
 use crate::restore::command::restore_alone;
 use crate::restore::listing::{Entry, aside, listing, names};
@@ -157,7 +157,7 @@ fn restore_killed_while_building_can_be_repeated() {
         let die = || {
             let limited = format!("ulimit -c 0; ulimit -f {blocks}; exec \"$@\"");
             let mut command = Command::new("sh");
-            command.env_clear().args(["-c", &limited, "sh", BINARY]);
+            command.clean_env().args(["-c", &limited, "sh", BINARY]);
             let output = command.args(&scene.args).output().unwrap();
             assert_eq!(output.status.signal(), Some(SIGXFSZ), "{blocks} blocks: {output:?}");
             assert!(scene.is_old_in_place());

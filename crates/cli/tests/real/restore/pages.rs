@@ -1,6 +1,6 @@
 //! Runs the commands in the documentation as they are written.
 
-use crate::harness::{BINARY, done};
+use crate::harness::{BINARY, CleanEnv, done};
 use crate::restore::command::{self, only};
 use crate::restore::others::Druid;
 use crate::restore::sources::Source;
@@ -42,7 +42,7 @@ fn shell(line: &str, directory: &Path) -> Command {
     shell
         .args(["-ec", &line])
         .current_dir(directory)
-        .env_clear()
+        .clean_env()
         .env("REKINDLE_LOCAL_ETCD", "none")
         .stdin(Stdio::null());
     shell.env("PATH", format!("{}:/usr/bin:/bin", binary.display()));

@@ -1,6 +1,6 @@
 //! Runs suggested commands as they are printed, and checks that names from etcd are escaped.
 
-use crate::harness::{BINARY, done, failed, rekindle};
+use crate::harness::{BINARY, CleanEnv, done, failed, rekindle};
 use crate::restore::command::only;
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
@@ -16,7 +16,7 @@ const NAME: &str = "it's a $(touch ran)";
 fn paste(line: &str, directory: &Path) {
     let binary = Path::new(BINARY).parent().unwrap();
     let mut bash = Command::new("/bin/bash");
-    bash.args(["-c", line]).current_dir(directory).env_clear().stdin(Stdio::null());
+    bash.args(["-c", line]).current_dir(directory).clean_env().stdin(Stdio::null());
     bash.env("REKINDLE_LOCAL_ETCD", "none");
     let output = bash.env("PATH", format!("{}:/usr/bin:/bin", binary.display())).output().unwrap();
     assert!(output.status.success(), "{line}\n{}", String::from_utf8_lossy(&output.stderr));

@@ -143,8 +143,9 @@ fn full_or_read_only_disk_fails_without_leftovers() {
         ("size=8m", "No space left on device", "free up"),
         ("ro", "Read-only file system", "writable file system"),
     ] {
-        let target = Target::new();
-        let output = save_on(options, &target, &cluster).output().unwrap();
+        let (target, spool) = (Target::new(), tempfile::tempdir().unwrap());
+        let mut save = save_on(options, &target, &cluster);
+        let output = save.arg("--spool").arg(spool.path()).output().unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(stderr.contains(want) && stderr.contains(remedy), "{stderr}");

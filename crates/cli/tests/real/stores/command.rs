@@ -15,7 +15,7 @@ pub fn with_bucket(bucket: &Bucket) -> Command {
 /// A `rekindle` command with a minimal environment and the most verbose logging.
 pub fn verbose() -> Command {
     let mut command = bare();
-    command.env("RUST_LOG", "trace").env("HOME", "/nonexistent");
+    command.env("RUST_LOG", "trace").env("HOME", env!("CARGO_TARGET_TMPDIR"));
     // Requests to local servers must not go through a proxy.
     command.env("NO_PROXY", "*");
     command

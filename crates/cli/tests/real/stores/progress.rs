@@ -1,6 +1,6 @@
 //! Progress bars and the debug log during transfers.
 
-use crate::harness::{BINARY, done};
+use crate::harness::{BINARY, CleanEnv, done};
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -16,7 +16,7 @@ fn slowly(bucket: &Bucket, directory: &Path, words: &str) -> String {
     let (program, endpoint) = (BINARY, endpoint(bucket));
     let command = format!("stty cols 160 rows 40; {program} {words} {endpoint} --bandwidth 800000");
     let mut script = Command::new("script");
-    script.args(["--quiet", "--return", "--command", &command, "/dev/null"]).env_clear();
+    script.args(["--quiet", "--return", "--command", &command, "/dev/null"]).clean_env();
     script.envs(with_bucket(bucket).get_envs().filter_map(|(name, value)| Some((name, value?))));
     script.env("PATH", std::env::var_os("PATH").unwrap()).env("TERM", "xterm");
     let output = script.current_dir(directory).stdin(Stdio::null()).output().unwrap();
