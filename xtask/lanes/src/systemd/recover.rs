@@ -112,7 +112,10 @@ impl Trial {
         let printed = self.typed(&sites[0], &format!("{recover} --yes"))?;
         ensure!(printed.contains("3 of 3 members report this HashKV"), "{printed}");
         // The order of the other hosts depends on their member IDs.
-        let differs = ["--quota-backend-bytes differs between the hosts", "m2 4294967296"];
+        let differs = [
+            "--quota-backend-bytes differs between the hosts: m1 etcd's default,",
+            "m2 4294967296",
+        ];
         ensure!(differs.iter().all(|part| printed.contains(part)), "{printed}");
         for site in &sites {
             self.is_as_it_was(site)?;
