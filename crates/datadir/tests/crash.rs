@@ -366,7 +366,7 @@ fn a_rollback_keeps_files_that_appeared_after_the_restore() {
     assert_eq!(scenario.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
 }
 
-/// The first release moved the entire data directory aside, even if it contained other files. Such
+/// Release 474910f moved the entire data directory aside, even if it contained other files. Such
 /// a restore can still be rolled back.
 #[test]
 fn a_rollback_moves_back_an_entire_directory_with_other_files() {

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 /// The text is part of the format.
 pub(crate) const UNCONFIRMED_REASON: &str =
     "cannot confirm that the cluster's history continues from the change log in the archive";
-/// The text that the first release wrote instead of [`UNCONFIRMED_REASON`], also after a rollback.
+/// The text that release 474910f wrote instead of [`UNCONFIRMED_REASON`], also after a rollback.
 const FIRST_UNCONFIRMED_REASON: &str =
     "nothing shows that the cluster has what was followed before";
 

@@ -1,6 +1,6 @@
 //! Maps object names to the keys of a bucket. A key is the prefix and the name exactly as written.
 //!
-//! The first release percent-encoded `~`, `%`, non-ASCII letters and some other characters in
+//! Release 474910f percent-encoded `~`, `%`, non-ASCII letters and some other characters in
 //! keys. Objects under such legacy keys are still found. A name without those characters costs no
 //! additional request.
 //!
@@ -40,12 +40,12 @@ pub(super) fn object_path(name: &str) -> Path {
     name.split('/').map(|part| PathPart::parse(part).unwrap_or_else(|_| part.into())).collect()
 }
 
-/// The name under which the first release stored `name`.
+/// The name under which release 474910f stored `name`.
 pub(super) fn legacy_path(name: &str) -> Path {
     Path::from(name)
 }
 
-/// The name that the first release stored as `stored`. Returns `None` if it cannot have written
+/// The name that release 474910f stored as `stored`. Returns `None` if it cannot have written
 /// that name.
 pub fn decode_legacy_name(stored: &str) -> Option<String> {
     let name = Path::from_url_path(stored).ok()?;

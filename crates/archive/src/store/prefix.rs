@@ -5,7 +5,7 @@ use super::{ListedObject, Store, StoreError};
 use futures_util::{StreamExt, TryStreamExt};
 
 impl Store {
-    /// The objects whose names start with `prefix`, or with its encoding by the first release.
+    /// The objects whose names start with `prefix`, or with its encoding by release 474910f.
     /// Returns `None` if there are more than `limit`.
     ///
     /// The listing stops at the first other name, so it may be incomplete in a store that does not list in order.

@@ -23,7 +23,7 @@ const JOIN_EDITS: &str = "zzz-rekindle.json";
 /// Settings that etcd rejects in combination with `--initial-cluster`.
 const DISCOVERY_FLAGS: [&str; 4] =
     ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints"];
-/// Name of the drop-in in which the first release sets etcd's flags. A resumed operation removes it.
+/// Name of the drop-in in which release 474910f sets etcd's flags. A resumed operation removes it.
 /// [`SAVED_DROP_IN`] is its saved copy, which systemd ignores, and is empty if it did not exist.
 const SETTINGS_DROP_IN: &str = "80-rekindle.conf";
 /// The suffixes of unit names (systemd.unit(5)).

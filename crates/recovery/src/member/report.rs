@@ -93,7 +93,7 @@ pub struct HostReport {
     /// data directory.
     #[serde(rename = "unfit")]
     pub settings_mismatch: Option<String>,
-    /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. The first release does not.
+    /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. Release 474910f does not.
     #[serde(default)]
     pub compacts: bool,
     /// Whether the host accepts `on-host --framed` and `on-host salvage`.
@@ -120,10 +120,10 @@ pub struct HostReport {
     /// The coordinator sets this.
     #[serde(skip)]
     pub is_duplicate: bool,
-    /// Conditions that may keep etcd from starting again. The first release reports none.
+    /// Conditions that may keep etcd from starting again. Release 474910f reports none.
     #[serde(default)]
     pub obstacles: Vec<Obstacle>,
-    /// A sentence with the state of etcd's unit. The first release reports none.
+    /// A sentence with the state of etcd's unit. Release 474910f reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit_state: Option<String>,
     /// etcd's systemd unit. Older releases report none: use [`Self::unit`].

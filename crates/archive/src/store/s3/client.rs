@@ -105,7 +105,7 @@ impl S3Client {
         self.target.lock().clone()
     }
 
-    /// Uses `prefix` for all later keys, because the first release stored the archive there. The
+    /// Uses `prefix` for all later keys, because release 474910f stored the archive there. The
     /// store's first request finds that out.
     pub(in crate::store) fn set_prefix(&self, prefix: &str) {
         self.prefix.get_or_init(|| prefix.to_owned());

@@ -74,7 +74,7 @@ impl fmt::Display for VersionView {
 impl ObjectStore for VersionView {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let selection = self.selection().await?;
-        // The first release encoded the names of snapshots. The store tries both keys.
+        // Release 474910f encoded the names of snapshots. The store tries both keys.
         let legacy = legacy_path(location.as_ref());
         let find =
             |name: &Path| selection.lock().version(name.as_ref()).map(|it| it.id.to_string());

@@ -17,7 +17,7 @@ fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     assert!(scene.hosts.iter().all(rekindle_testkit::etcd::Host::runs));
 
-    // A host with the first release does not report that it can compact.
+    // A host with release 474910f does not report that it can compact.
     scene.lie(&scene.hosts.host(1).name, "look", "s/,\"compacts\":true//");
     let refused = scene.run(&compact);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));

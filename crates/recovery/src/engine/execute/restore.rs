@@ -212,7 +212,7 @@ impl Executor<'_> {
             ready_timeout: self.goal.options.ready_timeout,
         })?;
         self.last_step = Some(format!("last step completed on all hosts: {done}"));
-        // A host with the first release does not report the cluster that it has started.
+        // A host with release 474910f does not report the cluster that it has started.
         let started = replies.iter().find_map(|reply| parse_reply::<MemberIdentity>(reply).ok());
         expected.cluster = expected.cluster.or(started.map(|member| member.cluster));
         expected.revision =

@@ -248,7 +248,7 @@ impl Survey {
     }
 
     /// Whether this host writes an archive's restore point to its spool before it stops any etcd, so that a
-    /// corrupt object costs no downtime. Hosts of the first release read the archive themselves.
+    /// corrupt object costs no downtime. Hosts of release 474910f read the archive themselves.
     pub(super) fn exports_archive(&self, goal: &Goal) -> bool {
         let has_remote = self.hosts.iter().any(|host| !host.host.is_local() && host.frames);
         let stops_first = self.reports().any(|report| report.is_running) && !self.prepares(goal);
