@@ -13,7 +13,7 @@ const QUIET_LOAD_MAX: f64 = 0.7;
 /// Names the commit, the machine and the versions, to continue a sentence.
 pub fn describe(etcd: &str) -> Result<String> {
     let cores = thread::available_parallelism().map_or(0, usize::from);
-    let processor = field("/proc/cpuinfo", "model name")?;
+    let processor = processor()?;
     let kibibytes = field("/proc/meminfo", "MemTotal")?;
     let kibibytes: f64 = kibibytes.trim_end_matches("kB").trim().parse()?;
     let kernel = read("/proc/sys/kernel/osrelease")?;
@@ -22,6 +22,14 @@ pub fn describe(etcd: &str) -> Result<String> {
         "at {}, on {cores} cores of {processor}, {memory:.0} GiB of memory, Linux {kernel} and etcd {etcd}",
         commit()?
     ))
+}
+
+/// Names the processor. SHA instructions change the ratios, because SHA-256 bounds the restore of a snapshot.
+fn processor() -> Result<String> {
+    const PATH: &str = "/proc/cpuinfo";
+    let has_sha = read(PATH)?.split_whitespace().any(|flag| ["sha_ni", "sha2"].contains(&flag));
+    let with = if has_sha { "with" } else { "without" };
+    Ok(format!("{} {with} SHA instructions", field(PATH, "model name")?))
 }
 
 /// Names the checkout's commit. Changes to the documentation do not affect a result.
