@@ -214,10 +214,9 @@ fn write(entry: &FileEntry, path: &Path, aside: &str, done: &mut RestoredFiles) 
     // A differing file can exist here only if `replace` is set.
     let exists = fs::symlink_metadata(path).is_ok();
     if exists && difference(entry, path)? == Some(Difference::Changed) {
-        let mut name = path.as_os_str().to_owned();
-        name.push(aside);
+        let name = unused_name(path, aside);
         fs::rename(path, &name)?;
-        done.renamed.push(name.into());
+        done.renamed.push(name);
     }
     let exists = fs::symlink_metadata(path).is_ok();
     if let Some(parent) = path.parent() {
@@ -237,6 +236,19 @@ fn write(entry: &FileEntry, path: &Path, aside: &str, done: &mut RestoredFiles) 
         FileKind::Directory => Ok(()),
         _ => set_ownership_and_mode(entry, path, done),
     }
+}
+
+/// Appends `suffix` to `path`, and a number if an earlier restore has used that name.
+fn unused_name(path: &Path, suffix: &str) -> PathBuf {
+    let mut first = path.to_owned();
+    first.as_mut_os_string().push(suffix);
+    let mut name = first.clone();
+    let mut number = 1_u64;
+    while fs::symlink_metadata(&name).is_ok() {
+        number += 1;
+        name = first.with_added_extension(number.to_string());
+    }
+    name
 }
 
 /// Creates a file atomically with mode 0600. The caller sets the saved permissions afterwards.
@@ -404,6 +416,18 @@ mod tests {
         assert_eq!(fs::read_to_string(fixture.target_path("ca.key")).unwrap(), "secret");
         assert!(!fs::symlink_metadata(&pki).unwrap().is_symlink());
         assert_eq!(fs::read_to_string(elsewhere.join("ca.key")).unwrap(), "secret");
+    }
+
+    #[test]
+    fn restores_with_the_same_suffix_keep_every_replaced_file() {
+        let fixture = Fixture::new();
+        fixture.restore_files(false).unwrap();
+        let contents = ["first", "second", "third"];
+        let renamed = contents.map(|content| {
+            fs::write(fixture.target_path("ca.key"), content).unwrap();
+            fixture.restore_files(true).unwrap().renamed.remove(0)
+        });
+        assert_eq!(renamed.map(|path| fs::read_to_string(path).unwrap()), contents);
     }
 
     #[test]
