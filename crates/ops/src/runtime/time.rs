@@ -9,8 +9,14 @@ use rekindle_archive::format::header::Moment;
 pub use rekindle_archive::now;
 use rekindle_config::parse_duration;
 
+/// The ID of a new recovery or replacement: `PREFIX20261120T100000123Z`. It includes the milliseconds,
+/// because an operation can end within a second, and another one with its ID would resume it.
+pub fn new_operation_id(prefix: &str) -> String {
+    format!("{prefix}{}", Timestamp::now().strftime("%Y%m%dT%H%M%S%3fZ"))
+}
+
 /// The current time as it is written in directory names: `20261120T100000Z`.
-pub fn filename_timestamp() -> String {
+pub(crate) fn filename_timestamp() -> String {
     filename_timestamp_after(&[])
 }
 

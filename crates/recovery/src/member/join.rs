@@ -7,7 +7,7 @@ use crate::plan::auto_recovery;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_ops::runtime::time::filename_timestamp;
+use rekindle_ops::runtime::time::new_operation_id;
 use rekindle_protocol::exit::Code;
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ pub(crate) fn can_take_over(fence: &str) -> bool {
 }
 
 pub(crate) fn new_replacement_id() -> String {
-    format!("{REPLACE_FENCE_PREFIX}{}", filename_timestamp())
+    new_operation_id(REPLACE_FENCE_PREFIX)
 }
 
 /// Starts this host's etcd as one particular member.
@@ -130,7 +130,7 @@ impl Joiner<'_> {
         let why = format!(
             "etcd started, but not as the member that was just added to the cluster. {RESUME_ADVICE}"
         );
-        let id = format!("{REPLACE_FENCE_PREFIX}{}-wrong", filename_timestamp());
+        let id = format!("{}-wrong", new_replacement_id());
         match self.local.fence(&id, &why) {
             Ok(()) => failure,
             Err(fence) => failure

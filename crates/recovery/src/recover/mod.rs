@@ -52,11 +52,7 @@ pub fn recover(
             auto_recovery::declare_dead(&context, &options.lost.declare_dead, reason, options.yes);
         return declared.map(|()| RecoveryReport::default());
     }
-    let id = options
-        .interrupted
-        .id
-        .clone()
-        .unwrap_or_else(|| format!("recover-{}", time::filename_timestamp()));
+    let id = options.interrupted.id.clone().unwrap_or_else(|| time::new_operation_id("recover-"));
     if id.starts_with(auto_recovery::FENCE_PREFIX) {
         let message = format!(
             "{id} is an automatic recovery that the agents coordinate, so it cannot be resumed or rolled \

@@ -8,6 +8,7 @@ use rekindle_ops::runtime::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fs;
 
 fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failure> {
@@ -212,4 +213,19 @@ fn offline_dry_run_writes_nothing() {
     recover(&context, &RecoverOptions { dry_run: true, ..offline_options(&host, &other) }).unwrap();
     assert!(has_printed(&ui, "m1"), "{:?}", ui.events());
     assert!(!host.path("members").exists());
+}
+
+/// A recovery with the ID of an earlier one would resume it.
+#[test]
+fn recoveries_within_one_second_have_different_ids() {
+    let host = TestHost::new();
+    let options = RecoverOptions { dry_run: true, ..remote_options(&host) };
+    let planned_id = |_| {
+        let (ui, context) = RecordingUi::with_context(Answer::Yes);
+        recover(&context, &options).unwrap();
+        let events = format!("{:?}", ui.events());
+        events.split_once("Recovery plan (").unwrap().1.split_once(')').unwrap().0.to_owned()
+    };
+    let ids: BTreeSet<_> = (0..5).map(planned_id).collect();
+    assert_eq!(ids.len(), 5, "{ids:?}");
 }
