@@ -9,7 +9,7 @@
 
 use crate::format::{self, PageId, TxId, branch, bucket, leaf, page};
 use crate::meta::Meta;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 
 /// The page size and the leaf size of the output file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,7 +264,8 @@ impl<W: Write> Pages<W> {
         self.out.write_all(&self.head)?;
         self.out.write_all(&open.data)?;
         let padding = pages.saturating_mul(page_size).saturating_sub(used);
-        io::copy(&mut io::repeat(0).take(padding as u64), &mut self.out)?;
+        // `io::repeat` writes one byte at a time if the calling crate is optimised for size.
+        self.out.write_all(&vec![0; padding])?;
         open.clear();
         self.next = PageId(id.0.saturating_add(pages as u64));
         Ok(id)
