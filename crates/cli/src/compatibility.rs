@@ -9,17 +9,22 @@ use rekindle_recovery::member::framing::HEARTBEAT;
 use rekindle_recovery::member::{HostReport, MemberIdentity, StagedSummary};
 use serde_json::Value;
 
-const COMMAND_LINES: [&str; 3] = [
+const COMMAND_LINES: [&str; 4] = [
     include_str!("../tests/golden/474910f/command-line.txt"),
     include_str!("../tests/golden/9f43257c/command-line.txt"),
     include_str!("../tests/golden/ba051965/command-line.txt"),
+    include_str!("../tests/golden/17d1e281/command-line.txt"),
 ];
-const HOST_REPLIES: [&str; 3] = [
+const HOST_REPLIES: [&str; 4] = [
     include_str!("../tests/golden/474910f/host-answers.json"),
     include_str!("../tests/golden/9f43257c/host-answers.json"),
     include_str!("../tests/golden/ba051965/host-answers.json"),
+    include_str!("../tests/golden/17d1e281/host-answers.json"),
 ];
-const HOST_CALLS: &str = include_str!("../tests/golden/ba051965/host-calls.json");
+const HOST_CALLS: [&str; 2] = [
+    include_str!("../tests/golden/ba051965/host-calls.json"),
+    include_str!("../tests/golden/17d1e281/host-calls.json"),
+];
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.
 fn check_flag<'a>(command: &'a Command, recorded: &str) -> Result<&'a Arg, &'static str> {
@@ -134,7 +139,8 @@ fn released_host_replies_are_parsed() {
 
 #[test]
 fn the_calls_and_replies_of_released_recoveries_are_parsed() {
-    for call in serde_json::from_str::<Vec<Value>>(HOST_CALLS).unwrap() {
+    let parse = |calls| serde_json::from_str::<Vec<Value>>(calls).unwrap();
+    for call in HOST_CALLS.into_iter().flat_map(parse) {
         let argv: Vec<String> = serde_json::from_value(call["argv"].clone()).unwrap();
         if let Err(error) = Args::try_parse_from(&argv) {
             panic!("{argv:?}: {error}");

@@ -1,6 +1,6 @@
 //! The statements and the local state that the released automatic recovery wrote stay valid, and
 //! this version writes the fields that released hosts read. It also reads the frames in which a
-//! released host sends a database.
+//! released host sends a database, and the messages whose types are private to this crate.
 
 use super::ledger::Ledger;
 use super::local_state::DurableState;
@@ -8,6 +8,8 @@ use super::messages::{
     BeginRecord, DeadDeclaration, DecisionRecord, LedgerId, LedgerPoint, LivenessCall,
     Registration, Suspicion, Vote,
 };
+use crate::etcd_calls::{Reply, Request};
+use crate::member::built::Stopped;
 use crate::member::framing::copy_frames;
 use crate::plan::auto_recovery::{Decision, PlanSource};
 use rekindle_archive::{Store, verify_statement};
@@ -25,7 +27,7 @@ use tempfile::TempDir;
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/tests/golden");
 /// The releases with recorded data of automatic recovery.
-const RELEASES: [&str; 2] = ["9f43257c", "ba051965"];
+const RELEASES: [&str; 3] = ["9f43257c", "ba051965", "17d1e281"];
 
 fn recorded_directory(release: &str) -> PathBuf {
     Path::new(GOLDEN).join(release).join("data/auto-recovery")
@@ -50,6 +52,10 @@ fn recorded_host(release: &str) -> (TempDir, Config) {
 fn contains(current: &Value, recorded: &Value) -> bool {
     match recorded {
         Value::Object(all) => all.iter().all(|(name, field)| contains(&current[name], field)),
+        Value::Array(all) => {
+            current.as_array().is_some_and(|items| items.len() == all.len())
+                && all.iter().enumerate().all(|(at, item)| contains(&current[at], item))
+        }
         _ => current == recorded,
     }
 }
@@ -120,10 +126,37 @@ fn released_local_state_is_read_without_loss() {
 
 #[test]
 fn released_frames_yield_an_intact_snapshot() {
-    let frames = fs::read(Path::new(GOLDEN).join("ba051965/host-frames.bin")).unwrap();
-    let mut snapshot = Vec::new();
-    copy_frames(&frames[..], &mut snapshot).unwrap();
-    let mut digest = SnapshotDigest::new();
-    digest.update(&snapshot);
-    assert!(digest.finish().is_ok());
+    for release in ["ba051965", "17d1e281"] {
+        let frames = fs::read(Path::new(GOLDEN).join(release).join("host-frames.bin")).unwrap();
+        let mut snapshot = Vec::new();
+        copy_frames(&frames[..], &mut snapshot).unwrap();
+        let mut digest = SnapshotDigest::new();
+        digest.update(&snapshot);
+        assert!(digest.finish().is_ok(), "{release}");
+    }
+}
+
+#[test]
+fn released_etcd_calls_and_fence_replies_are_read_without_loss() {
+    let calls = fs::read(Path::new(GOLDEN).join("17d1e281/host-calls.json")).unwrap();
+    let mut steps = BTreeSet::new();
+    for call in serde_json::from_slice::<Vec<Value>>(&calls).unwrap() {
+        if call["reply"].is_null() {
+            continue;
+        }
+        let step = call["step"].as_str().unwrap();
+        let reply = call["reply"].to_string();
+        match step {
+            "etcd" => {
+                let argv = call["argv"].as_array().unwrap();
+                let request = argv.iter().find_map(|arg| arg.as_str()?.strip_prefix("--request="));
+                assert!(is_written_again::<Request>(request.unwrap().as_bytes()), "{call}");
+                assert!(is_written_again::<Reply>(reply.as_bytes()), "{call}");
+            }
+            "fence" => assert!(is_written_again::<Stopped>(reply.as_bytes()), "{call}"),
+            _ => continue,
+        }
+        steps.insert(step.to_owned());
+    }
+    assert!(steps.iter().eq(["etcd", "fence"]), "{steps:?}");
 }

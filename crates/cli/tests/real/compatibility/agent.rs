@@ -18,7 +18,7 @@ pub const RECORDED_WEBHOOKS: &str = "http://127.0.0.1:18080";
 /// The token in `serving.yaml`.
 const AUTHORIZATION: &str = "Authorization: Bearer token-of-the-compatibility-test\r\n";
 
-struct Agent<'a> {
+pub struct Agent<'a> {
     _process: Background,
     scratch: &'a Scratch,
     address: String,
@@ -27,7 +27,7 @@ struct Agent<'a> {
 
 impl<'a> Agent<'a> {
     /// Starts an agent. In `config`, `{listen}` stands for its address.
-    fn start(scratch: &'a Scratch, config: &str, headers: &'static str) -> Self {
+    pub fn start(scratch: &'a Scratch, config: &str, headers: &'static str) -> Self {
         let port = HeldPort::new();
         let address = format!("127.0.0.1:{}", port.number());
         fs::write(scratch.path("test.yaml"), config.replace("{listen}", &address)).unwrap();
@@ -64,6 +64,14 @@ impl<'a> Agent<'a> {
         let mut response = String::new();
         self.request("GET", path).1.read_to_string(&mut response).unwrap();
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
+    }
+
+    /// Waits until `metric` is exported with `label`.
+    pub fn wait_for_label(&self, metric: &str, label: &str) {
+        self.wait_until(|| {
+            let page = self.get("/metrics");
+            (!types_and_labels(&page).contains(&format!("{metric} {label}"))).then_some(page)
+        });
     }
 
     /// Waits until every recorded metric that `is_wanted` is exported with its type and labels.

@@ -41,6 +41,12 @@ impl Release {
         month: "from=2025-03-01T00:00:00Z&to=2025-04-01T00:00:00Z",
         exchanges: 6,
     };
+    pub const FOURTH: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/17d1e281"),
+        recorded_at: "17495",
+        month: "from=2025-06-01T00:00:00Z&to=2025-07-01T00:00:00Z",
+        exchanges: 6,
+    };
 
     pub fn text(self, name: &str) -> String {
         fs::read_to_string(Path::new(self.directory).join(name)).unwrap()
@@ -69,6 +75,11 @@ macro_rules! for_each_release {
             fn commit_ba051965() {
                 super::$test($crate::compatibility::golden::Release::THIRD);
             }
+
+            #[test]
+            fn commit_17d1e281() {
+                super::$test($crate::compatibility::golden::Release::FOURTH);
+            }
         }
     )+};
 }
@@ -80,13 +91,28 @@ pub fn lost(recorded: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<Stri
     recorded.difference(current).cloned().collect()
 }
 
+/// Whether a file names paths that must lead into the copy: a pin, a configuration or the record of
+/// a recovery.
+fn has_recorded_paths(name: &str) -> bool {
+    match name.rsplit_once('.') {
+        Some((_, "pin" | "yaml")) => true,
+        Some((stem, "json")) => stem.contains("recover-"),
+        _ => false,
+    }
+}
+
 /// A temporary copy of the recorded data.
 pub struct Scratch(tempfile::TempDir);
 
 impl Scratch {
     pub fn new(release: Release) -> Self {
+        Self::of(release, "data")
+    }
+
+    /// A copy of another directory than `data`.
+    pub fn of(release: Release, directory: &str) -> Self {
         let scratch = Self(tempfile::tempdir().unwrap());
-        scratch.copy(&Path::new(release.directory).join("data"), scratch.0.path());
+        scratch.copy(&Path::new(release.directory).join(directory), scratch.0.path());
         scratch
     }
 
@@ -100,7 +126,7 @@ impl Scratch {
                 continue;
             }
             let mut bytes = fs::read(&from).unwrap();
-            if from.extension().is_some_and(|it| it == "pin" || it == "yaml") {
+            if has_recorded_paths(&entry.file_name().to_string_lossy()) {
                 bytes = String::from_utf8(bytes).unwrap().replace(RECORDED_IN, self.root()).into();
             }
             fs::write(&to, bytes).unwrap();

@@ -3,6 +3,8 @@
 
 mod agent;
 mod golden;
+mod interrupted_recovery;
+mod recovery;
 mod resources;
 mod restore_journal;
 mod schema;

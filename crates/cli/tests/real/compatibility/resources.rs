@@ -84,7 +84,8 @@ fn released_objects_are_read_without_loss(release: Release) {
 
 #[test]
 fn released_restore_job_messages_are_read_without_loss() {
-    for message in Release::THIRD.list("restore-job-messages.json") {
+    let releases = [Release::THIRD, Release::FOURTH];
+    for message in releases.iter().flat_map(|release| release.list("restore-job-messages.json")) {
         assert_round_trip::<Request>(&message["request"]);
         assert_round_trip::<Outcome>(&message["outcome"]);
     }

@@ -66,8 +66,12 @@ fn differences(step: &Value, mut command: Command) -> Vec<String> {
     if let Some(input) = step["input"].as_str() {
         command.stdin(File::open(directory.join(input)).unwrap());
     }
-    let output = command.output().unwrap();
-    let stdout = described_text(step, &directory, &output);
+    differences_of_output(step, &directory, &command.output().unwrap())
+}
+
+/// How the output of a command that ran in `directory` differs from the recording.
+pub fn differences_of_output(step: &Value, directory: &Path, output: &Output) -> Vec<String> {
+    let stdout = described_text(step, directory, output);
     if step["exit"] != output.status.code().unwrap() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         return vec![format!("{}, not {}: {stderr}", output.status, step["exit"])];
@@ -108,6 +112,19 @@ fn differences_of_stream(step: &Value, mut command: Command) -> Vec<String> {
     lost_fields(step, &output)
 }
 
+/// Adds the variables and arguments of a recorded line to a command.
+pub fn add_words(command: &mut Command, line: &str, placeholders: &[(&str, &str)]) {
+    let fill = |word: &str| {
+        placeholders.iter().fold(word.to_owned(), |word, (name, value)| word.replace(name, value))
+    };
+    for word in line.split(' ') {
+        match word.split_once('=').filter(|_| word.starts_with(char::is_uppercase)) {
+            Some((name, value)) => command.env(name, fill(value)),
+            None => command.arg(fill(word)),
+        };
+    }
+}
+
 fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch {
     let endpoint = cluster.map_or("", |cluster| cluster.member(0).client_url());
     let (scratch, closed, etcd) =
@@ -120,9 +137,6 @@ fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch
         ("{closed}", &format!("http://127.0.0.1:{}", closed.number())),
         ("{closed-tls}", &format!("https://127.0.0.1:{}", closed.number())),
     ];
-    let fill = |word: &str| {
-        placeholders.iter().fold(word.to_owned(), |word, (name, value)| word.replace(name, value))
-    };
     let mut found = Vec::new();
     for step in release.list(&format!("sessions/{session}.json")) {
         if let Some(line) = step["etcdctl"].as_str() {
@@ -130,12 +144,7 @@ fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch
             continue;
         }
         let (line, mut command) = (step["run"].as_str().unwrap(), scratch.rekindle(&[]));
-        for word in line.split(' ') {
-            match word.split_once('=').filter(|_| word.starts_with(char::is_uppercase)) {
-                Some((name, value)) => command.env(name, fill(value)),
-                None => command.arg(fill(word)),
-            };
-        }
+        add_words(&mut command, line, &placeholders);
         let run = if step["exit"].is_null() { differences_of_stream } else { differences };
         found.extend(run(&step, command).iter().map(|difference| format!("{line}: {difference}")));
     }
@@ -167,26 +176,41 @@ fn commands_on_a_cluster_keep_their_output_and_exit_codes(release: Release) {
 fn the_jobs_of_an_etcd_restore_keep_their_messages() {
     replay(Release::SECOND, "restore-job", None);
     replay(Release::THIRD, "restore-job", None);
+    replay(Release::FOURTH, "restore-job", None);
 }
 
 #[test]
 fn released_names_select_and_keep_their_restore_points() {
     replay_on_a_cluster(Release::THIRD, "names");
+    replay_on_a_cluster(Release::FOURTH, "names");
 }
 
 #[test]
 fn undo_and_put_back_keep_their_json() {
     replay_on_a_cluster(Release::THIRD, "undo");
+    replay_on_a_cluster(Release::FOURTH, "undo");
 }
 
 #[test]
 fn failures_and_suggestions_keep_their_json() {
     replay_on_a_cluster(Release::THIRD, "failures");
+    replay_on_a_cluster(Release::FOURTH, "failures");
 }
 
 #[test]
 fn a_host_runs_the_framed_steps_of_a_released_coordinator() {
     replay(Release::THIRD, "on-host", None);
+    replay(Release::FOURTH, "on-host", None);
+}
+
+#[test]
+fn a_host_calls_etcd_for_a_released_coordinator() {
+    replay_on_a_cluster(Release::FOURTH, "etcd-calls");
+}
+
+#[test]
+fn released_history_records_decide_the_same_restore_points() {
+    replay(Release::FOURTH, "histories", None);
 }
 
 /// Most of these need a cloud provider or a pod to show an effect, so this only checks that the binary still knows the names.

@@ -1,6 +1,6 @@
 //! Webhook payloads in every format, and the open alerts that a released agent has saved.
 
-use crate::compatibility::agent::{RECORDED_WEBHOOKS, recorded_config};
+use crate::compatibility::agent::{Agent, RECORDED_WEBHOOKS, recorded_config};
 use crate::compatibility::golden::{self, Release, Scratch};
 use crate::compatibility::schema::{add_shape, elements, fields};
 use crate::harness::{BINARY, Background, CleanEnv, DEADLINE};
@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 /// The releases with recorded webhook payloads.
-const RELEASES: [Release; 2] = [Release::SECOND, Release::THIRD];
+const RELEASES: [Release; 3] = [Release::SECOND, Release::THIRD, Release::FOURTH];
 /// The routing key in the recorded `agent.yaml`.
 const ROUTING_KEY: &str = "golden-routing-key";
 /// The fields whose values receivers act on. All other text is prose or a time.
@@ -174,4 +174,29 @@ fn an_incident_that_a_released_agent_opened_is_resolved() {
         let _agent = scene.start();
         scene.expect("resolved");
     }
+}
+
+#[test]
+fn an_outage_is_reported_with_its_cause() {
+    let release = Release::FOURTH;
+    let (scratch, closed) = (Scratch::new(release), HeldPort::new());
+    let (server, deliveries) = webhook_server();
+    let config = release
+        .text("outage.yaml")
+        .replace("{dir}", scratch.root())
+        .replace("{closed}", &format!("http://127.0.0.1:{}", closed.number()))
+        .replace("{webhooks}", &server);
+    let agent = Agent::start(&scratch, &config, "");
+    agent.wait_for_label("rekindle_alarm", "cause");
+
+    let shape = |payload: &Value| {
+        let mut lines = BTreeSet::new();
+        add_shape(payload, "", &mut lines);
+        lines
+    };
+    let recorded = shape(&serde_json::from_str(&release.text("outage-webhook.json")).unwrap());
+    let deadline = Instant::now() + DEADLINE;
+    let next = || deliveries.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+    let is_complete = |sent: Delivery| golden::lost(&recorded, &shape(&sent.body)).is_empty();
+    assert!(std::iter::from_fn(next).any(is_complete), "no payload has {recorded:?}");
 }

@@ -28,7 +28,7 @@ mod recover;
 mod replace;
 mod restore_job;
 mod restored;
-mod scene;
+pub mod scene;
 mod second_incidents;
 mod selection;
 mod starts;

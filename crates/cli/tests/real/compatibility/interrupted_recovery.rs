@@ -1,0 +1,147 @@
+//! Hosts on which a released version was recovering a cluster, or has restored one.
+
+use crate::compatibility::golden::{Release, Scratch};
+use crate::compatibility::schema::{elements, fields};
+use crate::compatibility::sessions::{add_words, differences_of_output};
+use crate::harness::{BINARY, Background, CleanEnv, DEADLINE, done, told};
+use rekindle_testkit::content::{files, program};
+use rekindle_testkit::{Version, poll_again};
+use serde_json::Value;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+/// The first process of the namespaces. It also reaps an etcd that has exited.
+const BOOT: &str = "ip link set lo up; echo ready; sleep infinity & wait";
+/// The programs that the recorded configuration and the recorded recovery name.
+const SCRIPTS: [(&str, &str); 3] = [
+    ("ssh", "exec sh -c \"$2\""),
+    (
+        "start-etcd",
+        "setsid etcd --name m1 --data-dir \"$HOME/disk/etcd\" \
+         --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
+         --listen-peer-urls http://127.0.0.1:2380 --initial-advertise-peer-urls http://127.0.0.1:2380 \
+         >> \"$HOME/etcd.log\" 2>&1 < /dev/null &\n\
+         echo $! > \"$HOME/etcd.pid\"",
+    ),
+    (
+        "stop-etcd",
+        "[ -e \"$HOME/etcd.pid\" ] || exit 0\n\
+         pid=$(cat \"$HOME/etcd.pid\"); rm \"$HOME/etcd.pid\"; kill $pid\n\
+         while [ -e /proc/$pid ]; do sleep 0.02; done",
+    ),
+];
+
+/// A copy of a recorded host. It has its own network, because its data has fixed ports.
+struct RecordedHost {
+    /// Owns the namespaces. Every process in them ends with it.
+    owner: Background,
+    scratch: Scratch,
+}
+
+impl RecordedHost {
+    fn new(state: &str) -> Self {
+        let scratch = Scratch::of(Release::FOURTH, &format!("hosts/{state}"));
+        let bin = scratch.path("bin");
+        fs::create_dir(&bin).unwrap();
+        symlink(BINARY, bin.join("rekindle")).unwrap();
+        for name in ["etcd", "etcdctl"] {
+            symlink(Version::LATEST.binary(name), bin.join(name)).unwrap();
+        }
+        for (name, text) in SCRIPTS {
+            program(&bin.join(name), text);
+        }
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--map-root-user", "--net", "--pid", "--fork", "--mount-proc"]);
+        unshare.args(["--kill-child=KILL", "sh", "-ec", BOOT]).env("PATH", search_path(&scratch));
+        let mut owner = Background(unshare.stdout(Stdio::piped()).spawn().unwrap());
+        let mut line = String::new();
+        BufReader::new(owner.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        assert_eq!(line, "ready\n", "this test needs user namespaces and iproute2");
+        Self { owner, scratch }
+    }
+
+    fn command(&self, name: &str) -> Command {
+        let owner = self.owner.0.id();
+        let home = self.scratch.root();
+        let mut command = Command::new("nsenter");
+        command.clean_env().env("PATH", search_path(&self.scratch)).env("HOME", home);
+        command.env("REKINDLE_LOCAL_ETCD", "none").stdin(Stdio::null());
+        command.args(["--user", "--preserve-credentials", "--net", "--mount"]);
+        command.arg(format!("--target={owner}")).arg(format!("--wd={home}"));
+        command.arg(format!("--pid=/proc/{owner}/ns/pid_for_children")).arg(name);
+        command
+    }
+
+    fn start_etcd(&self) {
+        done(self.command("start-etcd"));
+        let deadline = Instant::now() + DEADLINE;
+        let health = || self.command("etcdctl").args(["endpoint", "health"]).output().unwrap();
+        while !health().status.success() {
+            assert!(poll_again(deadline), "{}", self.etcd_log());
+        }
+    }
+
+    fn etcd_log(&self) -> String {
+        fs::read_to_string(self.scratch.path("etcd.log")).unwrap_or_default()
+    }
+}
+
+fn search_path(scratch: &Scratch) -> String {
+    format!("{}/bin:{}:/usr/sbin:/sbin", scratch.root(), std::env::var("PATH").unwrap())
+}
+
+/// Runs the steps of a case on a new copy of its host.
+fn replay(case: &Value) -> RecordedHost {
+    let state = case["host"].as_str().unwrap();
+    let host = RecordedHost::new(state);
+    if case["isRunning"] == true {
+        host.start_etcd();
+    }
+    for step in elements(&case["steps"]) {
+        let line = step["run"].as_str().unwrap();
+        let mut command = host.command("rekindle");
+        add_words(&mut command, line, &[]);
+        if let Some(input) = step["input"].as_str() {
+            command.stdin(fs::File::open(host.scratch.path(input)).unwrap());
+        }
+        let output = command.output().unwrap();
+        let found = differences_of_output(step, Path::new(host.scratch.root()), &output);
+        assert!(found.is_empty(), "{state}: {line}: {found:#?}\n{}", told(&output));
+    }
+    host
+}
+
+#[test]
+fn a_released_recovery_is_resumed_by_its_id() {
+    for case in Release::FOURTH.list("sessions/resume.json") {
+        replay(&case);
+    }
+}
+
+#[test]
+fn a_released_recovery_is_rolled_back_by_its_id() {
+    for case in Release::FOURTH.list("sessions/rollback.json") {
+        replay(&case);
+    }
+}
+
+#[test]
+fn a_released_restore_note_becomes_a_history_record() {
+    let case = &Release::FOURTH.list("sessions/restore-note.json")[0];
+    let host = replay(case);
+    let records = files(&host.scratch.path("archive/records/_history"));
+    let [record] = &records[..] else { panic!("{records:?}") };
+    let record: Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
+    for (name, recorded) in fields(&case["historyRecord"]) {
+        assert_eq!(&record[name], recorded, "{name}");
+    }
+}
+
+#[test]
+fn a_database_that_a_released_coordinator_built_is_served() {
+    replay(&Release::FOURTH.list("sessions/built.json")[0]);
+}

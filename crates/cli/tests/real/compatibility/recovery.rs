@@ -1,0 +1,64 @@
+//! The JSON of `recover` and `replace` on a cluster of three members.
+
+use crate::compatibility::golden::Release;
+use crate::compatibility::schema::elements;
+use crate::compatibility::sessions::{add_words, differences_of_output};
+use crate::harness::{bare, told};
+use crate::recovery::scene::Scene;
+use rekindle_testkit::etcd::Host;
+use serde_json::Value;
+use std::path::Path;
+
+/// The recorded names of steps that a report's plan lacks.
+fn lost_steps(step: &Value, report: &Value) -> Vec<String> {
+    let planned = elements(&report["plan"]["steps"]);
+    let is_lost = |name: &&Value| planned.iter().all(|planned| planned["step"] != **name);
+    let lost = elements(&step["planSteps"]).iter().filter(is_lost);
+    lost.map(|name| format!("the plan lacks the step {name}")).collect()
+}
+
+fn replay(session: &str) {
+    let scene = Scene::new(3);
+    let directory = scene.path(".");
+    let endpoints = scene.hosts.endpoints();
+    let [ssh, remote_command] = scene.hosts_reached_by();
+    let mut id = String::new();
+    for step in Release::FOURTH.list(&format!("sessions/{session}.json")) {
+        let member = |field: &str| step[field].as_u64().map(|at| usize::try_from(at).unwrap());
+        if let Some(key) = step["put"].as_str() {
+            scene.hosts.put(key, "value");
+        } else if let Some(number) = member("lose") {
+            scene.hosts.take_down(number, Host::lose);
+        } else if let Some(number) = member("stop") {
+            scene.hosts.host(number).end();
+        } else {
+            let line = step["run"].as_str().unwrap();
+            let placeholders = [
+                ("{endpoints}", &*endpoints),
+                ("{ssh}", &*ssh),
+                ("{remote-command}", &*remote_command),
+                ("{id}", &*id),
+            ];
+            let mut command = bare();
+            add_words(command.current_dir(&directory), line, &placeholders);
+            let output = command.output().unwrap();
+            let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let mut found = differences_of_output(&step, Path::new(&directory), &output);
+            found.extend(lost_steps(&step, &report));
+            assert!(found.is_empty(), "{line}: {found:#?}\n{}", told(&output));
+            if let Some(reported) = report["id"].as_str() {
+                reported.clone_into(&mut id);
+            }
+        }
+    }
+}
+
+#[test]
+fn recover_keeps_its_json() {
+    replay("recover");
+}
+
+#[test]
+fn replace_keeps_its_json() {
+    replay("replace");
+}
