@@ -2588,8 +2588,8 @@ spec:
             fieldRef:
               fieldPath: metadata.namespace
         - name: REKINDLE_IMAGE
-          value: rekindle:0.2.0
-        image: rekindle:0.2.0
+          value: rekindle:0.3.0
+        image: rekindle:0.3.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
