@@ -269,6 +269,13 @@ pub(crate) fn base(
     format!("{}/{:020}-{:020}-{id}.base", bases(timeline), revision.get(), index.0)
 }
 
+/// Whether `object` is the base backup `base`. An erasure rewrites a backup under a name that differs
+/// only in its last part, the random ID.
+pub(crate) fn is_same_backup(base: &str, object: &str) -> bool {
+    let stem = |name: &str| name.rsplit_once('-').map(|(stem, _)| stem.to_owned());
+    object.ends_with(".base") && stem(base) == stem(object)
+}
+
 /// The directory of a timeline's base backups.
 pub(crate) fn bases(timeline: TimelineId) -> String {
     format!("{TIMELINES}/{timeline}/bases")

@@ -11,6 +11,7 @@ use crate::format::header::Moment;
 use crate::keys::Identity;
 use crate::names::{self, KeyName};
 use crate::store::versions::{Decision, History, Selection, Version};
+pub use crate::store::versions::{NameUse, ReusedName};
 use crate::store::{Omission, Store};
 use crate::verify::VerifyProgress;
 use std::collections::BTreeMap;
@@ -102,11 +103,14 @@ pub struct UndeletePlan {
     /// The plain snapshots that have earlier versions, which only [`UndeleteRequest::before`]
     /// recovers.
     pub overwritten_snapshots: Vec<String>,
+    /// The names that were given to more than one backup.
+    pub reused_names: Vec<ReusedName>,
     /// The number of objects that need no change.
     pub intact: usize,
     /// Whether the location holds an archive, as opposed to plain snapshots.
     pub is_archive: bool,
-    /// Deletion marks and verification results, which the restored objects make outdated.
+    /// The objects that get a delete marker first: deletion marks and verification results, which the
+    /// restored objects make outdated, and names and keys that return to an earlier meaning.
     outdated: Vec<String>,
 }
 
@@ -171,6 +175,9 @@ pub fn plan(store: &Store, request: &UndeleteRequest<'_>) -> Result<UndeletePlan
         revoked = view.with_selection(|selection| revoked_key_files(selection, newest))?;
     }
     revoked.iter().for_each(|name| view.omit(name, Omission::Revoked));
+    for name in view.with_selection(names_without_backup)? {
+        view.omit(&name, Omission::NoBackup);
+    }
     let (mut plan, uncertain) = view.with_selection(decide)?;
     plan.undone_erasure = store.erasure_after(&view)?;
     // Equal content can have different entity tags, for example with SSE-KMS.
@@ -182,7 +189,30 @@ pub fn plan(store: &Store, request: &UndeleteRequest<'_>) -> Result<UndeletePlan
         }
     }
     plan.changes.sort_by(|a, b| a.name.cmp(&b.name));
+    if plan.is_archive && request.before.is_some() {
+        // Without a delete marker, the next undelete would take the copy for an overwrite.
+        let overwritten = plan.changes.iter().filter(|it| it.kind == ChangeKind::Overwritten);
+        let reusable = overwritten.filter(|change| is_reusable(&change.name));
+        plan.outdated.extend(reusable.map(|change| change.name.clone()));
+    }
     Ok(plan)
+}
+
+/// Whether an object can be deleted, and created again with other content.
+fn is_reusable(name: &str) -> bool {
+    names::parse_point_name(name).is_some()
+        || matches!(names::parse_key(name), Some(KeyName::Public(_)))
+}
+
+/// The deleted names whose base backups do not return. Such a name would make every prune fail.
+fn names_without_backup(selection: &Selection) -> Vec<String> {
+    let bases = selection.shown().map(|(name, _)| name).filter(|name| name.ends_with(".base"));
+    let bases: Vec<_> = bases.collect();
+    let orphans = selection.point_names.iter().filter(|(name, point)| {
+        selection.objects.get(*name).is_some_and(|it| it.history.current.is_delete_marker())
+            && !bases.iter().any(|base| names::is_same_backup(&point.kept.base, base))
+    });
+    orphans.map(|(name, _)| name.clone()).collect()
 }
 
 /// The deleted key files that a newer key file outlived. They were deleted on their own, which is
@@ -220,10 +250,12 @@ fn decide(selection: &Selection) -> (UndeletePlan, Vec<(ObjectChange, Version)>)
     let added_keys = selection.added().filter(|(name, _)| names::parse_key(name).is_some());
     plan.undone_rekey = added_keys.map(|(_, version)| version.created).min();
     plan.overwritten_snapshots.clone_from(&selection.overwritten_snapshots);
+    plan.reused_names = selection.reused_names();
     let mut uncertain = Vec::new();
     for (name, object) in &selection.objects {
         let (history, current) = (&object.history, &object.history.current);
-        let at = if is_archive { history.changed_at() } else { history.first_ignored };
+        let at =
+            if is_archive { history.changed_at(object.version()) } else { history.first_ignored };
         let at = at.unwrap_or(current.created);
         let change = |kind, original: Option<&Version>| ObjectChange {
             name: name.clone(),
@@ -261,7 +293,8 @@ fn decide(selection: &Selection) -> (UndeletePlan, Vec<(ObjectChange, Version)>)
 /// The step in which an object is restored. Each object follows those that it depends on.
 fn step(name: &str) -> u8 {
     match name {
-        names::ARCHIVE => 4,
+        names::ARCHIVE => 5,
+        _ if names::parse_point_name(name).is_some() => 4,
         _ if name.ends_with(".base") => 3,
         _ if matches!(names::parse_key(name), Some(KeyName::Public(_))) => 2,
         _ if name.starts_with(names::KEYS) || name.starts_with(names::PRUNE) => 0,

@@ -5,37 +5,83 @@ use crate::catalog::inventory::Inventory;
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::{ArchiveId, ObjectKind};
+use crate::json::{MAX_JSON_BYTES, format_time};
 use crate::keys::{self, GenerationKeys};
-use crate::names;
-use crate::store::{Omission, Store};
+use crate::names::{self, KeyName};
+use crate::store::versions::Version;
+use crate::store::{Omission, Store, StoreError, StoreErrorKind};
 
 /// Number of base backups that are read concurrently.
 const CONCURRENT_READS: usize = 8;
 /// Maximum size of a base backup that is checked, in bytes.
 const MAX_BASE_BYTES: u64 = 1 << 30;
 
-/// Loads the key generations after the first. A view of old versions skips the versions that the
-/// previous generation did not endorse: anyone who can write to the bucket can add one.
+/// Loads the key generations after the first. A view of old versions shows only versions that the
+/// previous generation has endorsed: anyone who can write to the bucket can add one.
 pub(super) fn load_generations(
     store: &Store,
     id: ArchiveId,
     first: &GenerationKeys,
 ) -> Result<Vec<GenerationKeys>, Error> {
-    loop {
-        let loaded = keys::load_later_generations(store, id, first);
-        let Err(
-            Error::Unendorsed { object }
-            | Error::Json { object, .. }
-            | Error::Misplaced { object, .. },
-        ) = &loaded
-        else {
-            return loaded;
-        };
-        let name = object.strip_prefix(&store.full_name("")).unwrap_or_default();
-        if !store.reject_version(name) {
-            return loaded;
+    if !store.is_read_only() {
+        return keys::load_later_generations(store, id, first);
+    }
+    let mut later: Vec<GenerationKeys> = Vec::new();
+    for found in store.list(names::KEYS)? {
+        let Some(KeyName::Public(generation)) = names::parse_key(&found.name) else { continue };
+        let before = later.last().unwrap_or(first);
+        let is_next = generation == before.keys.generation.next();
+        let chosen =
+            if is_next { choose_generation(store, &found.name, id, before)? } else { None };
+        if let Some((version, keys)) = chosen {
+            store.show(&found.name, version);
+            later.push(keys);
+        } else {
+            store.omit(&found.name, Omission::Invalid);
         }
     }
+    Ok(later)
+}
+
+/// Chooses among the versions of a key generation. A key change that was undone and repeated has
+/// created the generation twice. So could a removed recipient, so only a cut-off time decides.
+fn choose_generation(
+    store: &Store,
+    name: &str,
+    id: ArchiveId,
+    before: &GenerationKeys,
+) -> Result<Option<(Version, GenerationKeys)>, Error> {
+    let mut endorsed = Vec::new();
+    for lifetime in store.lifetimes(name)? {
+        for version in lifetime {
+            let Some(size) = version.bytes.filter(|size| *size <= MAX_JSON_BYTES) else { continue };
+            let bytes = store.read_version(name, &version, 0..size)?;
+            match keys::parse_generation(store.full_name(name), &bytes, id, before) {
+                Err(Error::Unendorsed { .. } | Error::Json { .. } | Error::Misplaced { .. }) => {}
+                keys => {
+                    endorsed.push((version, keys?));
+                    break;
+                }
+            }
+        }
+    }
+    endorsed.dedup_by(|(_, one), (_, other)| one.fingerprint == other.fingerprint);
+    if let [(_, first), .., (version, last)] = &endorsed[..]
+        && first.fingerprint != last.fingerprint
+        && !store.with_selection(|selection| selection.has_cut_off)?
+    {
+        return Err(Error::from(StoreError {
+            doing: "reading old versions of",
+            object: store.full_name(name),
+            kind: StoreErrorKind::Other,
+            cause: format!(
+                "this key generation was deleted, and created with other keys at {}. Select the \
+                 keys that existed at a given time with --versions-before",
+                format_time(version.created)
+            ),
+        }));
+    }
+    Ok(endorsed.pop())
 }
 
 impl Archive {

@@ -53,11 +53,9 @@ impl NamedPoint {
         self.expires.is_some_and(|expires| expires <= now)
     }
 
-    /// Whether `object` is the named backup. An erasure rewrites a backup under a name that differs
-    /// only in its last part, the random ID.
+    /// Whether `object` is the named backup.
     fn is_of(&self, object: &str) -> bool {
-        let stem = |name: &str| name.rsplit_once('-').map(|(stem, _)| stem.to_owned());
-        object.ends_with(".base") && stem(&self.base) == stem(object)
+        names::is_same_backup(&self.base, object)
     }
 
     /// Fails if the name has not expired, and none of `objects` is its backup. The name's file may

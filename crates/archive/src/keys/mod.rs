@@ -22,7 +22,7 @@ mod stream;
 use crate::error::{Error, KeyUnavailableReason};
 use crate::format::header::{FLAG_ENCRYPTED, FLAG_SIGNED};
 use crate::format::{Generation, Header};
-pub(crate) use public::{ArchiveKeys, GenerationKeys, load_later_generations};
+pub(crate) use public::{ArchiveKeys, GenerationKeys, load_later_generations, parse_generation};
 pub use rekey::{RekeyPlan, RekeyRequest};
 pub(crate) use rekey::{execute, plan};
 pub(crate) use seal::{

@@ -211,10 +211,20 @@ pub(crate) fn load_later_generations(
             );
             return Err(Error::Json { object, fault: error });
         }
-        let file: GenerationFile = from_json(&object, &store.read(&name, MAX_JSON_BYTES)?)?;
-        later.push(file.check(object, archive, before)?);
+        later.push(parse_generation(object, &store.read(&name, MAX_JSON_BYTES)?, archive, before)?);
     }
     Ok(later)
+}
+
+/// Parses the file of the generation that follows `before`, and verifies its endorsement.
+pub(crate) fn parse_generation(
+    object: String,
+    bytes: &[u8],
+    archive: ArchiveId,
+    before: &GenerationKeys,
+) -> Result<GenerationKeys, Error> {
+    let file: GenerationFile = from_json(&object, bytes)?;
+    file.check(object, archive, before)
 }
 
 impl GenerationFile {

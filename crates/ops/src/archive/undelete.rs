@@ -11,7 +11,8 @@ use crate::runtime::time::{format_time, now};
 use clap::Args;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::undelete::{
-    self, ChangeGroup, ChangeKind, ObjectChange, OmittedObject, UndeletePlan, UndeleteRequest,
+    self, ChangeGroup, ChangeKind, NameUse, ObjectChange, OmittedObject, ReusedName, UndeletePlan,
+    UndeleteRequest,
 };
 use rekindle_archive::{
     Archive, Error, FindingKind, Identity, Location, Omission, Store, Verification,
@@ -170,6 +171,7 @@ struct UndeleteJson<'a> {
     plan: Vec<ChangeJson>,
     omitted: Vec<OmittedJson>,
     overwritten_snapshots: &'a [String],
+    reused_names: Vec<ReusedNameJson<'a>>,
     undoes_forget: bool,
     undoes_rekey: bool,
     dry_run: bool,
@@ -190,6 +192,26 @@ struct OmittedJson {
     object: String,
     reason: &'static str,
     time: String,
+}
+
+#[derive(Serialize)]
+struct ReusedNameJson<'a> {
+    name: &'a str,
+    kept: NameUseJson<'a>,
+    other: NameUseJson<'a>,
+}
+
+#[derive(Serialize)]
+struct NameUseJson<'a> {
+    object: &'a str,
+    time: String,
+}
+
+impl<'a> ReusedNameJson<'a> {
+    fn new(reused: &'a ReusedName) -> Self {
+        let json = |it: &'a NameUse| NameUseJson { object: &it.base, time: format_time(it.at) };
+        Self { name: &reused.name, kept: json(&reused.kept), other: json(&reused.other) }
+    }
 }
 
 impl Report for UndeleteReport<'_> {
@@ -223,6 +245,7 @@ impl Report for UndeleteReport<'_> {
             plan: plan.changes.iter().map(change).collect(),
             omitted: plan.omitted.iter().map(omitted).collect(),
             overwritten_snapshots: &plan.overwritten_snapshots,
+            reused_names: plan.reused_names.iter().map(ReusedNameJson::new).collect(),
             undoes_forget: plan.undone_erasure.is_some(),
             undoes_rekey: plan.undone_rekey.is_some(),
             dry_run: self.is_dry_run,
@@ -269,9 +292,9 @@ fn plan_text(location: &str, plan: &UndeletePlan) -> String {
             &groups.iter().map(row).collect::<Vec<_>>(),
         ),
     };
-    if !plan.is_archive {
-        text += &snapshots_text(plan);
-    } else if groups.len() > 1 {
+    text += &snapshots_text(plan);
+    text.extend(plan.reused_names.iter().map(reused_name_text));
+    if plan.is_archive && groups.len() > 1 {
         text += "Some of these deletions may be pruning. To undo only the changes since a time, \
                  add --versions-before TIME.\n";
     }
@@ -292,10 +315,21 @@ fn plan_text(location: &str, plan: &UndeletePlan) -> String {
     text
 }
 
+fn reused_name_text(ReusedName { name, kept, other }: &ReusedName) -> String {
+    let backup = |it: &NameUse| {
+        format!("{} (named at {})", quote_for_display(it.backup()), format_time(it.at))
+    };
+    format!(
+        "The name {name} was given to several backups.\n  It selects:         {}\n  It does not select: {}\n",
+        backup(kept),
+        backup(other)
+    )
+}
+
 /// Names the snapshot files that are restored, and those whose earlier versions are not.
 fn snapshots_text(plan: &UndeletePlan) -> String {
     let mut text = String::new();
-    for change in &plan.changes {
+    for change in plan.changes.iter().filter(|_| !plan.is_archive) {
         let (name, kind) = (quote_for_display(&change.name), change_name(change.kind));
         text += &format!("To recover: {name} ({kind} at {})\n", format_time(change.at));
     }
@@ -340,6 +374,7 @@ fn omission(reason: Omission) -> (&'static str, &'static str) {
         Omission::Incomplete => ("incomplete", "base backups whose data has partly expired"),
         Omission::Revoked => ("revoked", "key files that a key change removed"),
         Omission::Invalid => ("invalid", "no version has valid content"),
+        Omission::NoBackup => ("noBackup", "names whose base backups are gone"),
     }
 }
 

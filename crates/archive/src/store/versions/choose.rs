@@ -1,10 +1,10 @@
-//! Chooses the version of each object to show: the first one that has valid content and belongs to
-//! the archive. Versions are read only where the listing leaves a doubt.
+//! Chooses the version of each object to show: the first candidate that has valid content and belongs
+//! to the archive. Versions are read only where the listing leaves a doubt.
 
 use super::history::{Histories, History};
 use super::kind::{Content, Kind, inspect};
 use super::rules::{self, Evidence};
-use super::{Decision, Omission, Selection, Version, refusal};
+use super::{Decision, NameUse, Omission, PointName, Selection, Version, refusal};
 use crate::format::header::Moment;
 use crate::format::{ArchiveId, Generation};
 use crate::names::{self, KeyName};
@@ -57,6 +57,11 @@ pub(super) async fn select(
         }
         let choices = try_join_all(choices).await?;
         for ((name, object), (decision, content)) in batch.iter_mut().zip(choices) {
+            if let (Decision::Show(version), Some(base)) = (&decision, &content.base) {
+                let kept = NameUse { base: base.clone(), at: version.created };
+                let other = chooser.other_use(name, &object.history, (version, base)).await?;
+                selection.point_names.insert((*name).clone(), PointName { kept, other });
+            }
             object.decision = decision;
             if content.erased || !content.objects.is_empty() {
                 evidence.insert((*name).clone(), content);
@@ -136,7 +141,7 @@ impl<'a> Chooser<'a> {
             Kind::Mark => Decision::Outdated,
             _ => Decision::Omit(Omission::Invalid),
         };
-        let versions: Vec<_> = history.contents().collect();
+        let versions = rules::candidates(kind, history);
         for (index, &version) in versions.iter().enumerate() {
             // A repair replaces a corrupt body with one of the same size.
             let is_rival =
@@ -155,6 +160,27 @@ impl<'a> Chooser<'a> {
             otherwise = Decision::Absent;
         }
         Ok((otherwise, Content::default()))
+    }
+
+    /// The last use of a name for another backup than `base`, which the version `shown` selects.
+    async fn other_use(
+        &self,
+        name: &str,
+        history: &History,
+        (shown, base): (&Version, &String),
+    ) -> Result<Option<NameUse>> {
+        let current = Some(&history.current).filter(|it| !it.is_delete_marker());
+        let versions: Vec<_> = current.into_iter().chain(history.contents().rev()).collect();
+        for version in versions {
+            if version.is_same(shown) || self.is_of_other_archive(name, version.created) {
+                continue;
+            }
+            let content = inspect(self.store, name, version, false).await?;
+            if let Some(other) = content.and_then(|it| it.base).filter(|other| other != base) {
+                return Ok(Some(NameUse { base: other, at: version.created }));
+            }
+        }
+        Ok(None)
     }
 }
 

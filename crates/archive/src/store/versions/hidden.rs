@@ -55,7 +55,7 @@ pub(super) async fn find(store: &dyn ObjectStore, s3: &S3Client) -> Result<Optio
                 _ => inspect(store, name, &history.current, true).await?.is_none(),
             };
             includes_archive_json |= is_hidden && name == names::ARCHIVE;
-            overwritten.extend(history.changed_at().filter(|_| is_hidden));
+            overwritten.extend(history.changed_at(None).filter(|_| is_hidden));
         }
     }
     let deleted = unexplained_deletions(&histories, marked.as_ref(), is_complete);

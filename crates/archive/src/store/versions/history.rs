@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// Maximum number of versions kept for one object: half of them the oldest, half the newest.
 const MAX_VERSIONS: usize = 32;
+/// The same for the name of a restore point, whose right version can be any of them.
+const MAX_NAME_VERSIONS: usize = 1024;
 /// Maximum number of objects in a listing. Each takes about 500 bytes of memory.
 const MAX_OBJECTS: usize = 10_000_000;
 
@@ -30,13 +32,21 @@ pub(crate) struct History {
     pub first_ignored: Option<Moment>,
     /// The first version with content at or after the cut-off time.
     pub first_ignored_content: Option<Box<Version>>,
+    max_versions: usize,
 }
 
 impl History {
-    pub(super) fn new(newest: Version, before: Option<Moment>) -> Self {
+    pub(super) fn new(name: &str, newest: Version, before: Option<Moment>) -> Self {
+        let max_versions =
+            if Kind::of(name) == Kind::PointName { MAX_NAME_VERSIONS } else { MAX_VERSIONS };
         let (versions, current) = (Vec::with_capacity(2), newest.clone());
-        let mut history =
-            Self { versions, current, first_ignored: None, first_ignored_content: None };
+        let mut history = Self {
+            versions,
+            current,
+            first_ignored: None,
+            first_ignored_content: None,
+            max_versions,
+        };
         history.add_older(newest, false, before);
         history
     }
@@ -60,8 +70,8 @@ impl History {
         };
         let index = self.versions.iter().take_while(is_older).count();
         self.versions.insert(index, version);
-        if self.versions.len() > MAX_VERSIONS {
-            self.versions.remove(MAX_VERSIONS / 2);
+        if self.versions.len() > self.max_versions {
+            self.versions.remove(self.max_versions / 2);
         }
     }
 
@@ -78,6 +88,7 @@ impl History {
             current: if is_legacy_read { legacy.current } else { self.current },
             first_ignored: self.first_ignored.into_iter().chain(legacy.first_ignored).min(),
             first_ignored_content: legacy.first_ignored_content.or(self.first_ignored_content),
+            max_versions: self.max_versions,
         }
     }
 
@@ -86,32 +97,36 @@ impl History {
         self.versions.iter().filter(|version| !version.is_delete_marker())
     }
 
+    /// The versions that were written between a creation and the next deletion, oldest first.
+    pub(super) fn lifetimes(&self) -> impl DoubleEndedIterator<Item = &[Version]> {
+        self.versions.split(Version::is_delete_marker).filter(|versions| !versions.is_empty())
+    }
+
     /// Whether the object existed at the cut-off time, or exists if there is none.
     pub(super) fn exists(&self) -> bool {
         self.versions.last().is_some_and(|version| !version.is_delete_marker())
     }
 
-    /// The entries after the last version that `is_copy` considers a copy of the first one.
-    fn since_last_copy(&self, is_copy: impl Fn(&Version, &Version) -> bool) -> &[Version] {
-        let last = self
-            .contents()
-            .next()
-            .and_then(|first| self.versions.iter().rposition(|version| is_copy(first, version)));
+    /// The entries after the last one that `is_copy` accepts.
+    fn since_last(&self, is_copy: impl Fn(&Version) -> bool) -> &[Version] {
+        let last = self.versions.iter().rposition(is_copy);
         self.versions.get(last.map_or(0, |last| last + 1)..).unwrap_or_default()
     }
 
     /// The time of a deletion before the cut-off time, unless it was undone.
     pub(crate) fn deleted_at(&self) -> Option<Moment> {
         // Compare sizes, because a copy's entity tag can differ.
-        let later = self.since_last_copy(|first, version| first.bytes == version.bytes);
+        let first = self.contents().next();
+        let later = self.since_last(|it| first.is_some_and(|first| first.bytes == it.bytes));
         later.iter().find(|version| version.is_delete_marker()).map(|marker| marker.created)
     }
 
-    /// The time at which the object stopped having its first content, or was added after the
-    /// cut-off time.
-    pub(crate) fn changed_at(&self) -> Option<Moment> {
-        let changed = self.since_last_copy(Version::is_same).first();
-        self.first_ignored.or(changed.map(|version| version.created))
+    /// The time at which the object stopped having the content of `original`, or was added after the
+    /// cut-off time. The default is its first content.
+    pub(crate) fn changed_at(&self, original: Option<&Version>) -> Option<Moment> {
+        let original = original.or_else(|| self.contents().next());
+        let changed = self.since_last(|it| original.is_some_and(|original| original.is_same(it)));
+        self.first_ignored.or(changed.first().map(|version| version.created))
     }
 }
 
@@ -187,7 +202,7 @@ async fn list_under(
                 Some(history) => history.add_older(listed.version, listed.is_latest, before),
                 None => {
                     finished.extend(histories.last_key_value().map(|(name, _)| name.clone()));
-                    histories.insert(name.to_owned(), History::new(listed.version, before));
+                    histories.insert(name.to_owned(), History::new(name, listed.version, before));
                 }
             }
         }

@@ -31,6 +31,8 @@ pub(super) enum Kind {
     Data,
     Heartbeat,
     HostFiles,
+    /// The name of a restore point. It can be removed, and given to another backup.
+    PointName,
     Mark,
     Verified,
     /// A probe object or a liveness marker.
@@ -57,6 +59,7 @@ impl Kind {
             (names::TIMELINES, "pack" | "seg" | "witness", _) => Self::Data,
             (names::TIMELINES, "alive", _) | (probe::FOLDER, _, _) => Self::Temporary,
             (names::HOSTS, "files", _) => Self::HostFiles,
+            _ if names::parse_point_name(name).is_some() => Self::PointName,
             (names::PRUNE, _, _) => Self::Mark,
             (names::VERIFIED, _, _) => Self::Verified,
             _ => Self::Foreign,
@@ -78,6 +81,8 @@ pub(super) struct Content {
     pub erased: bool,
     /// The objects that a deletion mark lists.
     pub objects: Vec<String>,
+    /// The base backup that a name selects.
+    pub base: Option<String>,
 }
 
 /// The fields of an archive's JSON files that the selection of versions needs.
@@ -89,6 +94,12 @@ struct JsonFile {
     erased: bool,
     #[serde(default)]
     objects: Vec<String>,
+}
+
+/// The field of a name's file that the selection of versions needs.
+#[derive(Deserialize)]
+struct NameFile {
+    base: String,
 }
 
 /// Reads a range of one version of an object.
@@ -144,7 +155,13 @@ fn check(name: &str, size: u64, bytes: &[u8]) -> Option<Content> {
         let JsonFile { format, archive, erased, objects } = serde_json::from_slice(bytes).ok()?;
         let archive = archive.as_deref().and_then(ArchiveId::parse);
         let is_valid = format > 0 && (archive.is_some() || kind != Kind::PublicKeys);
-        return is_valid.then_some(Content { archive, erased, objects });
+        let mut content = Content { archive, erased, objects, base: None };
+        if kind == Kind::PointName {
+            let NameFile { base } = serde_json::from_slice(bytes).ok()?;
+            names::timeline_of(&base).and(names::parse_base(&base))?;
+            content = Content { base: Some(base), ..Content::default() };
+        }
+        return is_valid.then_some(content);
     }
     let header = match Header::parse(bytes) {
         Ok(header) => header,
@@ -154,5 +171,5 @@ fn check(name: &str, size: u64, bytes: &[u8]) -> Option<Content> {
         && (header.size() as u64).checked_add(header.body_bytes) == Some(size)
         && ((bytes.len() as u64) < size || header.body(bytes).is_ok());
     let (archive, erased) = (Some(header.facts.archive), header.facts.has_erased);
-    is_valid.then(|| Content { archive, erased, objects: Vec::new() })
+    is_valid.then(|| Content { archive, erased, ..Content::default() })
 }

@@ -1,6 +1,7 @@
 //! Reads a versioned S3 bucket as it was before objects were deleted or overwritten.
 //!
-//! An archive's objects are never modified, so the first valid version of each is the right one.
+//! An archive's objects are never modified, so the first valid version of each is the right one. Only
+//! the name of a restore point and a key generation can be deleted, and created with other content.
 //!
 //! Invariants: the versions are listed once, and no version is ever removed.
 
@@ -49,6 +50,42 @@ pub enum Omission {
     Revoked,
     /// No version of the object has valid content.
     Invalid,
+    /// The object is a deleted name, and its base backup is gone.
+    NoBackup,
+}
+
+/// One use of the name of a restore point.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NameUse {
+    /// The object name of the base backup.
+    pub base: String,
+    /// The time at which the backup got the name, by the store's clock.
+    pub at: Moment,
+}
+
+impl NameUse {
+    /// The last part of the backup's object name, which selects it as `ARCHIVE@NAME`.
+    pub fn backup(&self) -> &str {
+        self.base.rsplit('/').next().unwrap_or_default()
+    }
+}
+
+/// A name that was given to more than one backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReusedName {
+    /// The name.
+    pub name: String,
+    /// The use that counts.
+    pub kept: NameUse,
+    /// The last use for another backup.
+    pub other: NameUse,
+}
+
+/// What the versions of a name select.
+#[derive(Clone, Debug)]
+pub(crate) struct PointName {
+    pub kept: NameUse,
+    pub other: Option<NameUse>,
 }
 
 /// The role of an object in a store's earlier state.
@@ -74,7 +111,7 @@ pub(crate) struct SelectedObject {
 }
 
 impl SelectedObject {
-    fn version(&self) -> Option<&Version> {
+    pub(crate) fn version(&self) -> Option<&Version> {
         match &self.decision {
             Decision::Show(version) => Some(version),
             _ => None,
@@ -89,6 +126,10 @@ pub(crate) struct Selection {
     pub objects: BTreeMap<String, SelectedObject>,
     /// Whether the store holds an archive, as opposed to plain snapshots.
     pub is_archive: bool,
+    /// Whether the state is that before a cut-off time.
+    pub has_cut_off: bool,
+    /// The names of restore points that have a valid version, by their object names.
+    pub point_names: BTreeMap<String, PointName>,
     /// The plain snapshots that have earlier versions, which only a cut-off time selects.
     pub overwritten_snapshots: Vec<String>,
     /// The last time at which an erasure rewrote an object.
@@ -102,7 +143,7 @@ impl Selection {
         self.objects.get(name)?.version()
     }
 
-    fn shown(&self) -> impl Iterator<Item = (&String, &Version)> {
+    pub(crate) fn shown(&self) -> impl Iterator<Item = (&String, &Version)> {
         self.objects.iter().filter_map(|(name, object)| Some((name, object.version()?)))
     }
 
@@ -117,6 +158,16 @@ impl Selection {
     pub(crate) fn added(&self) -> impl Iterator<Item = (&String, &Version)> {
         let added = self.objects.iter().filter(|(_, it)| it.history.contents().next().is_none());
         added.filter_map(|(name, it)| Some((name, it.history.first_ignored_content.as_deref()?)))
+    }
+
+    /// The shown names that were given to more than one backup.
+    pub(crate) fn reused_names(&self) -> Vec<ReusedName> {
+        let shown = self.point_names.iter().filter(|(object, _)| self.version(object).is_some());
+        let reused = shown.filter_map(|(object, PointName { kept, other })| {
+            let name = names::parse_point_name(object)?.to_owned();
+            Some(ReusedName { name, kept: kept.clone(), other: other.clone()? })
+        });
+        reused.collect()
     }
 
     fn set(&mut self, name: &str, decision: Decision) {
@@ -137,6 +188,13 @@ impl Selection {
         let erased = count(&|it| it.decision == Decision::Omit(Omission::Erased));
         if erased > 0 {
             tracing::warn!("deleted objects that may contain erased keys are ignored: {erased}");
+        }
+        for ReusedName { name, kept, other } in self.reused_names() {
+            tracing::warn!(
+                "the name {name} was given to several backups; it selects {}, not {}",
+                kept.backup().escape_debug(),
+                other.backup().escape_debug()
+            );
         }
         if !self.overwritten_snapshots.is_empty() {
             tracing::warn!(
@@ -263,21 +321,19 @@ impl Store {
         }
     }
 
-    /// Shows the next version of an object whose shown version is invalid, or omits the object.
-    /// Returns `false` if this is no view, or if it does not show the object.
-    pub(crate) fn reject_version(&self, name: &str) -> bool {
-        let Some(selection) = self.inner.view.as_ref().and_then(VersionView::loaded) else {
-            return false;
-        };
-        let mut selection = selection.lock();
-        let Some(object) = selection.objects.get_mut(name) else { return false };
-        let Some(shown) = object.version() else { return false };
-        let versions = &object.history.versions;
-        let index = versions.iter().rposition(|version| version.id == shown.id);
-        let mut later = versions.iter().skip(index.map_or(usize::MAX, |index| index + 1));
-        let next = later.find(|version| !version.is_delete_marker()).cloned();
-        object.decision = next.map_or(Decision::Omit(Omission::Invalid), Decision::Show);
-        true
+    /// Shows another version of an object in this view of old versions.
+    pub(crate) fn show(&self, name: &str, version: Version) {
+        if let Some(selection) = self.inner.view.as_ref().and_then(VersionView::loaded) {
+            selection.lock().set(name, Decision::Show(version));
+        }
+    }
+
+    /// The versions of an object in this view, with one list for each time that it was created.
+    pub(crate) fn lifetimes(&self, name: &str) -> Result<Vec<Vec<Version>>, StoreError> {
+        self.with_selection(|selection| {
+            let history = selection.objects.get(name).map(|object| &object.history);
+            history.into_iter().flat_map(History::lifetimes).map(<[_]>::to_vec).collect()
+        })
     }
 
     /// The base backups in this view that a prune may have deleted: all deleted ones but the newest.
@@ -318,7 +374,7 @@ impl Store {
         Ok(None)
     }
 
-    fn read_version(
+    pub(crate) fn read_version(
         &self,
         name: &str,
         version: &Version,

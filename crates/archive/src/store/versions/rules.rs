@@ -5,7 +5,7 @@
 
 use super::history::{Histories, History};
 use super::kind::{Content, Kind};
-use super::{Decision, Omission, SelectedObject, Selection};
+use super::{Decision, Omission, SelectedObject, Selection, Version};
 use crate::format::header::Moment;
 use crate::names;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,12 +27,12 @@ pub(super) fn select_by_name(histories: Histories, has_cut_off: bool) -> Selecti
     let decide = |name: &str, history: &History| {
         let mut folders = name.match_indices('/').filter_map(|(index, _)| name.get(..index));
         let kind = Kind::of(name);
-        let chosen = match (is_archive, has_cut_off) {
+        let chosen = match (is_archive && !is_plain_file(name), has_cut_off) {
             (_, true) if !history.exists() => None,
             // A plain snapshot may have been overwritten on purpose.
             (false, false) if !history.current.is_delete_marker() => Some(&history.current),
             (false, _) => history.contents().next_back(),
-            (true, _) => history.contents().next(),
+            (true, _) => candidates(kind, history).first().copied(),
         };
         match (kind, chosen) {
             _ if folders.any(|folder| nested.contains(folder)) => Decision::Ignore,
@@ -49,14 +49,31 @@ pub(super) fn select_by_name(histories: Histories, has_cut_off: bool) -> Selecti
         (name, SelectedObject { history, decision })
     });
     let mut selection =
-        Selection { objects: objects.collect(), is_archive, ..Selection::default() };
-    if !is_archive && !has_cut_off {
-        let overwritten = selection.objects.iter().filter(|(_, it)| {
+        Selection { objects: objects.collect(), is_archive, has_cut_off, ..Selection::default() };
+    if !has_cut_off {
+        let plain = selection.objects.iter().filter(|(name, _)| !is_archive || is_plain_file(name));
+        let overwritten = plain.filter(|(_, it)| {
             it.version().is_some_and(|shown| it.history.contents().any(|old| !old.is_same(shown)))
         });
         selection.overwritten_snapshots = overwritten.map(|(name, _)| name.clone()).collect();
     }
     selection
+}
+
+/// The versions of an archive's object, in the order of preference. An overwrite never wins. Only a
+/// name has a new meaning after a deletion, so its last lifetime comes first.
+pub(super) fn candidates(kind: Kind, history: &History) -> Vec<&Version> {
+    if kind == Kind::PointName {
+        history.lifetimes().rev().flatten().collect()
+    } else {
+        history.contents().collect()
+    }
+}
+
+/// Whether a file only shares its prefix with an archive, as a snapshot can.
+fn is_plain_file(name: &str) -> bool {
+    let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
+    Kind::of(name) == Kind::Foreign && !names::is_archive_folder(folder)
 }
 
 fn is_backup(name: &str) -> bool {

@@ -36,9 +36,9 @@ fn version(text: &str) -> Version {
 }
 
 /// Builds a history from versions that are given oldest first.
-fn history(versions: &str, before: Option<Moment>) -> History {
+fn history(name: &str, versions: &str, before: Option<Moment>) -> History {
     let mut listed = versions.rsplit(' ').map(version);
-    let mut history = History::new(listed.next().unwrap(), before);
+    let mut history = History::new(name, listed.next().unwrap(), before);
     listed.for_each(|version| history.add_older(version, false, before));
     history
 }
@@ -49,11 +49,12 @@ type Row<'a> = (&'a str, &'a str, &'a str);
 #[track_caller]
 fn check(before_hour: Option<i64>, evidence: &[(&str, bool, &[&str])], rows: &[Row<'_>]) {
     let before = before_hour.map(|hour| Moment(hour * HOUR_MS));
-    let histories = rows.iter().map(|(name, it, _)| ((*name).to_owned(), history(it, before)));
+    let histories =
+        rows.iter().map(|(name, it, _)| ((*name).to_owned(), history(name, it, before)));
     let mut selection = select_by_name(histories.collect(), before.is_some());
     let evidence = evidence.iter().map(|&(name, erased, objects)| {
         let objects = objects.iter().map(|name| (*name).to_owned()).collect();
-        (name.to_owned(), Content { archive: None, erased, objects })
+        (name.to_owned(), Content { erased, objects, ..Content::default() })
     });
     keep_own_deletions(&mut selection, &evidence.collect::<Evidence>());
     for (name, _, want) in rows {
@@ -102,11 +103,43 @@ fn plain_snapshots_may_be_overwritten_on_purpose() {
 }
 
 #[test]
+fn a_snapshot_beside_an_archive_is_a_plain_snapshot() {
+    let rows = [
+        ("archive.json", "a0", "a0"),
+        ("snapshots/latest.db", "a1 b2 -3 c4", "c4"),
+        ("records/_history/1.record", "a1 -2 x3", "a1"),
+    ];
+    check(None, &[], &rows);
+}
+
+#[test]
+fn a_name_has_the_first_version_of_its_last_lifetime() {
+    let many = |text: &str| vec![text; 40].join(" ");
+    let buried = format!("{} b3 {}", many("a1 -2"), many("x4"));
+    for (before, versions, want) in [
+        (None, "a1 x2", "a1"),
+        (None, "a1 x2 -3", "a1"),
+        (None, "-0 a1 -2 -3", "a1"),
+        (None, "a1 -2 b3", "b3"),
+        (None, "a1 -2 b3 a4", "b3"),
+        (None, "a1 -2 b3 x4 -5", "b3"),
+        (None, "a1 -2 b3 -4 c5", "c5"),
+        (None, &buried, "b3"),
+        (Some(2), "a1 -2 b3", "a1"),
+        (Some(3), "a1 -2 b3", "Absent"),
+        (Some(4), "a1 -2 b3 -4 c5", "b3"),
+        (Some(1), "a1", "Absent"),
+    ] {
+        check(before, &[], &[("archive.json", "a0", "a0"), ("names/n.json", versions, want)]);
+    }
+}
+
+#[test]
 fn a_snapshot_under_both_keys_has_one_history() {
     for (literal, legacy, want) in
         [("b2", "a1 -3", "b2"), ("b2 -3", "a1", "a1"), ("b2 -3", "a1 -4", "b2")]
     {
-        let merged = history(literal, None).with_legacy(history(legacy, None));
+        let merged = history("x.db", literal, None).with_legacy(history("x.db", legacy, None));
         let selection = select_by_name([("x.db".to_owned(), merged)].into(), false);
         assert_eq!(&*selection.version("x.db").unwrap().id, want);
     }
@@ -150,9 +183,12 @@ fn pruned_backups_with_expired_data_stay_deleted() {
 #[test]
 fn a_history_is_bounded_and_keeps_the_first_version() {
     let junk: Vec<_> = (2..2000).map(|hour| format!("x{hour}")).collect();
-    let history = history(&format!("a1 {}", junk.join(" ")), None);
+    let history = history(&pack(1), &format!("a1 {}", junk.join(" ")), None);
     assert_eq!((history.versions.len(), &*history.versions[0].id), (32, "a1"));
-    assert_eq!((&*history.current.id, history.changed_at()), ("x1999", Some(Moment(2 * HOUR_MS))));
+    assert_eq!(
+        (&*history.current.id, history.changed_at(None)),
+        ("x1999", Some(Moment(2 * HOUR_MS)))
+    );
 }
 
 #[test]
@@ -167,7 +203,8 @@ fn pruning_is_not_reported_as_hidden_objects() {
             (&needed, "a2"),
         ];
         let all = healthy.into_iter().chain([changed]);
-        let all: Histories = all.map(|(name, it)| (name.to_owned(), history(it, None))).collect();
+        let all: Histories =
+            all.map(|(name, it)| (name.to_owned(), history(name, it, None))).collect();
         unexplained_deletions(&all, Some(&BTreeSet::from([pack(1)])), true).len()
     };
     assert_eq!(count(("prune/1.json", "a5 -30")), 0);
@@ -187,7 +224,8 @@ fn only_deletions_after_the_latest_restore_point_are_reported() {
             (segment(1, 6, 9), "a4"),
             (segment(0, 10, 9), "a5 -6"),
         ];
-        let all = healthy.iter().chain(added).map(|(name, it)| (name.clone(), history(it, None)));
+        let all =
+            healthy.iter().chain(added).map(|(name, it)| (name.clone(), history(name, it, None)));
         deleted_revision_after(&all.collect(), is_complete, latest).map(Revision::get)
     };
     assert_eq!(find(true, &[]), None);

@@ -181,3 +181,83 @@ fn check_deletion_of_newest_backup(setup: &Setup) {
     }
     assert!(warns("shortened"));
 }
+
+/// A name has the first valid content that it got after its last deletion.
+#[test]
+fn a_reused_name_keeps_its_backup() {
+    let setup = Setup::start();
+    let identity = setup.path("identity");
+    let mut init = setup.command(&["archive", "init", ARCHIVE, "--generate-keys", &identity]);
+    done(init.args(setup.server.ignores_conditions_if_versioned().then_some("--single-writer")));
+    let object = "/locked/etcd/names/upgrade.json";
+    let request = |method, body: &str| setup.server.signed_request(method, object, &[], body);
+    let save = |value: &str| {
+        setup.cluster.etcdctl(["put", "a", value]);
+        done(setup.writer(&["save", ARCHIVE, "--name=upgrade"]));
+        request("GET", "")
+    };
+    let value = |point: &str, flags: &[&str]| {
+        done(setup.reader(&["get", &format!("{ARCHIVE}@{point}"), "a"]).args(flags))
+            .trim()
+            .to_owned()
+    };
+    let undelete =
+        |flags: &[&str]| json(setup.reader(&["archive", "undelete", ARCHIVE, "--yes"]).args(flags));
+    let check = |want: &str, other: &str| {
+        assert_eq!(value("upgrade", &["--old-versions"]), want);
+        let reused = &undelete(&[])["reusedNames"][0];
+        let backups = ["kept", "other"].map(|it| reused[it]["object"].as_str().unwrap());
+        assert_eq!(backups.map(|it| value(it.rsplit('/').next().unwrap(), &[])), [want, other]);
+        assert_eq!(value("upgrade", &[]), want);
+    };
+    let march = save("march");
+    let before = format!("--versions-before={}", choose_a_second());
+    done(setup.command(&["archive", "remove-name", ARCHIVE, "upgrade"]));
+    save("june");
+    check("june", "march");
+    request("PUT", &march);
+    check("june", "march");
+    request("DELETE", "");
+    request("PUT", "junk");
+    check("june", "march");
+
+    // The name follows a cut-off time, and a later undelete does not move it forward again.
+    undelete(&[&before]);
+    assert_eq!(value("upgrade", &[]), "march");
+    check("march", "june");
+
+    // A deleted name does not return without its backup, because prune would fail.
+    request("DELETE", "");
+    request("PUT", &march.replace("/bases/000", "/bases/001"));
+    request("DELETE", "");
+    assert_eq!(undelete(&[])["omitted"][0]["reason"], "noBackup");
+}
+
+/// A key change that was undone and repeated has created one generation twice.
+#[test]
+fn a_repeated_key_change_is_not_replaced_by_the_undone_one() {
+    let setup = Setup::start();
+    let (identity, spare) = (setup.path("identity"), setup.path("spare"));
+    let mut init = setup.command(&["archive", "init", ARCHIVE, "--generate-keys", &identity]);
+    init.args(["--generate-keys", &spare]);
+    done(init.args(setup.server.ignores_conditions_if_versioned().then_some("--single-writer")));
+    let undelete = || setup.reader(&["archive", "undelete", ARCHIVE, "--yes"]);
+    let cut_off = || format!("--versions-before={}", choose_a_second());
+    let spare = std::fs::read_to_string(spare).unwrap();
+    let spare = spare.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
+    let rekey = || done(setup.reader(&["archive", "rekey", ARCHIVE, "--remove", spare, "--yes"]));
+    done(setup.writer(&["save", ARCHIVE]));
+    let before = cut_off();
+    rekey();
+    done(undelete().arg(before));
+    rekey();
+    setup.cluster.etcdctl(["put", "a", "new"]);
+    // The spool has the fingerprint of the first keys.
+    std::fs::remove_dir_all(setup.path("spool")).unwrap();
+    done(setup.writer(&["save", ARCHIVE]));
+    assert!(failed(1, undelete()).contains("--versions-before"));
+    let before = cut_off();
+    setup.destroy();
+    done(undelete().arg(before));
+    assert_eq!(done(setup.reader(&["get", ARCHIVE, "a"])).trim(), "new");
+}
