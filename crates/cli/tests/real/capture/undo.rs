@@ -1,6 +1,6 @@
 //! Tests of `rekindle undo` on a real etcd. `cargo xtask undo` tests it with Kubernetes.
 
-use crate::capture::harness::{Place, put, transaction};
+use crate::capture::harness::{Place, put, revision_of, transaction};
 use crate::harness::{done, endpoints, exits, failed};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -94,4 +94,62 @@ fn finds_the_key_prefix_and_refuses_another_cluster() {
     assert!(done(["get", &archive, "ns/kube-system"]).contains("kind: Namespace"));
     put(&cluster, system, &namespace("kube-system", "9"));
     assert!(exits(4, undo).all().contains("does not belong to the Kubernetes cluster"));
+}
+
+/// The archive is ahead of the revision at which `undo` connects, or behind the cluster's compaction.
+#[test]
+fn a_busy_cluster_belongs_to_its_archive() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
+    put(&cluster, "/app/leader", "first");
+    put(&cluster, "/app/order", "kept");
+    let deleted_at = revision_of(&cluster.etcdctl_json(["del", "/app/order"]));
+    let endpoints = format!("--endpoints={}", endpoints(&cluster));
+    let undo =
+        |point: &str| ["undo", point, &endpoints, "--prefix=/app/", "--yes"].map(str::to_owned);
+    std::thread::scope(|threads| {
+        let running = threads.spawn(|| done(undo(place.archive().to_str().unwrap())));
+        while !running.is_finished() {
+            put(&cluster, "/app/leader", "next");
+        }
+    });
+    assert_eq!(value_of(&cluster, "/app/order"), "kept");
+
+    capture.stop();
+    cluster.etcdctl(["del", "/app/order"]);
+    put(&cluster, "/app/new", "x");
+    cluster.etcdctl(["compact", &put(&cluster, "/app/leader", "last").to_string()]);
+    done(undo(&place.at(deleted_at)));
+    assert_eq!(value_of(&cluster, "/app/order"), "kept");
+}
+
+/// Clusters with the same settings have the same ID, so only their keys tell them apart.
+#[test]
+fn a_busy_cluster_with_another_history_is_refused() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
+    put(&cluster, "/app/leader", "a");
+    put(&cluster, "/app/orders/1", "a");
+    let revision = revision_of(&cluster.etcdctl_json(["del", "/app/orders/1"]));
+    place.wait_until_it_has(revision);
+    capture.stop();
+    let member = cluster.member(0);
+    member.stop();
+    std::fs::remove_dir_all(member.data_dir()).unwrap();
+    member.start();
+    put(&cluster, "/other", "b");
+    let last = (0..5).map(|_| put(&cluster, "/app/leader", "b")).max().unwrap();
+    let refuses = |prefix: &str| {
+        let (point, endpoints) = (place.at(revision), endpoints(&cluster));
+        let refusal =
+            failed(4, ["undo", &point, "--endpoints", &endpoints, "--prefix", prefix, "--yes"]);
+        assert!(refusal.contains("this history"), "{refusal}");
+    };
+    refuses("/app/");
+    refuses("/app/orders/");
+    cluster.etcdctl(["compact", &last.to_string()]);
+    refuses("/app/");
+    assert_eq!(value_of(&cluster, "/app/orders/1"), "");
 }

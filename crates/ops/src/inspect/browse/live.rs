@@ -58,6 +58,11 @@ impl LiveCluster {
         self.revision.set(0);
     }
 
+    /// Makes later reads see an earlier revision. They fail if etcd has compacted it.
+    pub(crate) fn rewind(&self, revision: Revision) {
+        self.revision.set(revision.get());
+    }
+
     /// The first endpoint, for messages.
     pub(crate) fn endpoint(&self) -> String {
         self.client
