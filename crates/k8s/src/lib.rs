@@ -16,6 +16,7 @@
     )
 )]
 
+mod allocator;
 mod conversion;
 mod decode;
 mod encryption;
@@ -29,6 +30,7 @@ mod scalar;
 mod schema;
 mod yaml;
 
+pub use allocator::{IpReservation, RangeAllocation, ServiceAddress};
 pub use decode::Decoder;
 pub use encryption::{Keys, KeysFault, encryption_key_id, encryption_key_of};
 pub use error::Fault;

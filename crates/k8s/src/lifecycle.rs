@@ -1,5 +1,6 @@
 //! How objects come and go in a cluster, and what that means for the undo of their deletion.
 
+use crate::allocator::{MANAGER, MANAGER_LABEL};
 use crate::{Object, ObjectKey, Owner};
 use serde_json::Value;
 use std::sync::LazyLock;
@@ -100,9 +101,7 @@ pub fn is_derived(object: &Object) -> bool {
             annotation("endpoints.kubernetes.io/last-change-trigger-time").is_some()
         }
         ("APIService", _) => object.label("kube-aggregator.kubernetes.io/automanaged").is_some(),
-        ("IPAddress", _) => {
-            object.label("ipaddress.kubernetes.io/managed-by") == Some("ipallocator.k8s.io")
-        }
+        ("IPAddress", _) => object.label(MANAGER_LABEL) == Some(MANAGER),
         ("FlowSchema" | "PriorityLevelConfiguration", _) => {
             annotation("apf.kubernetes.io/autoupdate-spec").is_some_and(|it| it == "true")
         }

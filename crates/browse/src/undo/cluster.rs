@@ -1,8 +1,9 @@
 //! The parts of the running cluster that decide whether a raw write is safe.
 
+use super::addresses::address_key;
 use super::facts::{KeyState, containers_of};
 use super::plan::UndoSkip;
-use rekindle_k8s::{Decoder, Fault, ObjectKey, Owner, Resource, encryption_key_id};
+use rekindle_k8s::{Decoder, Fault, ObjectKey, Owner, Resource, ServiceAddress, encryption_key_id};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The parts of the running cluster that an undo depends on.
@@ -73,7 +74,8 @@ impl ClusterState {
         Self { decoder, has_other_keys: false, resources, keys, restored, formats, holders }
     }
 
-    /// The keys that [`Self::add`] must be given: those of `states`, their owners and their containers.
+    /// The keys that [`Self::add`] must be given: those of `states`, their owners, their containers and
+    /// their IPAddress objects.
     pub fn keys_to_read<'a>(
         &self,
         states: impl Iterator<Item = &'a KeyState>,
@@ -87,6 +89,7 @@ impl ClusterState {
                     .chain(state.first_helm_revision())
                     .filter_map(|name| self.etcd_key(&name)),
             );
+            keys.extend(self.address_keys(state));
             let owners = state.facts.iter().flat_map(|facts| &facts.owners);
             keys.extend(owners.filter_map(|owner| self.owner_key(owner, state)));
         }
@@ -139,14 +142,25 @@ impl ClusterState {
         Some((prefix + &owner.name).into_bytes())
     }
 
+    /// The keys of the IPAddress objects of a Service.
+    fn address_keys(&self, state: &KeyState) -> impl Iterator<Item = Vec<u8>> {
+        state.service_addresses().filter_map(|address| match address {
+            ServiceAddress::Ip(address) => Some(address_key(&self.decoder, address)),
+            ServiceAddress::NodePort(_) => None,
+        })
+    }
+
     /// Whether another object has been given something that `state` held. An object that is
-    /// unchanged since the revision `deleted_at` has shared it before.
+    /// unchanged since the revision `deleted_at` has shared it before, which Services never may.
     pub(super) fn is_taken(&self, state: &KeyState, deleted_at: i64) -> bool {
         let prefix = state.resource_prefix().unwrap_or_default();
         let holders =
             |allocation: &String| self.holders.get(&(prefix.to_vec(), allocation.clone()));
         let mut holders = state.allocations().iter().filter_map(holders).flatten();
-        holders.any(|holder| holder.key != state.key && holder.mod_revision >= deleted_at)
+        let since = if state.is_service() { 0 } else { deleted_at };
+        let mut addresses = self.address_keys(state).filter_map(|key| self.get(&key));
+        holders.any(|holder| holder.key != state.key && holder.mod_revision >= since)
+            || addresses.any(|address| address.is_reserved_for_other(state))
     }
 
     /// Why the API server could not read a value. One such value makes every list of its resource

@@ -1,9 +1,10 @@
 //! What a raw write must know about a key: its object, and that object's links to others.
 
 use crate::keyspace::Entry;
+use core::net::IpAddr;
 use rekindle_k8s::{
-    Decoder, Object, ObjectKey, Owner, Resource, allocations, has_finished, is_derived,
-    is_left_to_controller, is_routine,
+    Decoder, Object, ObjectKey, Owner, Resource, ServiceAddress, allocations, has_finished,
+    is_derived, is_left_to_controller, is_routine,
 };
 use serde_json::Value;
 
@@ -101,6 +102,36 @@ impl KeyState {
     /// The addresses, volumes or devices that the object holds.
     pub fn allocations(&self) -> &[String] {
         self.facts.as_ref().map_or(&[], |facts| &facts.allocations)
+    }
+
+    /// Whether this is a Service.
+    pub fn is_service(&self) -> bool {
+        self.is_resource("services")
+    }
+
+    /// The cluster IP addresses and node ports of a Service.
+    pub fn service_addresses(&self) -> impl Iterator<Item = ServiceAddress> {
+        let allocations = if self.is_service() { self.allocations() } else { &[] };
+        allocations.iter().filter_map(|text| ServiceAddress::parse(text))
+    }
+
+    /// The address of an IPAddress object.
+    pub(super) fn reserved_address(&self) -> Option<IpAddr> {
+        self.name.as_ref().filter(|_| self.is_resource("ipaddresses"))?.name.parse().ok()
+    }
+
+    /// The object for which an IPAddress object reserves its address.
+    pub fn reserved_for(&self) -> Option<&ObjectKey> {
+        self.reserved_address()?;
+        self.facts.as_ref()?.parents.iter().find_map(|link| match link {
+            Link::Name(name) => Some(name),
+            _ => None,
+        })
+    }
+
+    /// Whether this is an IPAddress object that is known to belong to another object than `service`.
+    pub(super) fn is_reserved_for_other(&self, service: &Self) -> bool {
+        self.reserved_for().is_some_and(|holder| Some(holder) != service.name.as_ref())
     }
 
     /// For a revision of a Helm release, the name of its first revision.

@@ -6,7 +6,9 @@
 //!    those that were deleted with them, each with its value from before the deletion.
 //! 3. [`plan_undo`] compares these with the running cluster.
 //! 4. [`transactions`] orders the writes, so that Kubernetes neither deletes nor recreates an object.
+//! 5. [`ServiceAddresses`] reserves the IP addresses and node ports of Services before their writes.
 
+mod addresses;
 mod cluster;
 mod deletions;
 mod facts;
@@ -17,6 +19,7 @@ mod plan;
 mod tests;
 mod versions;
 
+pub use addresses::{AddressState, Reservation, ReservationPlan, ServiceAddresses};
 pub use cluster::{ClusterState, Sampling};
 pub use deletions::{Deletion, DeletionLog, PAUSE_MS};
 pub use facts::{KeyState, ObjectFacts, containers_of, is_container};

@@ -94,7 +94,19 @@ pub fn plan_undo<'a>(
     include_terminating: bool,
 ) -> Vec<UndoStep<'a>> {
     let states: Vec<_> = deleted.iter().map(|key| &key.state).collect();
-    let mut planner = Planner { cluster, include_terminating, planned: BTreeMap::new() };
+    let mut planner = Planner {
+        cluster,
+        include_terminating,
+        planned: BTreeMap::new(),
+        holders: BTreeMap::new(),
+    };
+    for &key in deleted {
+        if !key.state.is_left_to_controller() && cluster.get(&key.state.key).is_none() {
+            for allocation in key.state.allocations() {
+                planner.holders.entry(allocation).or_default().push(key);
+            }
+        }
+    }
     // The members of a cycle of owners are assumed to be restored until they are decided.
     for state in &states {
         planner.planned.extend(state.identities().map(|link| (link, (*state, UndoAction::Create))));
@@ -116,6 +128,8 @@ struct Planner<'a, 'c> {
     cluster: &'c ClusterState,
     include_terminating: bool,
     planned: BTreeMap<Link, (&'a KeyState, UndoAction)>,
+    /// The missing objects that held each address, volume or device.
+    holders: BTreeMap<&'a String, Vec<&'a DeletedKey>>,
 }
 
 impl Planner<'_, '_> {
@@ -159,7 +173,18 @@ impl Planner<'_, '_> {
         }
     }
 
-    fn obstacle(&self, DeletedKey { state, began, .. }: &DeletedKey) -> Option<UndoSkip> {
+    /// Whether this undo also covers an object that was later given something that `deleted` held.
+    fn has_successor(&self, DeletedKey { state, began, .. }: &DeletedKey) -> bool {
+        let holders = state.allocations().iter().filter_map(|it| self.holders.get(it));
+        holders.flatten().any(|other| {
+            other.state.resource_prefix() == state.resource_prefix()
+                && other.began > *began
+                && other.state.entry.mod_revision > began.get()
+        })
+    }
+
+    fn obstacle(&self, deleted: &DeletedKey) -> Option<UndoSkip> {
+        let DeletedKey { state, began, .. } = deleted;
         if state.entry.lease != 0 {
             return Some(UndoSkip::Lease);
         }
@@ -172,7 +197,7 @@ impl Planner<'_, '_> {
                 Err(reason) => return Some(reason),
             }
         }
-        if self.cluster.is_taken(state, began.get()) {
+        if self.cluster.is_taken(state, began.get()) || self.has_successor(deleted) {
             let has_addresses = ["services", "nodes", "pods"].contains(&name.resource.as_str());
             return Some(if has_addresses {
                 UndoSkip::AddressInUse

@@ -396,3 +396,19 @@ fn the_selection_is_applied_to_the_whole_burst() {
         (1, 0, vec![BurstRole::Earlier, BurstRole::Selected])
     );
 }
+
+#[test]
+fn of_two_deleted_holders_of_an_address_the_later_one_returns() {
+    let mut log = Log::default();
+    for name in ["earlier", "later"] {
+        let mut node = object("Node", name);
+        node["spec"] = json!({"podCIDR": "10.1.0.0/24"});
+        log.put(&format!("minions/{name}"), node);
+        log.delete(&format!("minions/{name}"));
+    }
+    let deleted: Vec<_> = ["earlier", "later"].iter().flat_map(|it| log.deleted_with(it)).collect();
+    let cluster = ClusterState::new(Decoder::default(), Resource::built_in().collect());
+    let steps = plan_undo(&Vec::from_iter(&deleted), &cluster, false);
+    let actions: Vec<_> = steps.iter().map(|step| step.action).collect();
+    assert_eq!(actions, [UndoAction::Skip(UndoSkip::AddressInUse), UndoAction::Create]);
+}

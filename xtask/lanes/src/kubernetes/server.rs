@@ -53,6 +53,8 @@ pub struct ApiServer {
     /// Directory with the Kubernetes binaries, such as `kube-apiserver` and `kubectl`.
     programs: PathBuf,
     etcdctl: PathBuf,
+    /// The flags of `kube-apiserver`.
+    arguments: Vec<String>,
     // These fields are declared in drop order.
     others: Vec<Process>,
     cluster: Cluster,
@@ -89,9 +91,10 @@ impl ApiServer {
         checkout::run_quietly(Command::new("sh").args(["-ec", MAKE_KEYS]).current_dir(path))?;
         let cluster = Cluster::start(ETCD, Members(1));
         let [api] = Site::find(["api"])?;
-        let mut server = Self { objects, programs, etcdctl, others: Vec::new(), cluster, folder };
+        let (arguments, others) = Default::default();
+        let mut server = Self { objects, programs, etcdctl, arguments, others, cluster, folder };
         server.start_api(&api, encryption)?;
-        server.wait_until_ready(interrupt)?;
+        server.wait_until_ready(&api, interrupt)?;
         Ok(server)
     }
 
@@ -106,8 +109,7 @@ impl ApiServer {
     }
 
     fn start_api(&mut self, api: &Site, encryption: Option<&str>) -> Result<()> {
-        let port =
-            api.endpoint().rsplit_once(':').map(|(_, port)| port.to_owned()).unwrap_or_default();
+        let port = port_of(api);
         fs::write(self.path("tokens.csv"), "secret,admin,1,system:masters\n")?;
         let file = |name: &str| self.path(name).display().to_string();
         let mut arguments = vec![
@@ -119,7 +121,7 @@ impl ApiServer {
             format!("--cert-dir={}", file("certs")),
             format!("--token-auth-file={}", file("tokens.csv")),
             "--authorization-mode=RBAC".to_owned(),
-            "--service-cluster-ip-range=10.96.0.0/16".to_owned(),
+            "--service-cluster-ip-range=10.96.0.0/16,fd00:96::/112".to_owned(),
             "--service-account-issuer=https://shop.example".to_owned(),
             format!("--service-account-key-file={}", file("sa.key")),
             format!("--service-account-signing-key-file={}", file("sa.key")),
@@ -143,6 +145,7 @@ impl ApiServer {
         }
         let ca = file("certs/apiserver.crt");
         self.start_program("kube-apiserver", &arguments)?;
+        self.arguments = arguments;
         let kubeconfig = format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: shop\n\
              clusters: [{{name: shop, cluster: {{server: 'https://127.0.0.1:{port}', certificate-authority: {ca}}}}}]\n\
@@ -152,9 +155,21 @@ impl ApiServer {
         Ok(fs::write(self.path("kubeconfig"), kubeconfig)?)
     }
 
+    /// Starts another API server on the same etcd. kubectl keeps using the first one.
+    pub fn start_second_api(&mut self, interrupt: &Interrupt) -> Result<()> {
+        let [api] = Site::find(["second"])?;
+        let mut arguments = self.arguments.clone();
+        arguments.push(format!("--secure-port={}", port_of(&api)));
+        self.start_program("kube-apiserver", &arguments)?;
+        self.wait_until_ready(&api, interrupt)
+    }
+
     /// Starts another Kubernetes binary of the same version. Its output goes to `NAME.log`.
     pub fn start_program(&mut self, name: &str, arguments: &[String]) -> Result<()> {
-        let log = fs::File::create(self.path(&format!("{name}.log")))?;
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.path(&format!("{name}.log")))?;
         let mut command = Command::new(self.programs.join(name));
         command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| checkout::missing(&command))?;
@@ -162,7 +177,8 @@ impl ApiServer {
         Ok(())
     }
 
-    fn wait_until_ready(&mut self, interrupt: &Interrupt) -> Result<()> {
+    fn wait_until_ready(&mut self, api: &Site, interrupt: &Interrupt) -> Result<()> {
+        let server = format!("--server=https://127.0.0.1:{}", port_of(api));
         interrupt.until("the API server is ready", START_WITHIN, || {
             for Process(child) in &mut self.others {
                 let ended = child.try_wait()?;
@@ -172,7 +188,7 @@ impl ApiServer {
                     last_lines(&self.folder.path().join("kube-apiserver.log"))
                 );
             }
-            Ok(self.kubectl(&["get", "--raw", "/readyz"]).ok())
+            Ok(self.kubectl(&[&server, "get", "--raw", "/readyz"]).ok())
         })?;
         Ok(())
     }
@@ -229,6 +245,10 @@ impl ApiServer {
         });
         records.collect()
     }
+}
+
+fn port_of(api: &Site) -> String {
+    api.endpoint().rsplit_once(':').map(|(_, port)| port.to_owned()).unwrap_or_default()
 }
 
 fn last_lines(log: &Path) -> String {

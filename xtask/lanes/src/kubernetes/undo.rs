@@ -3,6 +3,7 @@
 mod chains;
 mod helm;
 mod revert;
+mod services;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -37,7 +38,7 @@ fn encryption(secret: &str) -> String {
 }
 
 /// The parts of the lane, which are independent.
-pub const PARTS: [&str; 4] = ["namespace", "helm", "revert", "chains"];
+pub const PARTS: [&str; 5] = ["namespace", "helm", "revert", "chains", "services"];
 
 pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()> {
     let rekindle = checkout::build_workspace("rekindle")?;
@@ -51,7 +52,7 @@ pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()>
         "--secure-port=0".to_owned(),
     ];
     server.start_program("kube-controller-manager", &arguments)?;
-    let scene = Scene { rekindle, server, interrupt };
+    let mut scene = Scene { rekindle, server, interrupt };
     scene.rekindle(0, "archive init archive --generate-keys key.txt")?;
     let mut capture = scene.command("capture --archive archive --flush-interval 1s --spool spool");
     let _capture = Process(capture.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
@@ -61,6 +62,7 @@ pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()>
             "helm" => scene.undo_helm_uninstall()?,
             "revert" => scene.revert_a_change()?,
             "chains" => scene.undo_chains()?,
+            "services" => scene.undo_services()?,
             _ => {
                 scene.fill()?;
                 scene.undo_namespace_and_crd()?;

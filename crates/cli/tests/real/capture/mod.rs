@@ -20,5 +20,6 @@ mod restarts;
 mod rollback;
 mod undo;
 mod undo_incident;
+mod undo_services;
 mod users;
 mod workload;

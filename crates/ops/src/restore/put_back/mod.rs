@@ -3,11 +3,13 @@
 //! The command prints a plan and executes exactly that plan. Objects that changed after planning
 //! are skipped and reported. Nothing is deleted, and an interrupted run can be repeated.
 
+pub(crate) mod addresses;
 pub(crate) mod api;
 mod execute;
 mod omissions;
 mod period;
 mod raw;
+pub(crate) mod read;
 mod report;
 mod text;
 pub(crate) mod write;

@@ -1,9 +1,11 @@
 //! Restores keys directly into etcd. A key is written only if it is unchanged since planning.
 
+use super::addresses::ensure_reserved;
 use super::omissions::{LEASE, REVISIONS};
+use super::read::sample_cluster;
 use super::report::{Item, Outcome, Report};
 use super::text::skipped_text;
-use super::write::{KeyWrite, sample_cluster, write_keys};
+use super::write::{KeyWrite, WriteResult, write_keys};
 use super::{
     PutBackOptions, build_selection, ensure_all_in_backup, ensure_none_missing, format_object_key,
     period,
@@ -123,7 +125,7 @@ pub(super) fn run(
         if !options.yes {
             result = context.confirm(&format!("Keys that will be written: {}.", steps.len()));
         }
-        result = result.and_then(|()| apply_writes(&mut report, &live, &steps));
+        result = result.and_then(|()| apply_writes(&mut report, (&live, &decoder), &steps));
     }
     report.finish(result)
 }
@@ -220,6 +222,8 @@ fn read_current<'a>(
         keys.insert(state.key.to_vec());
     }
     let key_filter = KeyFilter::Keys(keys);
+    // A busy cluster may have compacted its revision while the backup was read.
+    live.refresh();
     collect_entries(&key_filter, |_| true, |each| live.for_each(&key_filter, each))
 }
 
@@ -318,17 +322,35 @@ fn plan_writes<'a>(backup: &'a [KeyState], current: &Entries) -> Vec<KeyWrite<'a
 
 fn apply_writes(
     report: &mut Report<'_>,
-    live: &LiveCluster,
+    cluster: (&LiveCluster, &Decoder),
     steps: &[KeyWrite<'_>],
 ) -> Result<(), Failure> {
-    let (context, mut changed) = (report.context, Vec::new());
-    write_keys(live, steps, |index, revision| {
-        let is_written = revision.is_some();
+    let context = report.context;
+    let (mut changed, mut taken, mut services) = (Vec::new(), Vec::new(), Vec::new());
+    write_keys(cluster, steps, |index, result| {
+        let state = steps[index].state;
+        let is_written = matches!(result, WriteResult::Written(_));
         report.record(index, if is_written { Outcome::Restored } else { Outcome::Conflict });
-        changed.extend((!is_written).then(|| printable(&steps[index].state.key)));
+        match result {
+            WriteResult::Written(_) => services.extend(state.is_service().then_some(state)),
+            WriteResult::Conflict => changed.push(printable(&state.key)),
+            WriteResult::AddressInUse => taken.push(printable(&state.key)),
+        }
     })?;
-    let done = steps.len() - changed.len();
+    let done = steps.len() - changed.len() - taken.len();
     context.info(format!("restored {done} of {} keys", steps.len()));
+    if let Some(unchecked) = ensure_reserved(context, cluster, &services)? {
+        context.warn(unchecked);
+    }
+    if !taken.is_empty() {
+        let message = format!(
+            "these keys were not restored, because another object has their IP address or node port: {}",
+            name_some(&taken)
+        );
+        return Err(Failure::new(Code::Failed, message).remedy(
+            "delete the other object and run the command again, or create the Service with another address",
+        ));
+    }
     if changed.is_empty() {
         return Ok(());
     }

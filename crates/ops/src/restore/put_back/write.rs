@@ -1,13 +1,13 @@
 //! Writes stored values into a running cluster, in an order that Kubernetes accepts.
 
-use crate::inspect::browse::halt::{Halt, ignore_early_stop};
+use super::addresses::reserve;
 use crate::inspect::browse::live::LiveCluster;
 use crate::runtime::error::Failure;
-use rekindle_browse::undo::{ClusterState, KeyState, Sampling, transactions};
-use rekindle_browse::{Entry, KeyFilter};
+use rekindle_browse::undo::{KeyState, transactions};
 use rekindle_client::{Compare, CompareIs, Op, Put, Txn};
 use rekindle_k8s::Decoder;
 use rekindle_protocol::exit::Code;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A key to write.
 pub(crate) struct KeyWrite<'a> {
@@ -16,69 +16,106 @@ pub(crate) struct KeyWrite<'a> {
     pub mod_revision: i64,
 }
 
-/// Visits keys of the cluster.
-pub(crate) fn read_states(
-    (live, decoder): (&LiveCluster, &Decoder),
-    keys: &KeyFilter,
-    mut visit: impl FnMut(KeyState) -> Result<(), Halt>,
-) -> Result<(), Failure> {
-    ignore_early_stop(
-        live.for_each(keys, &mut |_, kv| {
-            visit(KeyState::new(decoder, kv.key, Entry::new(kv, true)))
-        }),
-    )
+/// What became of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteResult {
+    /// The key was written at this revision.
+    Written(i64),
+    /// The key was modified after planning.
+    Conflict,
+    /// Another object has an IP address or a node port of this Service.
+    AddressInUse,
 }
 
-/// Reads enough objects to know whether the API server would accept `states`.
-pub(crate) fn sample_cluster<'a>(
-    source: (&LiveCluster, &Decoder),
-    cluster: &mut ClusterState,
-    states: impl Iterator<Item = &'a KeyState>,
+/// Writes each key that is unchanged since planning. `record` receives the index and the result of
+/// each write. The addresses of Services are reserved first, which replaces the writes of their old
+/// IPAddress objects and ranges.
+pub(crate) fn write_keys(
+    cluster: (&LiveCluster, &Decoder),
+    writes: &[KeyWrite<'_>],
+    mut record: impl FnMut(usize, WriteResult),
 ) -> Result<(), Failure> {
-    Sampling::of(states).iter().try_for_each(|(prefix, sampling)| {
-        read_states(source, &KeyFilter::prefix(prefix), |state| {
-            cluster.sample(&state);
-            if cluster.has_sampled(prefix, sampling) { Err(Halt::Stopped) } else { Ok(()) }
-        })
+    let mut done = 0;
+    let result = write_in_order(cluster, writes, &mut |index, result| {
+        done += usize::from(matches!(result, WriteResult::Written(_)));
+        record(index, result);
+    });
+    result.map_err(|failure| {
+        let progress = format!(
+            "restored {done} of {} keys; run the command again to restore the rest",
+            writes.len()
+        );
+        match failure.code {
+            Code::Interrupted => {
+                Failure::new(Code::Interrupted, format!("interrupted: {progress}"))
+            }
+            _ => failure.append(&progress),
+        }
     })
 }
 
-/// Writes each key that is unchanged since planning. `record` receives the index of each write, and
-/// its revision if it was made.
-pub(crate) fn write_keys(
-    live: &LiveCluster,
+fn write_in_order(
+    cluster: (&LiveCluster, &Decoder),
     writes: &[KeyWrite<'_>],
-    mut record: impl FnMut(usize, Option<i64>),
+    record: &mut dyn FnMut(usize, WriteResult),
 ) -> Result<(), Failure> {
     let states: Vec<_> = writes.iter().map(|write| write.state).collect();
+    let addresses = addresses_by_service(&states);
+    let mut record = |index: usize, result: WriteResult| {
+        record(index, result);
+        addresses.get(&index).into_iter().flatten().for_each(|address| record(*address, result));
+    };
+    let mut replaced: BTreeSet<usize> = addresses.values().flatten().copied().collect();
     let mut pending = transactions(&states);
     pending.reverse();
-    let mut done = 0;
-    while let Some(indexes) = pending.pop() {
+    let mut is_reserved = false;
+    while let Some(mut indexes) = pending.pop() {
+        // An API server keeps an address for only a minute without its Service.
+        if !is_reserved && indexes.iter().any(|index| states[*index].is_service()) {
+            let reserved = reserve(cluster, &states)?;
+            for index in indexes.iter().chain(pending.iter().flatten()) {
+                let key = &states[*index].key;
+                let result = reserved.written.get(key).copied().map(WriteResult::Written);
+                let result = result.or(reserved.taken.get(key).map(|_| WriteResult::AddressInUse));
+                if let Some(result) = result
+                    && replaced.insert(*index)
+                {
+                    record(*index, result);
+                }
+            }
+            is_reserved = true;
+        }
+        indexes.retain(|index| !replaced.contains(index));
+        if indexes.is_empty() {
+            continue;
+        }
         let txn = indexes.iter().map(|index| &writes[*index]).fold(Txn::new(), |txn, write| {
             let key = || write.state.key.to_vec();
             txn.when(Compare::mod_revision(key(), CompareIs::Equal, write.mod_revision))
                 .then(Op::Put(Put::new(key(), write.state.value().to_vec())))
         });
-        let written = live.commit(txn).map_err(|failure| {
-            let progress = format!(
-                "restored {done} of {} keys; run the command again to restore the rest",
-                writes.len()
-            );
-            match failure.code {
-                Code::Interrupted => {
-                    Failure::new(Code::Interrupted, format!("interrupted: {progress}"))
-                }
-                _ => failure.append(&progress),
-            }
-        })?;
+        let written = cluster.0.commit(txn)?;
         if written.is_some() || indexes.len() == 1 {
-            done += if written.is_some() { indexes.len() } else { 0 };
-            indexes.into_iter().for_each(|index| record(index, written));
+            let result = written.map_or(WriteResult::Conflict, WriteResult::Written);
+            indexes.into_iter().for_each(|index| record(index, result));
         } else {
             // A conflict concerns only its own key.
             pending.extend(indexes.into_iter().rev().map(|index| vec![index]));
         }
     }
     Ok(())
+}
+
+/// The indexes of the IPAddress objects among `states`, by the index of their Service.
+fn addresses_by_service(states: &[&KeyState]) -> BTreeMap<usize, Vec<usize>> {
+    let services = states.iter().enumerate().filter(|(_, state)| state.is_service());
+    let services: BTreeMap<_, _> =
+        services.filter_map(|(index, state)| Some((state.name.as_ref()?, index))).collect();
+    let mut addresses: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (index, state) in states.iter().enumerate() {
+        if let Some(service) = state.reserved_for().and_then(|name| services.get(name)) {
+            addresses.entry(*service).or_default().push(index);
+        }
+    }
+    addresses
 }

@@ -7,7 +7,7 @@
 use super::search::SYSTEM_NAMESPACE;
 use crate::inspect::browse::live::LiveCluster;
 use crate::restore::put_back::api::{KubeClient, WriteOutcome};
-use crate::restore::put_back::write::read_states;
+use crate::restore::put_back::read::read_states;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use rekindle_browse::KeyFilter;

@@ -5,12 +5,14 @@ use super::collector::Collector;
 use super::report::Report;
 use super::search::Found;
 use crate::inspect::browse::live::LiveCluster;
-use crate::restore::put_back::write::{KeyWrite, read_states, sample_cluster, write_keys};
+use crate::restore::put_back::addresses::ensure_reserved;
+use crate::restore::put_back::read::{read_states, sample_cluster};
+use crate::restore::put_back::write::{KeyWrite, WriteResult, write_keys};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use rekindle_browse::KeyFilter;
 use rekindle_browse::undo::{
-    ClusterState, DeletedKey, UndoAction, UndoSkip, UndoStep, is_container, plan_undo,
+    ClusterState, DeletedKey, KeyState, UndoAction, UndoSkip, UndoStep, is_container, plan_undo,
 };
 use rekindle_k8s::Decoder;
 use rekindle_protocol::exit::Code;
@@ -107,10 +109,12 @@ impl<'a> Undo<'a> {
             Some(KeyWrite { state: step.state(), mod_revision: step.expected_revision()? })
         };
         let writes: Vec<_> = steps.filter_map(write).collect();
-        write_keys(self.live, &writes, |index, revision| {
+        write_keys((self.live, self.decoder), &writes, |index, result| {
             let key = &*writes[index].state.key;
-            written.extend(revision.map(|revision| (key, revision)));
-            report.record_write(key, revision.is_some());
+            if let WriteResult::Written(revision) = result {
+                written.insert(key, revision);
+            }
+            report.record_write(key, matches!(result, WriteResult::Written(_)));
         })
     }
 
@@ -145,6 +149,9 @@ impl<'a> Undo<'a> {
                 Collector { context: self.context, live: self.live, decoder: self.decoder }
                     .reset()?;
                 steps = self.plan_after(&written)?;
+            } else if steps.iter().any(|step| !step.state().allocations().is_empty()) {
+                // Another object may have been given an address or a volume while the user read the plan.
+                steps = self.plan_after(&written)?;
             }
             self.write(steps.iter(), &mut written, report)?;
             if steps.iter().any(|step| step.state().name.is_some()) {
@@ -163,6 +170,18 @@ impl<'a> Undo<'a> {
             report.record_final_state(step, is_missing(step));
         }
         Ok(())
+    }
+
+    /// Fails unless each of `services` is known to have its IP addresses and node ports to itself.
+    pub(super) fn ensure_addresses(&self, services: &[&KeyState]) -> Result<(), Failure> {
+        let Some(unchecked) = ensure_reserved(self.context, (self.live, self.decoder), services)?
+        else {
+            return Ok(());
+        };
+        Err(Failure::new(Code::Failed, unchecked).remedy(
+            "the Services exist. Run the command again with --encryption-config to check them. With \
+             KMS, check that `kubectl get services -A` shows no address or node port twice",
+        ))
     }
 }
 

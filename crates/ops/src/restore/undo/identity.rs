@@ -6,7 +6,7 @@ use crate::inspect::browse::halt::{Halt, ignore_early_stop};
 use crate::inspect::browse::live::LiveCluster;
 use crate::inspect::browse::open::BrowseSource;
 
-use crate::restore::put_back::write::read_states;
+use crate::restore::put_back::read::read_states;
 use crate::runtime::error::Failure;
 use rekindle_browse::undo::KeyState;
 use rekindle_browse::{Entry, KeyFilter, Keyspace};

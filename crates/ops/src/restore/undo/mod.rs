@@ -239,5 +239,7 @@ pub fn run(context: &Context, options: &UndoOptions) -> Result<(), Failure> {
         }
         result = result.and_then(|()| undo.execute(steps, &mut report));
     }
-    report.finish(result)
+    let services = if options.dry_run { Vec::new() } else { report.existing_services() };
+    report.finish(result)?;
+    undo.ensure_addresses(&services)
 }

@@ -9,7 +9,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::text::name_some;
 use crate::runtime::time::format_time;
 use rekindle_archive::format::header::Moment;
-use rekindle_browse::undo::{BurstRole, UndoAction, UndoNote, UndoSkip, UndoStep};
+use rekindle_browse::undo::{BurstRole, KeyState, UndoAction, UndoNote, UndoSkip, UndoStep};
 use rekindle_browse::{printable, printable_json};
 use rekindle_k8s::ObjectKey;
 use rekindle_os::command::ShellCommand;
@@ -190,6 +190,14 @@ impl<'a> Report<'a> {
 
     fn restored(&self) -> usize {
         self.items.values().filter(|item| item.outcome == Some(Outcome::Restored)).count()
+    }
+
+    /// The selected Services that exist after the writes.
+    pub(super) fn existing_services(&self) -> Vec<&'a KeyState> {
+        let exists =
+            |item: &&Item<'a>| matches!(item.share(true), Share::Returning | Share::Existing);
+        let states = self.selected().filter(exists).map(|item| item.step.state());
+        states.filter(|state| state.is_service()).collect()
     }
 
     pub(super) fn has_objects(&self) -> bool {

@@ -147,6 +147,10 @@ impl Report<'_> {
         }
         let with =
             |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));
+        let mut created = with(|action| *action == UndoAction::Create);
+        if created.any(|item| item.step.state().service_addresses().next().is_some()) {
+            text += "  reserve the IP addresses and node ports of the Services\n";
+        }
         let kinds = count_kinds(with(|action| *action == UndoAction::Create));
         let width = kinds.values().map(|count| group_digits(count).len()).max().unwrap_or_default();
         for (kind, count) in kinds {
