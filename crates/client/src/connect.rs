@@ -85,8 +85,12 @@ impl Connector {
     async fn connect_without_limit(&self) -> Result<Wire, Error> {
         tracing::debug!(endpoint = %self.endpoint, "connecting to etcd");
         let trace = Arc::new(Trace::default());
-        let (stream, tls) = if self.endpoint.is_tls() {
-            let tls = self.load_tls().await?;
+        let (stream, tls) = if self.uses_tls().await {
+            let tls = match self.load_tls().await {
+                Ok(tls) => tls,
+                // An unusable file must not hide that the member is down.
+                Err(error) => return self.dial().await.and(Err(error)),
+            };
             (self.handshake(&tls).await?.0, Some(tls))
         } else {
             (self.dial().await?, None)
@@ -95,6 +99,10 @@ impl Connector {
         let latest = Latest { trace: Arc::clone(&trace), tls };
         *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = latest;
         Ok(Wire::new(stream, trace))
+    }
+
+    async fn uses_tls(&self) -> bool {
+        self.endpoint.is_tls() && !(self.endpoint.is_tls_optional() && self.peer_is_plain().await)
     }
 
     /// Whether the TLS files have changed since the most recent connection was opened. Each change
@@ -154,7 +162,7 @@ impl Connector {
     pub(crate) async fn introduction(&self) -> Result<(Wire, Option<Vec<u8>>), Error> {
         let within = self.timeouts.dial;
         let connecting = async {
-            if !self.endpoint.is_tls() {
+            if !self.uses_tls().await {
                 return Ok((self.dial().await?, None));
             }
             self.handshake(&Arc::unwrap_or_clone(self.load_tls().await?).for_http1()).await

@@ -18,6 +18,8 @@ pub struct Endpoint(Arc<Parts>);
 struct Parts {
     address: Address,
     tls: bool,
+    /// Whether `tls` applies only if the server uses it.
+    is_tls_optional: bool,
 }
 
 /// The network address of an endpoint.
@@ -57,6 +59,8 @@ impl Endpoint {
     /// `https` and `unixs` use TLS, and `http` does not. For `unix` and without a scheme,
     /// `tls_by_default` decides, as in etcd's client (`client/v3/internal/endpoint`). The default
     /// port is 2379. An IPv6 address with a port must be in brackets.
+    ///
+    /// etcd itself serves `unix` without TLS, so a connection to such a socket can be plain anyway.
     pub fn parse(text: &str, tls_by_default: bool) -> Result<Self, Error> {
         parse(text.trim(), tls_by_default).map(|parts| Self(Arc::new(parts))).map_err(|fault| {
             let shown = text.rsplit('@').next().unwrap_or_default();
@@ -67,6 +71,10 @@ impl Endpoint {
     /// Whether the endpoint uses TLS.
     pub fn is_tls(&self) -> bool {
         self.0.tls
+    }
+
+    pub(crate) fn is_tls_optional(&self) -> bool {
+        self.0.is_tls_optional
     }
 
     pub(crate) fn address(&self) -> &Address {
@@ -103,7 +111,7 @@ impl Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let secure = if self.0.tls { "s" } else { "" };
+        let secure = if self.0.tls && !self.0.is_tls_optional { "s" } else { "" };
         match &self.0.address {
             Address::Tcp { host, port } if host.contains(':') => {
                 write!(f, "http{secure}://[{host}]:{port}")
@@ -124,9 +132,10 @@ fn parse(text: &str, tls_by_default: bool) -> Result<Parts, EndpointFault> {
     if text.contains('@') {
         return Err(EndpointFault::UserInfo);
     }
-    for (scheme, tls) in [("unixs:", true), ("unix:", tls_by_default)] {
+    for (scheme, is_secure) in [("unixs:", true), ("unix:", false)] {
         if let Some(path) = text.strip_prefix(scheme) {
-            return unix(path.strip_prefix("//").unwrap_or(path), tls);
+            let (address, tls) = (unix(path)?, is_secure || tls_by_default);
+            return Ok(Parts { address, tls, is_tls_optional: tls && !is_secure });
         }
     }
     let (tls, rest) = match text.split_once("://") {
@@ -146,14 +155,15 @@ fn parse(text: &str, tls_by_default: bool) -> Result<Parts, EndpointFault> {
         "" => return Err(EndpointFault::NoHost),
         host => host,
     };
-    Ok(Parts { address: Address::Tcp { host: host.to_owned(), port }, tls })
+    Ok(Parts { address: Address::Tcp { host: host.to_owned(), port }, tls, is_tls_optional: false })
 }
 
-fn unix(path: &str, tls: bool) -> Result<Parts, EndpointFault> {
+fn unix(path: &str) -> Result<Address, EndpointFault> {
+    let path = path.strip_prefix("//").unwrap_or(path);
     if path.is_empty() {
         return Err(EndpointFault::NoHost);
     }
-    Ok(Parts { address: Address::Unix(path.into()), tls })
+    Ok(Address::Unix(path.into()))
 }
 
 fn host_and_port(authority: &str) -> Result<(&str, u16), EndpointFault> {
@@ -203,8 +213,11 @@ mod tests {
         same("http://h:5", "http://h:5");
         same("HTTPS://h:5/", "https://h:5");
         same("https://[fd00::7]:5", "https://[fd00::7]:5");
-        check_shown("unix:///run/etcd.sock", "unix:///run/etcd.sock", "unixs:///run/etcd.sock");
-        check_shown("unix://localhost:m0", "unix://localhost:m0", "unixs://localhost:m0");
+        same("unix:///run/etcd.sock", "unix:///run/etcd.sock");
+        same("unix://localhost:m0", "unix://localhost:m0");
+        for tls in [false, true] {
+            assert_eq!(Endpoint::parse("unix://sock", tls).unwrap().is_tls(), tls);
+        }
         same("unixs:sock", "unixs://sock");
     }
 

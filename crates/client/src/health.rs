@@ -5,6 +5,7 @@ use tokio::time::timeout;
 
 use crate::error::{Error, EtcdFault};
 use crate::http_api::{VERSION_PATH, is_proxy_response};
+use crate::kv::Header;
 use crate::member::Member;
 use crate::proto::etcdserverpb as pb;
 
@@ -33,14 +34,22 @@ impl Member {
     /// # Errors
     /// [`Error::Deadline`] if there is no quorum, or any other request error.
     pub async fn read_as_of_now(&self) -> Result<(), Error> {
+        self.linearizable_header().await.map(drop)
+    }
+
+    /// Like [`Member::read_as_of_now`], but returns the response header if the user may read.
+    ///
+    /// # Errors
+    /// Those of [`Member::read_as_of_now`].
+    pub async fn linearizable_header(&self) -> Result<Option<Header>, Error> {
         let request =
             pb::RangeRequest { key: HEALTH.into(), keys_only: true, ..Default::default() };
         match self.call(&pb::RANGE, request).await {
             Err(Error::Etcd {
                 fault: EtcdFault::PermissionDenied | EtcdFault::UserEmpty | EtcdFault::AuthFailed,
                 ..
-            }) => Ok(()),
-            answer => answer.map(|_| ()),
+            }) => Ok(None),
+            answer => answer.map(|answer| Some(answer.header.into())),
         }
     }
 

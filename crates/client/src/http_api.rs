@@ -55,6 +55,14 @@ impl Member {
         parse_quota(&self.metrics().await?, member_id)
     }
 
+    /// When the member's process started, as `/metrics` prints it. `None` as for
+    /// [`Member::quota_from_metrics`].
+    pub async fn start_time(&self, member_id: u64) -> Option<String> {
+        let metrics = self.metrics().await.filter(|metrics| is_of_member(metrics, member_id))?;
+        let time = metrics.lines().find_map(|it| it.strip_prefix("process_start_time_seconds "));
+        time.map(str::to_owned)
+    }
+
     /// What the member is doing, from `/metrics`. `None` as for [`Member::quota_from_metrics`].
     pub(crate) async fn activity(&self, member_id: u64) -> Option<Activity> {
         parse_activity(&self.metrics().await?, member_id)

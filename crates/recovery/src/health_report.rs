@@ -22,6 +22,11 @@ const COLUMNS: [&str; 10] = [
     "CERT EXPIRY",
 ];
 
+/// Starts the line that names the members that could not be asked.
+const NOT_CHECKED: &str = "not checked";
+/// Stands for the verdict `healthy` if there are such members.
+const PARTLY_CHECKED: &str = "partly checked";
+
 fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Healthy => "healthy",
@@ -45,6 +50,7 @@ pub(crate) fn health_highlights(verdict: Verdict) -> Vec<(String, Tone)> {
     };
     let mut highlights = finding_highlights();
     highlights.push((verdict_label(verdict).to_owned(), tone));
+    highlights.extend([NOT_CHECKED, PARTLY_CHECKED].map(|text| (text.to_owned(), Tone::Warning)));
     highlights.push(("unreachable".to_owned(), Tone::Bad));
     highlights
 }
@@ -71,7 +77,8 @@ pub(crate) fn finding_text(finding: &Finding) -> String {
     }
 }
 
-/// The members, findings and verdict of a check. `history` adds which members count as failed.
+/// Which members could not be asked, then the members, findings and verdict of a check. `history`
+/// adds which members count as failed.
 pub(crate) fn health_text(
     observed: &ObservedCluster,
     health: &Health,
@@ -79,10 +86,13 @@ pub(crate) fn health_text(
     history: Option<&HealthHistory>,
 ) -> String {
     let Health { verdict, voters, serving, quorum, leader, .. } = health;
-    let verdict = verdict_label(*verdict);
+    let unasked = observed.describe_unasked();
+    let is_partial = *verdict == Verdict::Healthy && unasked.is_some();
+    let verdict = if is_partial { PARTLY_CHECKED } else { verdict_label(*verdict) };
     let rows: Vec<_> =
         observed.members.iter().map(|member| member_row(member, *leader, history)).collect();
-    let mut out = text::table(&COLUMNS, &rows);
+    let lead = unasked.map(|unasked| format!("{NOT_CHECKED}: {}\n", escape_controls(&unasked)));
+    let mut out = lead.unwrap_or_default() + &text::table(&COLUMNS, &rows);
     for finding in findings {
         let sign = finding_sign(finding);
         let member = member_prefix(finding);
@@ -92,27 +102,18 @@ pub(crate) fn health_text(
             finding.remedy
         );
     }
-    for member in observed.members.iter().filter(|member| member.is_unchecked) {
-        out += &format!(
-            "note: {} was not checked, because it cannot be reached at {} from this host ({}). To check it, add one of its \
-             endpoints to --endpoints or to the configuration.\n",
-            escape_controls(&member.label()),
-            escape_controls(&member.client_urls.join(", ")),
-            member
-                .probes
-                .iter()
-                .find_map(|probe| probe.status.as_ref().err())
-                .map_or("", String::as_str)
-        );
-    }
+    out.extend(observed.unchecked_notes().map(|note| format!("note: {note}\n")));
     out += &coverage_text(observed).unwrap_or_default();
     let unchecked =
-        observed.members.iter().filter(|member| member.is_unchecked && member.is_voter).count();
+        observed.members.iter().filter(|it| it.is_state_unknown() && it.is_voter).count();
     out += &match health.verdict {
         Verdict::Unreached => {
             "unreachable: cannot get the member list from any endpoint\n".to_owned()
         }
-        _ if observed.is_behind_proxy() => format!("{verdict}: checked through a gRPC proxy\n"),
+        _ if observed.split.is_some() => {
+            format!("{verdict}: the endpoints belong to separate clusters\n")
+        }
+        _ if observed.is_behind_proxy() => format!("{verdict}: only a gRPC proxy was asked\n"),
         _ if observed.has_only_learners() => format!("{verdict}: only a learner was checked\n"),
         _ if unchecked > 0 => format!(
             "{verdict}: {serving} of {voters} voting members are available, and {unchecked} were not checked (quorum: {quorum})\n"
@@ -159,7 +160,7 @@ fn member_row(
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let latency = match best.map(|probe| &probe.read) {
         Some(Ok(duration)) => format!("{:.0} ms", duration.as_secs_f64() * 1000.0),
-        _ if member.is_unchecked => "unknown".to_owned(),
+        _ if member.is_state_unknown() => "unknown".to_owned(),
         _ => "unavailable".to_owned(),
     };
     let failing = history.map(|history| history.streak(&member.label()));

@@ -102,6 +102,8 @@ actions! {
     MemberRemove: "remove the member from the cluster",
     MemberUpdate: "change the member's listed peer URLs",
     SaveMember: "save a snapshot of this one member",
+    SaveSplit: "save a snapshot of one of the separate clusters",
+    DiffSplit: "compare the snapshots of two of the separate clusters",
 
     // Repairs.
     StartMember: "start the member with its existing data",
@@ -114,6 +116,7 @@ actions! {
     RecoverNewest: "replace the running cluster by the newest data on any host or in the backup",
     RecoverMember: "restore the cluster from one member's data",
     RecoverDiverged: "replace the running cluster by the data of the member that the archive confirms",
+    RecoverSplit: "replace the separate clusters by one, with the data of one member",
     RecoverPoint: "restore the cluster to a restore point",
     RecoverFarthest: "restore the cluster to the highest revision that it had reached",
     RecoverResume: "resume the unfinished recovery",
@@ -195,6 +198,7 @@ impl Action {
                 | Self::RecoverNewest
                 | Self::RecoverMember
                 | Self::RecoverDiverged
+                | Self::RecoverSplit
                 | Self::RecoverPoint
                 | Self::RecoverFarthest
                 | Self::RecoverResume

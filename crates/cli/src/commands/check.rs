@@ -13,9 +13,11 @@ use std::io::Write;
 /// Queries all members in parallel for their status, certificate and clock, and sends each a
 /// linearizable read, which needs a quorum.
 ///
-/// Exit codes: 0 healthy; 10 available, but with a critical problem; 11 no quorum; 12 no endpoint
-/// is reachable, so the endpoints are wrong or no member is running. With --state, a cluster that
-/// was reachable in an earlier check gives 11 instead of 12.
+/// The first line names the members that could not be asked, if there are any.
+///
+/// Exit codes: 0 no critical problem; 10 available, but with a critical problem; 11 no quorum; 12
+/// no endpoint is reachable, so the endpoints are wrong or no member is running. With --state, a
+/// cluster that was reachable in an earlier check gives 11 instead of 12.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct CheckArgs {
     #[command(flatten)]

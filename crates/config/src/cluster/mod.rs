@@ -28,7 +28,8 @@ pub struct Cluster {
     pub manifest: Option<PathBuf>,
     /// The etcd on this host: a systemd unit, the path of a manifest, configuration file or
     /// environment file, `auto` to search for it, or `none`. It supplies the member's settings and,
-    /// if `endpoints` is empty, the endpoints and certificates.
+    /// if `endpoints` is empty, the endpoints and certificates. If all `endpoints` start with
+    /// `http://` and no certificate is set, it supplies the certificates for the other members.
     pub local_etcd: Option<String>,
     /// CA bundle that verifies etcd's server certificates.
     pub cacert: Option<PathBuf>,
@@ -90,6 +91,13 @@ impl Cluster {
             insecure_skip_verify: false,
         };
         (tls.ca_cert.is_some() || tls.cert.is_some() || tls.key.is_some()).then_some(tls)
+    }
+
+    /// Whether endpoints are set, all start with `http://`, and no TLS file is set. The other members
+    /// may still advertise TLS.
+    pub fn has_only_plain_endpoints(&self) -> bool {
+        let is_plain = self.endpoints.iter().all(|url| url.starts_with("http://"));
+        is_plain && !self.endpoints.is_empty() && self.tls().is_none()
     }
 
     /// The etcd user and password, if a user is set.

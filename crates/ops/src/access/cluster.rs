@@ -29,6 +29,14 @@ pub struct Connection {
 /// Looks up an environment variable. Tests substitute their own lookup.
 pub type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
+impl ConnectOptions {
+    /// Whether an option asks for TLS, which endpoints without a scheme then use.
+    pub fn has_tls(&self) -> bool {
+        [&self.cacert, &self.cert, &self.key].iter().any(|path| path.is_some())
+            || self.insecure_skip_tls_verify == Some(true)
+    }
+}
+
 /// Builds a client from the options, the configuration, the environment and the local etcd.
 pub fn connect(context: &Context, options: &ConnectOptions) -> Result<Connection, Failure> {
     let configured = context.cluster();
@@ -84,6 +92,11 @@ fn load_local_etcd(
     let which = match (options.local_etcd.clone(), configured) {
         (Some(which), _) if which != NO_SEARCH => Some(which),
         (_, Some(Cluster { manifest: Some(path), .. })) => return manifest(path),
+        // Only the other members need the certificates, and a sandbox may hide their source.
+        (None, Some(cluster)) if cluster.has_only_plain_endpoints() => {
+            let which = cluster.local_etcd.as_deref().filter(|which| *which != NO_SEARCH);
+            return Ok(which.and_then(|which| local_etcd::read_named(context, which).ok()));
+        }
         (_, Some(cluster)) => cluster.local_etcd.clone().filter(|_| cluster.endpoints.is_empty()),
         (which, None) => which.or_else(|| env_var(LOCAL_ETCD_VAR)),
     };
@@ -175,7 +188,23 @@ fn build_config(
     // only one member too.
     let all_members =
         options.cluster || (named.is_none() && (local.is_some() || configured_endpoints.is_some()));
+    let files = configured.and_then(Cluster::tls).unwrap_or_default();
+    let path = |flag: &Option<PathBuf>, file: Option<PathBuf>, name: &str| {
+        flag.clone().or(file).or_else(|| etcdctl_var(env, name).map(PathBuf::from))
+    };
+    let given = TlsFiles {
+        ca_cert: path(&options.cacert, files.ca_cert, "CACERT"),
+        cert: path(&options.cert, files.cert, "CERT"),
+        key: path(&options.key, files.key, "KEY"),
+        insecure_skip_verify: options
+            .insecure_skip_tls_verify
+            .or_else(|| parse_switch(&etcdctl_var(env, "INSECURE_SKIP_TLS_VERIFY")?))
+            .unwrap_or(false),
+    };
     let endpoints = match (named.or(configured_endpoints), local) {
+        (Some(endpoints), Some(local)) if given == TlsFiles::default() => {
+            local.with_plain_schemes(&endpoints)
+        }
         (Some(endpoints), _) => endpoints,
         (None, Some(local)) if local.client().endpoints.is_empty() => {
             return Err(no_client_url_error(local));
@@ -183,29 +212,19 @@ fn build_config(
         (None, Some(local)) => local.client().endpoints.join(","),
         (None, None) => DEFAULT_ENDPOINT.to_owned(),
     };
-    let files = configured.and_then(Cluster::tls).unwrap_or_default();
     let found = local.map(|local| local.client().clone()).unwrap_or_default();
-    let path = |flag: &Option<PathBuf>, file: Option<PathBuf>, name: &str, found| {
-        let given = flag.clone().or(file);
-        let given = given.or_else(|| etcdctl_var(env, name).map(PathBuf::from));
-        given.or(found)
-    };
     let tls = TlsFiles {
-        ca_cert: path(&options.cacert, files.ca_cert, "CACERT", found.cacert),
-        cert: path(&options.cert, files.cert, "CERT", found.cert),
-        key: path(&options.key, files.key, "KEY", found.key),
-        insecure_skip_verify: options
-            .insecure_skip_tls_verify
-            .or_else(|| parse_switch(&etcdctl_var(env, "INSECURE_SKIP_TLS_VERIFY")?))
-            .unwrap_or(false),
+        ca_cert: given.ca_cert.or(found.cacert),
+        cert: given.cert.or(found.cert),
+        key: given.key.or(found.key),
+        ..given
     };
-    let has_tls = tls.ca_cert.is_some() || tls.cert.is_some() || tls.insecure_skip_verify;
     let credentials = match configured.filter(|_| options.user.is_none()) {
         Some(cluster) => cluster.credentials(environment).map_err(Failure::usage)?,
         None => resolve_credentials(context, options, env)?,
     };
     let config = Config {
-        tls: (has_tls || tls.key.is_some()).then_some(tls),
+        tls: (tls != TlsFiles::default()).then_some(tls),
         credentials,
         timeouts: resolve_timeouts(options, env)?,
         ..Config::new([endpoints])

@@ -22,15 +22,56 @@ pub(super) fn choose(host: &Host, etcd: &LocalEtcd) -> ClientSettings {
     if let Some((endpoints, source)) = endpoints(host, etcd) {
         (client.endpoints, client.endpoints_source) = (endpoints, Some(source));
     }
-    // A manifest's certificates also apply to endpoints that are given with it.
-    if etcd.manifest.is_none() && client.endpoints.iter().all(|url| url.starts_with("http://")) {
-        return client;
-    }
-    (client.cacert, client.cacert_source) = ca(host, etcd).unzip();
-    if let Some(KeyPair { cert, key, source }) = key_pair(host, etcd) {
+    // The other members may need certificates although this endpoint does not. But a file that is
+    // missing must not stop a command that works without it.
+    let is_optional = etcd.manifest.is_none() && client.is_plain();
+    let is_kept = |path: &Path| !is_optional || !host.is_missing(path);
+    (client.cacert, client.cacert_source) = ca(host, etcd).filter(|(ca, _)| is_kept(ca)).unzip();
+    let pair = key_pair(host, etcd).filter(|pair| is_kept(&pair.cert) && is_kept(&pair.key));
+    if let Some(KeyPair { cert, key, source }) = pair {
         (client.cert, client.key, client.cert_source) = (Some(cert), Some(key), Some(source));
     }
     client
+}
+
+impl ClientSettings {
+    /// Whether a CA or a client certificate was found.
+    pub fn has_tls_files(&self) -> bool {
+        self.cacert.is_some() || self.cert.is_some()
+    }
+
+    /// Whether no endpoint uses TLS.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.endpoints.iter().all(|url| url.starts_with("http://") || url.starts_with("unix:"))
+    }
+}
+
+impl LocalEtcd {
+    /// Adds `http://` to those of the comma-separated `endpoints` that have no scheme, if this etcd's
+    /// listeners show that they are plain. With its certificates, they would use TLS.
+    pub fn with_plain_schemes(&self, endpoints: &str) -> String {
+        let listeners = self.settings.urls("listen-client-urls");
+        let is_plain = |endpoint: &str| {
+            let plain = format!("http://{endpoint}");
+            let url = EtcdUrl::parse(&plain);
+            let url = url.unwrap_or(EtcdUrl { scheme: "http", host: endpoint, port: 2379 });
+            if let Some(own) = listeners.iter().find(|listener| listener.accepts(&url)) {
+                return own.scheme == "http";
+            }
+            // The other members are expected to use the same ports.
+            let has_tls = listeners.iter().any(|it| it.port == url.port && it.scheme == "https");
+            !has_tls && !self.client.endpoints.is_empty() && self.client.is_plain()
+        };
+        let complete = |endpoint: &str| {
+            let has_scheme = ["://", "unix:", "unixs:"].iter().any(|it| endpoint.contains(it));
+            if self.client.has_tls_files() && !has_scheme && is_plain(endpoint.trim()) {
+                format!("http://{}", endpoint.trim())
+            } else {
+                endpoint.to_owned()
+            }
+        };
+        endpoints.split(',').map(complete).collect::<Vec<_>>().join(",")
+    }
 }
 
 fn endpoints(host: &Host, etcd: &LocalEtcd) -> Option<(Vec<String>, SettingSource)> {
@@ -120,12 +161,19 @@ fn key_pair(host: &Host, etcd: &LocalEtcd) -> Option<KeyPair> {
     let is_optional = settings.incomplete.is_none()
         && settings.value("trusted-ca-file").is_none()
         && !settings.is_enabled("client-cert-auth");
-    if is_optional && etcd.manifest.is_none() {
-        return None;
-    }
     let pair = |cert: Option<(PathBuf, SettingSource)>, key: Option<(PathBuf, SettingSource)>| {
         cert.zip(key).map(|((cert, source), (key, _))| KeyPair { cert, key, source })
     };
+    let of_etcdctl = pair(etcdctl_file(settings, "cert"), etcdctl_file(settings, "key"));
+    let is_usable = |pair: &KeyPair| {
+        host.is_readable(&pair.key)
+            && host.is_readable(&pair.cert)
+            && read_pem(host, &pair.cert).is_none_or(|pem| allows_client_auth(&pem))
+    };
+    if is_optional && etcd.manifest.is_none() {
+        // Another member may require the certificate that is named for clients.
+        return of_etcdctl.filter(is_usable);
+    }
     let of = |settings: &Settings| pair(file(settings, "cert-file"), file(settings, "key-file"));
     let server = of(settings);
     let candidates = [
@@ -136,19 +184,16 @@ fn key_pair(host: &Host, etcd: &LocalEtcd) -> Option<KeyPair> {
                 && settings.config_file.is_none()
                 && !etcd.distribution.owns_membership
         }),
-        pair(etcdctl_file(settings, "cert"), etcdctl_file(settings, "key")),
+        of_etcdctl,
         standard_pair(host, etcd),
         etcd.own_api_server().and_then(|api_server| of(&api_server.settings)),
         server,
+        pair(file(settings, "client-cert-file"), file(settings, "client-key-file")),
         pair(file(settings, "peer-cert-file"), file(settings, "peer-key-file")),
+        pair(file(settings, "peer-client-cert-file"), file(settings, "peer-client-key-file")),
     ];
     let candidates: Vec<_> = candidates.into_iter().flatten().collect();
-    let is_usable = |pair: &&KeyPair| {
-        host.is_readable(&pair.key)
-            && host.is_readable(&pair.cert)
-            && read_pem(host, &pair.cert).is_none_or(|pem| allows_client_auth(&pem))
-    };
-    candidates.iter().find(is_usable).or(candidates.first()).cloned()
+    candidates.iter().find(|pair| is_usable(pair)).or(candidates.first()).cloned()
 }
 
 /// The distribution's client certificate, preferably the one for this member's node.

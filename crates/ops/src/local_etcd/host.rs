@@ -75,6 +75,11 @@ impl Host {
         self.locate(path).exists()
     }
 
+    /// Whether a file is known not to exist. One in a directory that this user cannot read may exist.
+    pub(super) fn is_missing(&self, path: &Path) -> bool {
+        self.locate(path).try_exists().is_ok_and(|exists| !exists)
+    }
+
     pub(super) fn is_readable(&self, path: &Path) -> bool {
         let path = self.locate(path);
         path.is_file() && File::open(path).is_ok()

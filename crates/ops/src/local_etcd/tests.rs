@@ -110,6 +110,43 @@ peer-transport-security: {cert-file: /p.crt}
 ";
 
 #[test]
+fn a_plain_listener_keeps_the_certificates() {
+    let tls = "--cert-file=/s.crt --key-file=/s.key --trusted-ca-file=/ca.crt";
+    for (urls, endpoint) in [
+        ("https://10.0.0.1:2379,http://127.0.0.1:2379", "http://127.0.0.1:2379"),
+        ("http://localhost:2379,https://10.0.0.1:2379", "http://127.0.0.1:2379"),
+        ("http://127.0.0.1:2379,https://0.0.0.0:2479", "http://127.0.0.1:2379"),
+        ("unix:///run/etcd.sock,https://10.0.0.1:2379", "https://10.0.0.1:2379"),
+    ] {
+        let mut layout = Layout::new();
+        layout.unit(
+            "etcd.service",
+            &format!("/usr/bin/etcd --listen-client-urls={urls} {tls}"),
+            "",
+        );
+        // Only a plain endpoint works without the files.
+        assert_eq!(layout.only().client().has_tls_files(), endpoint.starts_with("https"), "{urls}");
+        ["/s.crt", "/s.key", "/ca.crt"].into_iter().for_each(|path| layout.file(path, ""));
+        let etcd = layout.only();
+        assert_eq!(etcd.client().endpoints, [endpoint]);
+        assert_eq!(cert(&etcd), "/s.crt", "{urls}");
+        assert_eq!(etcd.client().cacert.as_deref(), Some(Path::new("/ca.crt")), "{urls}");
+    }
+}
+
+#[test]
+fn an_endpoint_without_a_scheme_follows_the_listeners() {
+    let mut layout = Layout::new();
+    layout.file("/ca.crt", "");
+    let listen = "--listen-client-urls=https://10.0.0.1:2379,http://127.0.0.1:2379";
+    layout.unit("etcd.service", &format!("/usr/bin/etcd {listen} --trusted-ca-file=/ca.crt"), "");
+    assert_eq!(
+        layout.only().with_plain_schemes("localhost,10.0.0.1:2379,b:2379,b:1,https://b:1,unix:s"),
+        "http://localhost,10.0.0.1:2379,b:2379,http://b:1,https://b:1,unix:s"
+    );
+}
+
+#[test]
 fn debian_unit_gets_defaults_and_daemon_args() {
     let mut layout = Layout::new();
     layout.file("/etc/default/etcd", "## ETCD_NAME=x\nDAEMON_ARGS=\"--wal-dir '/my wal'\"\n");

@@ -174,13 +174,13 @@ findings! {
     Slow: Warning,
     /// The data directory's disk is too slow for etcd.
     SlowDisk: Warning,
-    /// A member has formed a separate cluster.
+    /// The members or the endpoints form separate clusters.
     Split: Urgent,
     /// An archive's newest restore point is out of date.
     Stale: Urgent,
     /// The kubelet runs a second manifest for etcd.
     StrayManifest: Warning,
-    /// A member serves reads, but its status request failed.
+    /// A member is running, but refuses the credentials or the status request.
     Unasked: Urgent,
     /// A restore into the data directory has not finished.
     Unfinished: Urgent,

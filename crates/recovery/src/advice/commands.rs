@@ -58,6 +58,8 @@ impl Advisor<'_> {
                 let endpoint = value_flag("endpoints", known_or(endpoint, input::MEMBER_URL));
                 self.rekindle("save", Some(endpoint)).arg("--allow-no-quorum").arg(snapshot)
             }
+            Action::SaveSplit => self.save_side(0),
+            Action::DiffSplit => Self::diff_sides(),
 
             Action::StartMember => {
                 self.rekindle("on-host", None).inputs(self.member_flags()).arg("start")
@@ -77,6 +79,12 @@ impl Advisor<'_> {
             Action::RecoverMember => recover().input(value_flag("from", input::MEMBER)),
             Action::RecoverDiverged => recover()
                 .input(value_flag("from", known_or(topic.subject, input::MEMBER)))
+                .arg("--allow-healthy-cluster"),
+            Action::RecoverSplit => self
+                .connected("recover")
+                .inputs(self.member_flags())
+                .inputs(self.side_flags())
+                .input(value_flag("from", input::MEMBER))
                 .arg("--allow-healthy-cluster"),
             Action::RecoverPoint => recover()
                 .input(at_chosen_point(archive))
@@ -168,7 +176,11 @@ impl Advisor<'_> {
     }
 
     /// A command that connects like the current one, but with the flag `endpoints`.
-    fn rekindle(&self, subcommand: &'static str, endpoints: Option<Argument>) -> ShellCommand {
+    pub(super) fn rekindle(
+        &self,
+        subcommand: &'static str,
+        endpoints: Option<Argument>,
+    ) -> ShellCommand {
         let ConnectOptions { from_manifest, local_etcd, .. } = self.connect;
         let access = match self.context.cluster() {
             Some(_) => access_flags(self.connect),
@@ -262,7 +274,16 @@ impl Advisor<'_> {
     fn named_endpoints(&self) -> Option<String> {
         let is_configured = self.context.cluster().is_some() && self.connect.endpoints.is_none();
         let named = named_endpoints(self.context, self.connect).filter(|_| !is_configured);
-        named.map(|list| flag("endpoints", list))
+        named.map(|list| flag("endpoints", self.with_schemes(&list)))
+    }
+
+    /// Keeps plain endpoints plain in a command that gets the certificates of this host's etcd.
+    fn with_schemes(&self, endpoints: &str) -> String {
+        let access = flags::effective_access(self.context, self.connect);
+        match self.etcd.filter(|_| !access.has_tls()) {
+            Some(etcd) => etcd.with_plain_schemes(endpoints),
+            None => endpoints.to_owned(),
+        }
     }
 
     /// The endpoints of the healthy voting members. If there are none, all known endpoints.
@@ -273,7 +294,10 @@ impl Advisor<'_> {
             serving.filter_map(|member| Some(&*member.best_probe()?.endpoint)).collect();
         if serving.is_empty() {
             let urls = members.iter().flat_map(|member| &member.client_urls);
-            return endpoints_flag(self.context, self.connect, urls, &[]);
+            let named = named_endpoints(self.context, self.connect);
+            let endpoints = named.map(|list| self.with_schemes(&list));
+            let connect = ConnectOptions { endpoints, ..self.connect.clone() };
+            return endpoints_flag(self.context, &connect, urls, &[]);
         }
         Some(flag("endpoints", serving.join(",")))
     }

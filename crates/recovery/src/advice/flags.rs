@@ -110,6 +110,7 @@ pub(crate) fn access_flags(connect: &ConnectOptions) -> Vec<String> {
 /// An etcdctl command with these connection flags. etcdctl refuses a flag whose environment
 /// variable is also set, so such variables are unset.
 pub(crate) fn etcdctl(endpoints: Option<String>, access: &ConnectOptions) -> ShellCommand {
+    let endpoints = endpoints.map(|it| with_one_scheme(&it).unwrap_or(it));
     let flags: Vec<_> = endpoints.into_iter().chain(access_flags(access)).collect();
     let names = flags.iter().filter_map(|flag| flag.strip_prefix("--")?.split('=').next());
     let variables = names.map(|name| format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
@@ -119,6 +120,17 @@ pub(crate) fn etcdctl(endpoints: Option<String>, access: &ConnectOptions) -> She
         true => ShellCommand::new("etcdctl").args(flags),
         false => ShellCommand::new("env").args(unset).arg("etcdctl").args(flags),
     }
+}
+
+/// An `--endpoints` flag without its plain endpoints, if it also has others with TLS. etcdctl uses
+/// the scheme of the first endpoint for all.
+fn with_one_scheme(endpoints: &str) -> Option<String> {
+    let urls = endpoints.strip_prefix("--endpoints=")?.split(',');
+    let others: Vec<_> = urls.filter(|url| !url.starts_with("http://")).collect();
+    others
+        .iter()
+        .any(|url| url.starts_with("https://"))
+        .then(|| flag("endpoints", others.join(",")))
 }
 
 /// `--endpoints` with the members' client `urls` and the endpoints that the user named, apart from

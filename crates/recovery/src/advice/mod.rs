@@ -3,6 +3,7 @@
 mod commands;
 pub(crate) mod flags;
 pub(crate) mod pods;
+mod split;
 #[cfg(test)]
 mod tests;
 
@@ -149,6 +150,9 @@ impl Advisor<'_> {
                     if action.starts_member() =>
                 {
                     advice.then(self.after_handover(manifest, *action, topic))
+                }
+                (Part::Command { action: action @ Action::SaveSplit, .. }, _) => {
+                    advice.then(Advice::sequence(self.save_each_side(), action.purpose()))
                 }
                 (Part::Command { action, host, is_shown }, _) => {
                     let command = self.command(*action, topic).purpose(action.purpose());

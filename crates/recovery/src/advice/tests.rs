@@ -75,6 +75,15 @@ fn commands_have_the_connection_flags_but_no_password() {
     );
 }
 
+#[test]
+fn etcdctl_gets_endpoints_of_one_scheme() {
+    for (given, want) in [("http://a,https://b", "https://b"), ("http://a,b", "http://a,b")] {
+        let endpoints = Some(format!("--endpoints={given}"));
+        let command = super::flags::etcdctl(endpoints, &ConnectOptions::default());
+        assert!(command.to_string().ends_with(&format!("etcdctl --endpoints={want}")), "{command}");
+    }
+}
+
 /// A program must never pass a placeholder as if it were a value.
 #[test]
 fn every_unknown_value_is_an_input() {

@@ -242,7 +242,7 @@ fn check_again(
     }
     let (observed, mut health) = check_once(context, options, calls, client, &history.membership)?;
     // The member list of a cluster that has replaced the real one is not remembered.
-    if observed.separated_peers.is_empty() {
+    if !observed.is_split() {
         match history.record_revision(&observed) {
             Some(rollback) => health.findings.insert(0, rollback_finding(rollback, path)),
             None => observed.remember(client, &mut history.membership),

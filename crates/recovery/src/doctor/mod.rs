@@ -157,8 +157,7 @@ pub fn diagnose(
         findings.extend(checks::check_without_snapshot(context.cluster()));
     }
     // No member must join a cluster that has itself lost data, so the restore comes first.
-    if observed.separated_peers.is_empty()
-        && findings.iter().any(|finding| finding.kind == FindingKind::WentBack)
+    if !observed.is_split() && findings.iter().any(|finding| finding.kind == FindingKind::WentBack)
     {
         findings.retain(|finding| finding.kind != FindingKind::Split);
     }
@@ -215,6 +214,7 @@ fn examine(
         findings,
         member: options.member.clone(),
         moved_manifest: moved_manifest.map(Path::to_owned),
+        notes: observed.unchecked_notes().collect(),
         ..Examination::default()
     };
     examination.check_this_host(context, options, client.ok(), &observed, now)?;
@@ -335,7 +335,11 @@ impl Examination {
         let (local, archived) = (self.local.as_ref(), histories.peer_urls());
         let split =
             second_cluster::check_second_cluster(context, client, local, archived, observed);
-        self.findings.extend(calls.wait(async { Ok::<_, Failure>(split.await) })?);
+        if let Some(finding) = calls.wait(async { Ok::<_, Failure>(split.await) })? {
+            // This finding also knows which member has left the others.
+            self.findings.retain(|other| other.kind != FindingKind::Split);
+            self.findings.push(finding);
+        }
         Ok(())
     }
 

@@ -84,6 +84,7 @@ impl Report for Diagnosis {
     fn highlights(&self) -> Vec<(String, Tone)> {
         let mut highlights = finding_highlights();
         highlights.push(("Healthy".to_owned(), Tone::Good));
+        highlights.push(("Partly checked".to_owned(), Tone::Warning));
         highlights.push(("Critical".to_owned(), Tone::Bad));
         highlights
     }

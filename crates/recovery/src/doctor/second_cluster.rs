@@ -3,7 +3,9 @@
 //! After a removal or a restore, neither side may list the other, and their cluster IDs may be
 //! equal. So every address at which a member is known to have been is asked for its member list.
 
-use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, inconsistency_remedy};
+use crate::health::{
+    Finding, FindingKind, ObservedCluster, ObservedMember, Split, inconsistency_remedy,
+};
 use crate::member::{LocalMember, known_peers};
 use crate::plan::members::share_url;
 use crate::remedy::{Action, Host};
@@ -27,7 +29,9 @@ pub(super) async fn check_second_cluster(
     archived: Vec<Vec<String>>,
     observed: &mut ObservedCluster,
 ) -> Option<Finding> {
-    if serving(observed).next().is_none() || !observed.separated_peers.is_empty() {
+    let is_explained = !observed.separated_peers.is_empty()
+        || observed.split.as_ref().is_some_and(Split::has_only_lone_members);
+    if serving(observed).next().is_none() || is_explained {
         return None;
     }
     let mut known = archived;

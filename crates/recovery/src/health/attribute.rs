@@ -93,11 +93,18 @@ fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &
     let serving = voters().filter(|member| member.is_serving()).count();
     let no_answer = !listed().any(ObservedMember::has_responded);
     // A linearizable read needs a quorum, so members that do not answer here are running.
-    let quorum_is_hidden = serving <= voters().count() / 2;
-    let advertised_urls_work = listed().any(|member| {
-        let mut answered = member.probes.iter().filter(|seen| seen.has_responded());
-        answered.any(|seen| advertiser(list, &seen.endpoint) == member.id)
-    });
+    let hides_members = |running: usize, is_reached: fn(&EndpointProbe) -> bool| {
+        let advertised_urls_work = listed().any(|member| {
+            let mut reached = member.probes.iter().filter(|seen| is_reached(seen));
+            reached.any(|seen| advertiser(list, &seen.endpoint) == member.id)
+        });
+        running <= voters().count() / 2 || !advertised_urls_work
+    };
+    let credentials_hide = hides_members(serving, EndpointProbe::has_responded);
+    // A member that refuses a TLS handshake shows that the network hides nothing.
+    let refusing = voters().filter(|member| member.credentials_error().is_some()).count();
+    let network_hides =
+        hides_members(serving + refusing, |seen| seen.has_responded() || seen.lacks_credentials);
     for member in members.iter_mut().filter(|member| !member.has_responded()) {
         let Some(url) = member.client_urls.first() else { continue };
         let leads_to_peer = |seen: &EndpointProbe| {
@@ -108,7 +115,8 @@ fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &
         let is_loopback_only = member.client_urls.iter().all(|url| is_host_local(url))
             && !member.peer_urls.iter().any(|url| is_host_local(url));
         let has_no_url = is_loopback_only || member.probes.iter().all(leads_to_peer);
-        let is_hidden = quorum_is_hidden || !advertised_urls_work;
+        let is_hidden =
+            if member.credentials_error().is_some() { credentials_hide } else { network_hides };
         let is_expected = member.id.is_some_and(|id| expected.contains(&id));
         // Such a URL is reachable, and the member fails its clients there.
         let is_outdated = member.probes.iter().any(|seen| seen.is_cert_outdated);
@@ -138,16 +146,16 @@ mod tests {
     const CLUSTER: u64 = 7;
     /// A placeholder member ID for a server whose certificate has expired.
     const EXPIRED: u64 = u64::MAX;
+    /// A placeholder member ID for a server for which the client has no certificate.
+    const REFUSES: u64 = u64::MAX - 1;
 
     /// A probe of an endpoint at which member `id` serves. If `id` is 0, the endpoint does not
     /// respond.
     fn probe(endpoint: &str, advertised_by: Option<u64>, id: u64) -> Probe {
         let mut seen = EndpointProbe::failed(endpoint.to_owned(), "refused".to_owned());
-        if id == EXPIRED {
-            return Probe {
-                result: EndpointProbe { is_cert_outdated: true, ..seen },
-                advertised_by,
-            };
+        if id >= REFUSES {
+            (seen.is_cert_outdated, seen.lacks_credentials) = (id == EXPIRED, id == REFUSES);
+            return Probe { result: seen, advertised_by };
         }
         seen.identity = (id != 0).then_some(Identity { cluster: CLUSTER, member: id });
         if id != 0 && advertised_by.is_none_or(|advertiser| advertiser == id) {
@@ -235,6 +243,15 @@ mod tests {
         let mut local = probe(url, None, 1);
         local.result.read = Err("no leader".to_owned());
         assert!(is_third_unchecked([url; 3], vec![local]));
+    }
+
+    #[test]
+    fn missing_credentials_do_not_hide_a_member_that_is_down() {
+        check(&[("local", 1)], [REFUSES, REFUSES, REFUSES], &[], "+??");
+        check(&[("local", 1)], [REFUSES, REFUSES, 0], &[], "+?-");
+        check(&[("local", 1)], [REFUSES, 0, 0], &[], "+??");
+        // The credentials work for the others, so this member fails its clients.
+        check(&[("local", 1)], [1, 2, REFUSES], &[], "++-");
     }
 
     #[test]

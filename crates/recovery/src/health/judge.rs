@@ -3,6 +3,7 @@
 use super::alarms::Alarm;
 use super::finding::Finding;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
+use super::split::Split;
 use crate::remedy::{Action, Host, Remedy, recover_cluster};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
@@ -32,7 +33,7 @@ const SLOW_READ_THRESHOLD: std::time::Duration = std::time::Duration::from_secs(
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Verdict {
-    /// All members are available, and no finding is critical.
+    /// All members that could be asked are available, and no finding is critical.
     Healthy,
     /// The cluster is available, but has a critical finding.
     Degraded,
@@ -108,6 +109,52 @@ pub(crate) fn inconsistency_remedy() -> Remedy {
     ]
 }
 
+/// The finding about `split`. Each side may have writes that the others lack, so the user chooses.
+fn split_finding(split: &Split) -> Finding {
+    let sides = split.sides.iter().map(|side| {
+        let name = if side.name.is_empty() { String::new() } else { format!("{}, ", side.name) };
+        format!("{} ({name}revision {})", side.endpoint, side.revision)
+    });
+    let message = format!(
+        "the cluster is split: separate clusters answer at {}, for example copies of one data \
+         directory. No single cluster gives these answers: {}",
+        sides.collect::<Vec<_>>().join(", "),
+        split.evidence
+    );
+    let repair = if split.has_only_lone_members() {
+        let rename = if split.sides.iter().any(|side| split.shares_name(side)) {
+            ". Stop etcd on each host, and give each member its own name and peer URL"
+        } else {
+            ""
+        };
+        remedy![
+            rename,
+            ". Then form one cluster from the data of the member to keep with ",
+            Action::RecoverSplit,
+            ". Writes to the others will be lost"
+        ]
+    } else {
+        remedy![
+            ". Then stop etcd in all clusters but the one to keep, and remove their endpoints from \
+             all clients. If a stopped host must be a member, run ",
+            Action::ReplaceSeparated.on(Host::OfMember),
+            " there, with an endpoint of the cluster that you keep"
+        ]
+    };
+    let remedy = remedy![
+        "stop the clients, because each cluster keeps its own writes. Save each cluster with ",
+        Action::SaveSplit,
+        ". Compare them, as in ",
+        Action::DiffSplit,
+        repair
+    ];
+    Finding::new(FindingKind::Split, message, remedy)
+}
+
+/// The remedy for members that this client lacks the TLS files to ask.
+const CREDENTIALS_REMEDY: &str = "set --cacert, --cert and --key, or the same keys in the \
+     configuration, to files that all members accept and that this user can read";
+
 /// The remedy for a CORRUPT alarm that names `member`.
 fn corruption_remedy(observed: &ObservedCluster, member: Option<u64>) -> Remedy {
     let has_left =
@@ -161,6 +208,7 @@ impl Evaluator {
         }
         self.check_member_list(observed);
         self.check_separation(observed);
+        self.check_credentials(observed);
         if observed.members.iter().flat_map(|it| &it.probes).any(|probe| probe.has_v2_keys) {
             self.add_finding(FindingKind::V2Keys, None, V2_KEYS_WARNING, V2_KEYS_REMEDY);
         }
@@ -186,7 +234,7 @@ impl Evaluator {
                  is probably slow";
             self.add_finding(FindingKind::NoLeader, None, "the cluster has no leader", remedy);
         }
-        if leaders.len() > 1 {
+        if leaders.len() > 1 && observed.split.is_none() {
             let seen: Vec<_> = leaders.iter().map(|leader| format!("{leader:x}")).collect();
             let message = format!("members report different leaders: {}", seen.join(", "));
             let remedy = remedy![
@@ -226,6 +274,14 @@ impl Evaluator {
                     " there instead"
                 ];
                 self.add_finding(FindingKind::Down, Some(member), message, remedy);
+            }
+            (Err(_), Err(why)) if member.is_listed() && best.lacks_credentials => {
+                let message = format!("the member could not be asked: {why}");
+                let remedy = remedy![
+                    "check the member's certificate and its trusted CA. If they are correct, ",
+                    CREDENTIALS_REMEDY
+                ];
+                self.add_finding(FindingKind::Unasked, Some(member), message, remedy);
             }
             (Err(why), Err(_)) => {
                 let message = format!("the member does not respond at {}: {why}", best.endpoint);
@@ -316,8 +372,22 @@ impl Evaluator {
         self.add(Some(member), Finding { severity, ..finding });
     }
 
+    /// Warns of members that only this client's TLS files keep from being checked. They are
+    /// running, so the cluster's own clients may have no problem.
+    fn check_credentials(&mut self, observed: &ObservedCluster) {
+        let unchecked = observed.members.iter().filter(|member| member.is_unchecked);
+        let (names, errors): (Vec<_>, Vec<_>) =
+            unchecked.filter_map(|it| Some((it.label(), it.credentials_error()?))).unzip();
+        let Some(why) = errors.first() else { return };
+        let message = format!("{} could not be asked: {why}", names.join(", "));
+        let finding = Finding::new(FindingKind::Unasked, message, CREDENTIALS_REMEDY);
+        self.add(None, Finding { severity: Severity::Warning, ..finding });
+    }
+
     fn check_separation(&mut self, observed: &ObservedCluster) {
+        // The remembered members also show which side is the original.
         if observed.separated_peers.is_empty() {
+            self.findings.extend(observed.split.as_ref().map(split_finding));
             return;
         }
         let listed = observed.members.iter().filter(|member| member.is_listed());
@@ -577,6 +647,7 @@ mod tests {
             cert_expiry: Some(at(90 * 86_400)),
             clock_skew: Some(SignedDuration::from_secs(1)),
             is_rejected: false,
+            lacks_credentials: false,
             is_cert_outdated: false,
             hash: None,
             is_proxy: false,

@@ -11,6 +11,8 @@ mod membership;
 pub mod observe;
 mod quota;
 mod separation;
+mod split;
+mod unasked;
 
 pub use finding::Finding;
 pub(crate) use hashes::HashSource;
@@ -24,3 +26,4 @@ pub(crate) use observe::EndpointProbe;
 pub(crate) use observe::{ObservedCluster, ObservedMember, observe, observe_with};
 pub use rekindle_client::Membership;
 pub(crate) use rekindle_protocol::health::{FindingKind, Severity};
+pub(crate) use split::{Side, Split};

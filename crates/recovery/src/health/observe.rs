@@ -3,12 +3,14 @@
 use super::attribute::{Probe, attribute_probes};
 use super::hashes::{HashSource, ScanPolicy, hash_all};
 use super::separation::{mark_lone_leaders, separated_peers};
+use super::split::{Split, find_split};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::ancestry::has_restored_revisions;
 use rekindle_client::{Client, HashKv, Identity, Introduction, Member, MemberList, Status};
 use rekindle_client::{Divergence, EtcdFault, Membership};
 use rekindle_etcd::Version;
 use std::future::Future;
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -30,6 +32,8 @@ pub(crate) struct ObservedCluster {
     pub separated_peers: Vec<String>,
     /// A sentence that names the members and their revisions, if they are proven to have diverged.
     pub divergence: Option<String>,
+    /// Proof that the endpoints belong to several clusters. Only [`observe_with`] looks for it.
+    pub split: Option<Split>,
 }
 
 /// One member in an observation.
@@ -65,6 +69,8 @@ pub(crate) struct EndpointProbe {
     /// Whether the request failed permanently, for example because of TLS or authentication. The
     /// member may still be available to other clients.
     pub is_rejected: bool,
+    /// Whether a server accepts connections, but this client lacks a CA or a certificate for it.
+    pub lacks_credentials: bool,
     /// Whether the member rejects a read, or the login for it, because it is a learner.
     pub is_learner: bool,
     /// The server presented a certificate that has expired or is not valid yet.
@@ -153,6 +159,11 @@ impl ObservedCluster {
         self.cluster.is_some() && !member.is_listed() && listed.all(ObservedMember::has_responded)
     }
 
+    /// Whether the endpoints or the remembered members are proven to form several clusters.
+    pub(crate) fn is_split(&self) -> bool {
+        self.split.is_some() || !self.separated_peers.is_empty()
+    }
+
     /// Whether no member answers, not even with a member list.
     pub(crate) fn is_unreachable(&self) -> bool {
         self.list_error.is_some() && !self.members.iter().any(ObservedMember::has_responded)
@@ -167,6 +178,7 @@ impl EndpointProbe {
             status: Err(why.clone()),
             read: Err(why),
             is_rejected: false,
+            lacks_credentials: false,
             is_learner: false,
             is_cert_outdated: false,
             cert_expiry: None,
@@ -238,17 +250,35 @@ impl ObservedMember {
 ///
 /// An answer from an advertised URL counts only if it has the expected cluster ID and member ID.
 pub(crate) async fn observe(client: &Client, within: Duration) -> ObservedCluster {
-    observe_with(client, &Membership::default(), within, None).await
+    observe_at(client, &Membership::default(), within, Depth::Members).await
+}
+
+/// How much an observation compares.
+#[derive(Clone, Copy)]
+enum Depth {
+    /// The status of each member.
+    Members,
+    /// Also the answers of all endpoints, and with a policy the members' HashKV.
+    Endpoints(Option<ScanPolicy>),
 }
 
 /// Like [`observe`], but queries the remembered members if no given endpoint answers. A given
 /// endpoint that answers always decides which cluster is meant, because a restore changes the
-/// cluster ID. With `deep`, it also requests each member's HashKV.
+/// cluster ID. It also looks for a split, and with `deep` requests each member's HashKV.
 pub(crate) async fn observe_with(
     client: &Client,
     membership: &Membership,
     within: Duration,
     deep: Option<ScanPolicy>,
+) -> ObservedCluster {
+    observe_at(client, membership, within, Depth::Endpoints(deep)).await
+}
+
+async fn observe_at(
+    client: &Client,
+    membership: &Membership,
+    within: Duration,
+    depth: Depth,
 ) -> ObservedCluster {
     let at = Timestamp::now();
     let deadline = Instant::now() + within;
@@ -285,10 +315,13 @@ pub(crate) async fn observe_with(
         .zip(&seen)
         .filter_map(|(member, probe)| Some((member.clone(), probe.status.clone().ok()?)));
     let divergence = Divergence::confirm(statuses.collect()).await;
-    let hash_source = match deep {
-        Some(policy) => hash_all(&all, &mut seen, within, policy).await,
-        None => None,
-    };
+    let (mut split, mut hash_source) = (None, None);
+    if let Depth::Endpoints(deep) = depth {
+        split = find_split(&all, &seen, within).await;
+        if let Some(policy) = deep {
+            hash_source = hash_all(&all, &mut seen, within, policy).await;
+        }
+    }
     let probe = |(member, seen): (&Member, EndpointProbe)| Probe {
         result: seen,
         advertised_by: member.expected().map(|identity| identity.member),
@@ -318,8 +351,18 @@ pub(crate) async fn observe_with(
         None => Vec::new(),
     };
     let name = |id| Some(members.iter().find(|member| member.id == Some(id))?.label());
-    let divergence = divergence.map(|divergence| divergence.describe(name));
-    ObservedCluster { cluster, members, list_error, at, hash_source, separated_peers, divergence }
+    // Separate clusters do not share a raft log, so their revisions are not comparable.
+    let divergence = divergence.filter(|_| split.is_none()).map(|it| it.describe(name));
+    ObservedCluster {
+        cluster,
+        members,
+        list_error,
+        at,
+        hash_source,
+        separated_peers,
+        divergence,
+        split,
+    }
 }
 
 /// The current member list: from the given endpoints, or else from a remembered member that proves its identity.
@@ -428,27 +471,53 @@ fn is_outdated_cert_error(error: &rekindle_client::Error) -> bool {
     matches!(**fault, TlsFault::Expired { .. } | TlsFault::NotYetValid { .. })
 }
 
+fn is_credentials_error(error: &rekindle_client::Error) -> bool {
+    use rekindle_client::{Error, TlsFault};
+    match error {
+        Error::File { .. } | Error::KeyMismatch { .. } | Error::HalfIdentity { .. } => true,
+        Error::Tls { fault, .. } => matches!(
+            **fault,
+            TlsFault::UnknownAuthority { .. }
+                | TlsFault::ClientCertificateWanted
+                | TlsFault::ClientCertificateRefused { .. }
+        ),
+        _ => false,
+    }
+}
+
 async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
     let left = deadline.saturating_duration_since(Instant::now());
     let began = Instant::now();
-    let ((status, identity), (read, rejected, certificate_outdated, is_learner), introduction) = tokio::join!(
-        status_and_identity(&member, deadline),
+    // The requests connect one after another, so a slow host may refuse one and time out on the next.
+    let refusal = OnceLock::new();
+    let note_refusal = |error: &rekindle_client::Error| {
+        if is_credentials_error(error) {
+            refusal.get_or_init(|| error.clone());
+        }
+    };
+    let ((status, identity), (read, error), introduction) = tokio::join!(
+        status_and_identity(&member, deadline, note_refusal),
         async {
-            let (mut rejected, mut outdated, mut is_learner) = (false, false, false);
+            let mut failure = None;
             let read = async {
                 let read = member.read_as_of_now().await.map(|()| began.elapsed());
-                read.inspect_err(|error| {
-                    (rejected, outdated) = (!error.is_transient(), is_outdated_cert_error(error));
-                    is_learner = error.etcd_fault() == Some(EtcdFault::LearnerCannot);
-                })
+                read.inspect_err(|error| failure = Some(error.clone()))
             };
-            (with_timeout(left, read).await, rejected, outdated, is_learner)
+            (with_timeout(left, read).await, failure)
         },
         with_timeout(left, async {
-            let introduction = member.introduction().await?;
+            let introduction = member.introduction().await.inspect_err(note_refusal)?;
             Ok::<_, rekindle_client::Error>((introduction, Timestamp::now()))
         }),
     );
+    let (read, error) = match refusal.into_inner().filter(|_| read.is_err() && status.is_err()) {
+        Some(refusal) => (Err(refusal.to_string()), Some(refusal)),
+        None => (read, error),
+    };
+    let rejected = error.as_ref().is_some_and(|error| !error.is_transient());
+    let lacks_credentials = error.as_ref().is_some_and(is_credentials_error);
+    let certificate_outdated = error.as_ref().is_some_and(is_outdated_cert_error);
+    let is_learner = error.and_then(|error| error.etcd_fault()) == Some(EtcdFault::LearnerCannot);
     let introduction = introduction.ok();
     let certificate = introduction.as_ref().and_then(|(it, _)| cert_expiry(it));
     let ahead = introduction.as_ref().and_then(|(it, now)| clock_skew(it, *now));
@@ -458,9 +527,13 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
         Err(why) if !is_verified => EndpointProbe {
             identity,
             is_rejected: rejected && identity.is_none(),
+            lacks_credentials,
             is_learner,
             is_cert_outdated: certificate_outdated,
-            ..EndpointProbe::failed(endpoint, why)
+            ..EndpointProbe::failed(
+                endpoint,
+                read.err().filter(|_| lacks_credentials).unwrap_or(why),
+            )
         },
         status => EndpointProbe {
             is_proxy: introduction.is_some_and(|(it, _)| it.is_proxy),
@@ -471,6 +544,7 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
             status,
             read,
             is_rejected: rejected,
+            lacks_credentials,
             is_learner,
             is_cert_outdated: certificate_outdated,
             cert_expiry: certificate,
@@ -502,11 +576,13 @@ async fn add_http_facts(member: &Member, probe: &mut EndpointProbe) {
 async fn status_and_identity(
     member: &Member,
     deadline: Instant,
+    on_error: impl Fn(&rekindle_client::Error),
 ) -> (Result<Status, String>, Option<Identity>) {
     let left = || deadline.saturating_duration_since(Instant::now());
     let mut wrong_member = None;
     let status = async {
         member.status().await.inspect_err(|error| {
+            on_error(error);
             if let rekindle_client::Error::WrongMember { found, .. } = error {
                 wrong_member = Some(*found);
             }

@@ -194,9 +194,16 @@ impl LocalMember {
         context: &Context,
         given: &ConnectOptions,
     ) -> ConnectOptions {
+        // A plain endpoint does not show that the other members need no certificates.
+        let has_tls = self.etcd.as_ref().is_some_and(|etcd| etcd.client().has_tls_files());
         let is_complete = match (&given.endpoints, context.cluster()) {
-            (_, Some(cluster)) => !cluster.endpoints.is_empty(),
-            (Some(endpoints), None) => given.cacert.is_some() || endpoints.contains("http://"),
+            (_, Some(cluster)) => {
+                let lacks_tls = has_tls && cluster.has_only_plain_endpoints();
+                !cluster.endpoints.is_empty() && !lacks_tls
+            }
+            (Some(endpoints), None) => {
+                given.cacert.is_some() || (endpoints.contains("http://") && !has_tls)
+            }
             (None, None) => false,
         };
         let is_kept = match &given.local_etcd {
@@ -222,13 +229,18 @@ impl LocalMember {
         connect: &mut ConnectOptions,
     ) {
         let etcd = self.etcd.as_ref().filter(|etcd| matches!(etcd.supervisor, Supervisor::Unknown));
-        let Some(client) = etcd.map(LocalEtcd::client) else { return };
+        let Some(etcd) = etcd else { return };
+        let client = etcd.client();
         member.name = Some(self.name.clone());
         member.initial_advertise_peer_urls = Some(self.peer_urls.join(","));
         member.data_dir = Some(self.paths.data_dir.clone());
         member.wal_dir = self.paths.wal.as_ref().map(|wal| wal.wal_dir.clone());
         if connect.local_etcd.take_if(|which| which.parse::<u32>().is_ok()).is_some() {
-            connect.endpoints.get_or_insert_with(|| client.endpoints.join(","));
+            connect.endpoints = Some(match connect.endpoints.take() {
+                Some(given) if connect.has_tls() => given,
+                Some(given) => etcd.with_plain_schemes(&given),
+                None => client.endpoints.join(","),
+            });
             connect.cacert = connect.cacert.take().or_else(|| client.cacert.clone());
             connect.cert = connect.cert.take().or_else(|| client.cert.clone());
             connect.key = connect.key.take().or_else(|| client.key.clone());

@@ -485,6 +485,17 @@ impl Host {
         program(&self.directory.join(name), text);
     }
 
+    /// Makes the member listen for clients at these URLs too, from its next start.
+    ///
+    /// # Panics
+    ///
+    /// If its script cannot be read.
+    pub fn also_listen(&self, urls: &str) {
+        let script = fs::read_to_string(self.directory.join("run")).unwrap();
+        let flag = "--listen-client-urls ";
+        self.script("run", &script.replace(flag, &format!("{flag}{urls},")));
+    }
+
     /// The member's entry in `--initial-cluster`.
     pub fn initial(&self) -> String {
         format!("{}={}", self.name, self.peer_url)

@@ -2,8 +2,8 @@
 
 use crate::agent::harness::Guarding;
 use crate::harness::{exits, rekindle};
+use crate::recovery::harness::while_busy;
 use crate::recovery::scene::Scene;
-use rekindle_client::{Client, Config, Put};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use serde_json::Value;
@@ -63,21 +63,6 @@ fn critical(scene: &Scene, host: usize, kind: &str) -> String {
     text
 }
 
-/// Runs `work` while a client writes as fast as it can.
-fn while_busy(hosts: &Hosts, work: impl FnOnce() + Send) {
-    rekindle_testkit::install_crypto_provider();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    std::thread::scope(|threads| {
-        let worker = threads.spawn(work);
-        runtime.block_on(async {
-            let client = Client::new(Config::new([hosts.host(0).client_url.clone()])).unwrap();
-            while !worker.is_finished() {
-                let _ = client.put(Put::new("/busy", "v")).await;
-            }
-        });
-    });
-}
-
 #[test]
 fn a_skipped_write_is_critical_and_a_backup_warns() {
     for version in [Version::V3_4, Version::LATEST] {
@@ -87,7 +72,9 @@ fn a_skipped_write_is_critical_and_a_backup_warns() {
             let report = rekindle(["check", "-w=json", &endpoint]).output().unwrap().stdout;
             String::from_utf8(report).unwrap().contains("Diverged")
         };
-        while_busy(&scene.hosts, || assert!(!(0..10).any(|_| finds_divergence())));
+        while_busy(&scene.hosts.host(0).client_url, || {
+            assert!(!(0..10).any(|_| finds_divergence()));
+        });
         skip_a_write(&scene.hosts);
         let text = exits(10, rekindle(["check", &endpoint])).all();
         assert!(text.contains("m0, m1 have revision") && text.contains("; m2 has"), "{text}");
@@ -96,7 +83,9 @@ fn a_skipped_write_is_critical_and_a_backup_warns() {
         // The archive has m2's data, which does not make m2 right.
         let text = critical(&scene, 2, "Diverged");
         assert!(text.contains("do not replace any member yet"), "{text}");
-        while_busy(&scene.hosts, || assert!((0..10).any(|_| finds_divergence())));
+        while_busy(&scene.hosts.host(0).client_url, || {
+            assert!((0..10).any(|_| finds_divergence()));
+        });
     }
 }
 

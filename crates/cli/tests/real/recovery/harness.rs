@@ -1,6 +1,7 @@
 //! Helpers for running the recovery commands.
 
 use crate::harness::{BINARY, CleanEnv, told};
+use rekindle_client::{Client, Config, Put};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts};
 use rustix::process::{Pid, Signal};
@@ -64,4 +65,19 @@ pub fn at_a_terminal(command: &str, answers: &str) -> String {
     let mut child = script.spawn().unwrap();
     child.stdin.take().unwrap().write_all(answers.as_bytes()).unwrap();
     told(&child.wait_with_output().unwrap())
+}
+
+/// Runs `work` while a client writes to `endpoint` as fast as it can.
+pub fn while_busy(endpoint: &str, work: impl FnOnce() + Send) {
+    rekindle_testkit::install_crypto_provider();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    std::thread::scope(|threads| {
+        let worker = threads.spawn(work);
+        runtime.block_on(async {
+            let client = Client::new(Config::new([endpoint])).unwrap();
+            while !worker.is_finished() {
+                let _ = client.put(Put::new("/busy", "v")).await;
+            }
+        });
+    });
 }

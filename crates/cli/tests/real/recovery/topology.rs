@@ -93,6 +93,8 @@ fn grpc_proxy_serves_save_and_check_and_is_refused_otherwise() {
             assert!(poll_again(deadline), "the proxy does not serve");
         }
         assert_eq!(check(&address, 0).1, findings);
+        let first_line = if lists_itself { "not checked: the members behind" } else { "+-" };
+        assert!(done(["check", "--endpoints", &address]).starts_with(first_line));
         run(path, &address, &["save", "archive", "--spool=spool"], 0);
         for words in [CAPTURE, &["defragment"]] {
             assert!(run(path, &address, words, 4).contains("is a gRPC proxy"));

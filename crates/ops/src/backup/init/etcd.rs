@@ -8,7 +8,7 @@ use crate::local_etcd::{self, LocalEtcd, SettingSource};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::ConnectOptions;
-use rekindle_client::Client;
+use rekindle_client::{Client, TlsFiles};
 use std::path::PathBuf;
 
 /// How the agent will connect to etcd.
@@ -28,12 +28,21 @@ pub(super) fn resolve(
     paths: &SetupPaths,
 ) -> Result<EtcdSetup, Failure> {
     let ResolvedConnection { config, local } = cluster::resolve(context, options)?;
-    let tls = config.tls.clone().unwrap_or_default();
+    let mut tls = config.tls.clone().unwrap_or_default();
     if tls.insecure_skip_verify {
         return Err(Failure::usage("the agent does not support --insecure-skip-tls-verify")
             .remedy("pass --cacert with the CA that signed etcd's certificate"));
     }
     let client = Client::new(config.clone())?;
+    let is_plain = !client.members().iter().any(|member| member.endpoint().is_tls());
+    let files = [&tls.ca_cert, &tls.cert, &tls.key];
+    if is_plain && files.into_iter().flatten().any(|path| path.starts_with("/proc")) {
+        context.warn(
+            "etcd's certificates exist only inside its container, so the agent cannot ask members \
+             that require TLS. To let it, pass the files on the host with --cacert, --cert and --key",
+        );
+        tls = TlsFiles::default();
+    }
     let manifest = local.as_ref().and_then(LocalEtcd::manifest);
     let manifest = manifest.map(|manifest| absolute(&manifest.path)).transpose()?;
     let (mut entries, mut inputs) = (YamlEntries::new(), Vec::from_iter(manifest.clone()));

@@ -95,11 +95,12 @@ fn without_outage(findings: &[Finding], observed: &ObservedCluster, state: &str)
         let cause = find(FindingKind::Learner).unwrap_or(alarm);
         return Verdict { cause: Some(cause.clone()), ..Verdict::of(alarm) };
     }
+    let word = if observed.describe_unasked().is_some() { "Partly checked" } else { "Healthy" };
     let summary = match findings {
         [worst, ..] if worst.severity == Severity::Urgent => return Verdict::of(worst),
-        [] => format!("Healthy: {state}. No problems were found from this host."),
-        [_] => format!("Healthy, with 1 warning: {state}."),
-        _ => format!("Healthy, with {} warnings: {state}.", findings.len()),
+        [] => format!("{word}: {state}. No problems were found from this host."),
+        [_] => format!("{word}, with 1 warning: {state}."),
+        _ => format!("{word}, with {} warnings: {state}.", findings.len()),
     };
     Verdict { summary, cause: None }
 }
@@ -144,14 +145,11 @@ fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String 
     let quorum = total / 2 + 1;
     let serving = count(ObservedMember::is_serving);
     let down = count(ObservedMember::is_down);
-    let unknown = match count(ObservedMember::is_state_unknown) {
-        0 => String::new(),
-        number => format!(", and {number} could not be asked"),
-    };
+    let unknown = observed.describe_unasked().map(|it| format!(", and {it}")).unwrap_or_default();
     if serving > 0 {
         format!("{serving} of {total} voting members are available{unknown} (quorum: {quorum})")
     } else if observed.members.iter().any(ObservedMember::is_serving) {
-        "the cluster is available, but its members are unknown".to_owned()
+        format!("the cluster is available{unknown}")
     } else if total == 0 && is_only_member {
         "the cluster's only member is down".to_owned()
     } else if total == 0 || observed.may_serve_undetected() {
@@ -184,8 +182,8 @@ mod tests {
     #[test]
     fn a_member_that_could_not_be_asked_is_not_down() {
         for (signs, is_only_member, want) in [
-            ("--?", false, "the quorum is lost, because 2 of 3 voting members are down, and 1"),
-            ("-??", false, "1 of 3 are down, and 2 could not be asked"),
+            ("--?", false, "the quorum is lost, because 2 of 3 voting members are down, and m2"),
+            ("-??", false, "1 of 3 are down, and m1, m2 could not be asked"),
             ("", false, "the state of the cluster is unknown"),
             ("", true, "the cluster's only member is down"),
         ] {

@@ -1,0 +1,63 @@
+//! The commands for endpoints that belong to separate clusters. Their member lists do not lead to
+//! the other clusters' hosts, so the endpoints do.
+
+use super::Advisor;
+use super::flags::{flag, known_or, value_flag};
+use crate::health::Side;
+use crate::remedy::input;
+use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::{MemberHost, destinations};
+use rekindle_protocol::suggestion::Argument;
+use std::collections::BTreeSet;
+
+impl Advisor<'_> {
+    fn sides(&self) -> &[Side] {
+        self.observed.split.as_ref().map_or(&[], |split| &split.sides)
+    }
+
+    pub(super) fn save_each_side(&self) -> Vec<ShellCommand> {
+        (0..self.sides().len().max(1)).map(|index| self.save_side(index)).collect()
+    }
+
+    pub(super) fn save_side(&self, index: usize) -> ShellCommand {
+        let endpoint = self.sides().get(index).map(|side| &*side.endpoint);
+        let endpoint = value_flag("endpoints", known_or(endpoint, input::MEMBER_URL));
+        self.rekindle("save", Some(endpoint)).arg("--allow-no-quorum").arg(snapshot_name(index))
+    }
+
+    pub(super) fn diff_sides() -> ShellCommand {
+        ShellCommand::rekindle("diff").args([0, 1].map(snapshot_name))
+    }
+
+    /// The flags with which `recover` works on the host of each side.
+    pub(super) fn side_flags(&self) -> Vec<Argument> {
+        let Some(split) = &self.observed.split else { return Vec::new() };
+        let configured = self.context.cluster().and_then(|cluster| cluster.member.as_ref());
+        let own = self.local.map(|local| &*local.name).or(configured.map(|member| &*member.name));
+        let own = own.or_else(|| self.etcd?.flag("name"));
+        let members = split.sides.iter().map(|side| MemberHost {
+            name: &side.name,
+            urls: std::slice::from_ref(&side.endpoint),
+            is_local: Some(&*side.name) == own && !split.shares_name(side),
+        });
+        let hosts = destinations(&members.collect::<Vec<_>>());
+        let is_unique =
+            |host: &&String| hosts.iter().flatten().filter(|it| it == host).count() == 1;
+        let mut flags = Vec::new();
+        for (host, number) in hosts.iter().zip(1..) {
+            let host = host.as_ref().filter(is_unique).cloned();
+            let host = host.map_or_else(|| input::numbered_host(number), Into::into);
+            flags.push(value_flag("host", host));
+        }
+        // Copies list the peer URL of their original, at which `recover` would expect one more host.
+        let urls = split.sides.iter().filter_map(|side| side.peer_urls.first());
+        let copied = urls.clone().filter(|url| urls.clone().filter(|it| it == url).count() > 1);
+        let copied: BTreeSet<_> = copied.collect();
+        flags.extend(copied.into_iter().map(|url| flag("exclude-member", url).into()));
+        flags
+    }
+}
+
+fn snapshot_name(index: usize) -> String {
+    format!("split-{}.db", index + 1)
+}
