@@ -122,8 +122,9 @@ pub struct Drill {
     /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
     /// Path of the etcd binary to start on the restored data. It must match the cluster's version.
-    /// The default is `etcd` in `PATH`. If no etcd is found, the drill only checks the restored
-    /// data and its HashKV, and notes this in the job history.
+    /// The default is `etcd` in `PATH`, else the binary of this host's static pod. If no etcd is
+    /// found, the drill only checks the restored data and its HashKV, and notes this in the job
+    /// history.
     pub etcd: Option<PathBuf>,
     /// Key prefixes that must exist after the restore: `PREFIX` for at least one key, or
     /// `PREFIX=COUNT` for at least COUNT keys. Probes require an etcd binary.

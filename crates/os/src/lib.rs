@@ -4,6 +4,7 @@
 
 pub mod advice;
 pub mod backoff;
+pub mod capabilities;
 pub mod child;
 pub mod command;
 pub mod directory;

@@ -9,14 +9,15 @@ use rekindle_ops::runtime::error::Failure;
 
 /// Test a backup by restoring it into a temporary etcd
 ///
-/// The drill restores one member into a temporary directory in the spool and starts etcd on the
-/// loopback interface. It compares etcd's HashKV with the backup's, checks each --probe, and writes
+/// The drill restores one member into a temporary directory in the spool and starts etcd for local
+/// clients only. It compares etcd's HashKV with the backup's, checks each --probe, and writes
 /// a test key. It then stops etcd and removes the directory. The exit code is 3 if the restored
 /// data does not match the backup.
 ///
-/// If --etcd is not set and etcd is not in PATH, no etcd is started. The restored files are checked
-/// instead, and their HashKV is compared with the backup's and with a recorded member hash. The
-/// files are also checked if etcd starts but the drill cannot log in.
+/// Without --etcd, the drill starts the etcd in PATH, or a copy of the binary in this host's static
+/// pod. If there is neither, the restored files are checked instead, and their HashKV is compared
+/// with the backup's and with a recorded member hash. The files are also checked if etcd starts but
+/// the drill cannot log in.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DrillArgs {
     #[command(flatten)]

@@ -55,6 +55,15 @@ pub fn connect(context: &Context, options: &ConnectOptions) -> Result<Connection
     Ok(Connection { client, all_members })
 }
 
+/// Builds a client for a temporary etcd, which has the cluster's users but no TLS.
+pub(crate) fn connect_without_tls(
+    context: &Context,
+    options: &ConnectOptions,
+) -> Result<Client, Failure> {
+    let (config, _) = build_config(context, options, &env_var, None, context.cluster())?;
+    Client::new(Config { tls: None, ..config }).map_err(explain)
+}
+
 /// Checks a configured cluster's connection settings offline: the TLS files must exist and match
 /// each other.
 pub fn check(context: &Context, cluster: &Cluster) -> Result<Client, Failure> {

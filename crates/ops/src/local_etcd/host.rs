@@ -52,7 +52,7 @@ impl Host {
     }
 
     /// Resolves symbolic links with `root` as the root directory. `None` if the file is missing.
-    fn follow_links(&self, path: &Path) -> Option<PathBuf> {
+    pub(super) fn follow_links(&self, path: &Path) -> Option<PathBuf> {
         let (mut resolved, mut rest) = (self.root.clone(), path.to_owned());
         for _ in 0..PATH_STEPS_MAX {
             let mut parts = rest.components();

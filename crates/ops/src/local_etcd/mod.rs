@@ -8,6 +8,7 @@ mod api_server;
 mod choice;
 mod client;
 mod config_file;
+mod container;
 mod distribution;
 mod env_file;
 mod export;
@@ -30,6 +31,7 @@ mod tests;
 mod unit;
 
 pub use choice::Purpose;
+pub(crate) use container::static_pod_binary;
 pub(crate) use distribution::DISTRIBUTIONS;
 pub use distribution::{Distribution, distributions_on_host, ensure_directory_not_owned};
 pub use export::{EXPORT_FILE, EXPORT_VAR, export, exports_are_equal};

@@ -13,6 +13,9 @@ pub struct DrillOutput {
     /// Whether etcd was started on the restored data.
     #[serde(default = "booted_by_default")]
     pub booted: bool,
+    /// Path of the etcd binary that the drill used. Absent if it found none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<String>,
     /// The backup that was restored.
     pub source: String,
     /// Revision of the restored data.

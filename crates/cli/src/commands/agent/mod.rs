@@ -151,7 +151,7 @@ pub(crate) fn run(
             &path,
             &configured::read(&path)?,
             args.strict,
-            |config, cluster| schedule::describe(&path, config, cluster),
+            |config, cluster| schedule::describe(context, &path, config, cluster),
         ),
         Some(AgentCommand::Pause(args)) => {
             pause(context, &load_effective_config(context, &path)?, cluster, args)

@@ -4,13 +4,19 @@ use jiff::Timestamp;
 use rekindle_agent::jobs::{Job, jobs_of};
 use rekindle_config::{Cluster, Config};
 use rekindle_ops::backup::preflight::format_columns;
-use rekindle_ops::restore::drill::find_etcd;
+use rekindle_ops::restore::drill::{EtcdBinary, find_etcd};
+use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::pause::Pause;
 use std::path::Path;
 
-pub(super) fn describe(path: &Path, config: &Config, cluster: &Cluster) -> Result<String, Failure> {
+pub(super) fn describe(
+    context: &Context,
+    path: &Path,
+    config: &Config,
+    cluster: &Cluster,
+) -> Result<String, Failure> {
     let mut text = "\n  Schedule\n".to_owned();
     if let Some((why, remedy)) = pause_reason(path, config, cluster) {
         text += &format!("    paused: {why}; to resume: {remedy}\n");
@@ -21,7 +27,8 @@ pub(super) fn describe(path: &Path, config: &Config, cluster: &Cluster) -> Resul
         ("    continuous backup".to_owned(), when)
     });
     let jobs = jobs_of(cluster).map_err(Failure::usage)?;
-    let jobs = jobs.iter().map(|job| (format!("    {}", label(job)), describe_job(cluster, job)));
+    let jobs =
+        jobs.iter().map(|job| (format!("    {}", label(job)), describe_job(context, cluster, job)));
     text += &format_columns(continuous.into_iter().chain(jobs));
     text += "\n  Retention\n";
     let retention = cluster.retention().into_iter();
@@ -33,7 +40,7 @@ fn label(job: &Job) -> &str {
     if job.name == "base" || job.name.starts_with("base-") { "base backup" } else { &job.name }
 }
 
-fn describe_job(cluster: &Cluster, job: &Job) -> String {
+fn describe_job(context: &Context, cluster: &Cluster, job: &Job) -> String {
     let mut text = match job.schedule.next(Timestamp::now()) {
         Some(next) => format!("{}, next run {}", job.schedule, next.strftime("%Y-%m-%dT%H:%M:%SZ")),
         None => format!("{}, no further runs", job.schedule),
@@ -44,16 +51,23 @@ fn describe_job(cluster: &Cluster, job: &Job) -> String {
     if job.name == "base" && cluster.capture.bases == rekindle_config::Capture::AUTO {
         text += "\nauto: also after about 3 million revisions, and hourly on etcd 3.4";
     }
-    text + &drill_note(cluster, &job.name).unwrap_or_default()
+    text + &drill_note(context, cluster, &job.name).unwrap_or_default()
 }
 
 /// Names the etcd that a drill starts. Returns `None` for other jobs.
-fn drill_note(cluster: &Cluster, job: &str) -> Option<String> {
+fn drill_note(context: &Context, cluster: &Cluster, job: &str) -> Option<String> {
     let name = job.strip_prefix("drill-")?;
     let drill = cluster.archives.iter().find(|it| it.name == name)?.drill.as_ref()?;
-    Some(match find_etcd(drill.etcd.as_deref(), !drill.probes.is_empty()).ok()? {
-        Some(etcd) => format!("\nstarts {} on the restored data", etcd.display()),
-        None => "\nchecks the restored data without starting etcd, which is not in PATH".to_owned(),
+    Some(match find_etcd(context, Some(cluster), drill.etcd.as_deref()).ok()? {
+        EtcdBinary::Installed(etcd) => format!("\nstarts {} on the restored data", etcd.display()),
+        EtcdBinary::StaticPod(_) => {
+            "\nstarts the static pod's etcd binary on the restored data".to_owned()
+        }
+        _ if !drill.probes.is_empty() => return None,
+        missing => format!(
+            "\nchecks the restored data without starting etcd: {}",
+            missing.missing_reason()?
+        ),
     })
 }
 

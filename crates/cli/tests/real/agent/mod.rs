@@ -9,6 +9,7 @@ mod check;
 mod dashboard;
 mod defragment;
 mod discovery;
+mod drill_binary;
 mod drills;
 mod files;
 mod fleet;

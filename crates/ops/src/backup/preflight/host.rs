@@ -4,10 +4,10 @@ use super::CheckSuccess;
 use super::storage::{fixed_prefix, validate_destination};
 use crate::access::agent::agent_user;
 use crate::access::cluster::{self, env_var};
-use crate::restore::drill::find_etcd;
+use crate::restore::drill::{EtcdBinary, find_etcd};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use rekindle_config::{Archive, Cluster, Config, EffectiveRetention, Secret, Store};
+use rekindle_config::{Archive, Cluster, Config, Drill, EffectiveRetention, Secret, Store};
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::fs::File;
@@ -101,7 +101,11 @@ impl HostProblems<'_> {
             self.add(&about, failure.message);
         }
         for archive in &cluster.archives {
-            self.check_archive(&format!("{about}: archive {}", archive.name), archive);
+            let about = format!("{about}: archive {}", archive.name);
+            self.check_archive(&about, archive);
+            if let Some(drill) = &archive.drill {
+                self.check_drill(&about, cluster, drill);
+            }
         }
         for EffectiveRetention { subject, warning, .. } in cluster.retention() {
             if let Some(warning) = warning {
@@ -124,14 +128,25 @@ impl HostProblems<'_> {
         }
     }
 
+    fn check_drill(&mut self, about: &str, cluster: &Cluster, drill: &Drill) {
+        if drill.etcd.is_none() && drill.probes.is_empty() {
+            return;
+        }
+        let found = find_etcd(self.context, Some(cluster), drill.etcd.as_deref());
+        // A static pod may start after the agent.
+        let may_appear = matches!(found, Ok(EtcdBinary::Unusable(_)));
+        match found.and_then(|binary| binary.ensure_runs_probes()) {
+            Ok(()) => {}
+            Err(failure) if may_appear => {
+                self.context.warn(format!("{about}: drill: {}", failure.message));
+            }
+            Err(failure) => self.add(about, format!("drill: {}", failure.message)),
+        }
+    }
+
     fn check_archive(&mut self, about: &str, archive: &Archive) {
         self.check_store(about, &archive.store);
         self.check_files(about, archive.identities.iter().chain(&archive.signing_key));
-        if let Some(drill) = &archive.drill
-            && let Err(failure) = find_etcd(drill.etcd.as_deref(), !drill.probes.is_empty())
-        {
-            self.add(about, format!("drill: {}", failure.message));
-        }
         for path in archive.host_files.iter().flat_map(|files| &files.paths) {
             if let Err(error) = std::fs::symlink_metadata(path) {
                 self.context

@@ -274,6 +274,6 @@ fn join(root: &Path, below: &Path) -> PathBuf {
 }
 
 /// Whether a value still has a `$(NAME)` after the expansion.
-pub(super) fn has_reference(value: &str) -> bool {
+pub(in crate::local_etcd) fn has_reference(value: &str) -> bool {
     value.contains("$(")
 }

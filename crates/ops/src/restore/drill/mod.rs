@@ -1,5 +1,6 @@
 //! Tests a backup by restoring it into a temporary etcd.
 
+mod binary;
 mod decryption;
 mod offline;
 mod point;
@@ -9,7 +10,9 @@ mod sandbox;
 #[cfg(test)]
 mod tests;
 
-use crate::access::cluster::connect;
+pub use binary::{EtcdBinary, find_etcd};
+
+use crate::access::cluster::connect_without_tls;
 use crate::access::spool::Spool;
 use crate::restore::data_dir::{CompactedSource, restore_for_drill};
 use crate::runtime::calls::CallRunner;
@@ -29,10 +32,9 @@ use rekindle_config::drill_probe::Probe;
 use rekindle_config::{Drill, parse_duration};
 use rekindle_etcd::{HashKv, Revision};
 use rekindle_os::advice;
-use rekindle_os::exec::{find_in_path, is_executable};
 use rekindle_protocol::exit::Code;
 use report::DrillReport;
-use sandbox::{DrillDirectory, EtcdProcess, free_loopback_url};
+use sandbox::{DrillDirectory, EtcdProcess, EtcdProgram, free_loopback_url};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -54,8 +56,8 @@ pub struct DrillOptions {
     /// Accept a file that has no SHA-256, such as a db file copied from a data directory.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Path of the etcd binary to start [default: drill.etcd in --config, else etcd in PATH if
-    /// present]
+    /// Path of the etcd binary to start [default: drill.etcd in --config, else etcd in PATH, else
+    /// that of this host's static pod]
     #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
     /// Require at least one key (PREFIX) or COUNT keys (PREFIX=COUNT) with this prefix; can be
@@ -98,13 +100,12 @@ pub struct DrillOptions {
 pub fn drill(context: &Context, options: &DrillOptions) -> Result<Outcome, Failure> {
     let calls = context.calls()?;
     let path = options.store.source_path(options.source.as_deref())?;
-    let mut settings = DrillSettings::new(options, configured_drill(context, &path));
-    settings.etcd_binary = find_etcd(settings.etcd_binary.as_deref(), !settings.probes.is_empty())?;
-    if settings.etcd_binary.is_none() {
-        context.warn(
-            "etcd was not found in PATH, so the drill only checks the restored files; use --etcd \
-             to name the etcd binary",
-        );
+    let drill = configured_drill(context, &path);
+    let named = options.etcd.as_deref().or_else(|| drill?.etcd.as_deref());
+    let settings =
+        DrillSettings::new(options, drill, find_etcd(context, context.cluster(), named)?);
+    if !settings.probes.is_empty() {
+        settings.etcd_binary.ensure_runs_probes()?;
     }
     let path = match options.random {
         true => point::pick_random(context, &path, &options.store)?,
@@ -122,6 +123,7 @@ fn restore_and_check(
 ) -> Result<Outcome, Failure> {
     let spool = options.spool.directory();
     let directory = DrillDirectory::new(&Spool::new(context, spool, "drill")?)?;
+    let program = prepare_etcd(context, &directory, settings)?;
     let access = SourceOptions {
         store: &options.store,
         spool,
@@ -139,7 +141,7 @@ fn restore_and_check(
     let suggest = |failure| source.suggest_intact_point(context, failure);
     let history = quota::select_history(context, options, &source, quota).map_err(suggest)?;
     let expected_hash = history.expected_hash().map_err(suggest)?;
-    let (client_url, peer_url) = (free_loopback_url()?, free_loopback_url()?);
+    let peer_url = free_loopback_url()?;
     let (data_dir, restore_started) = (directory.data_dir(), Instant::now());
     let restore = || {
         restore_for_drill(context, &history, quota.unwrap_or(u64::MAX), &data_dir, &peer_url)
@@ -149,10 +151,10 @@ fn restore_and_check(
     let restore_duration = restore_started.elapsed();
     let at_rest_keys = decryption::check(&source, &data_dir)?;
     let probes = &settings.probes;
-    let results = match &settings.etcd_binary {
+    let results = match &program {
         Some(program) => {
-            let etcd = directory.start_etcd(program, &client_url, &peer_url, quota)?;
-            let checks = EtcdChecks { context, options, calls, client_url: &client_url, probes };
+            let etcd = directory.start_etcd(program, &peer_url, quota)?;
+            let checks = EtcdChecks { context, options, calls, probes };
             match checks.run(etcd, &expected_hash)? {
                 EtcdOutcome::Checked(results) => *results,
                 EtcdOutcome::Denied(fault) => {
@@ -176,6 +178,7 @@ fn restore_and_check(
     }
     let report = DrillReport {
         source: &source,
+        etcd: program.as_ref().map(|program| program.origin.as_path()),
         probes,
         expected_hash,
         restore_duration,
@@ -186,6 +189,30 @@ fn restore_and_check(
     };
     let report = Output::of(&report);
     Ok(Outcome { report, status })
+}
+
+/// Makes the etcd binary ready to start. If there is none, warns why.
+fn prepare_etcd(
+    context: &Context,
+    directory: &DrillDirectory,
+    settings: &DrillSettings,
+) -> Result<Option<EtcdProgram>, Failure> {
+    let binary = match &settings.etcd_binary {
+        EtcdBinary::Installed(path) => return directory.prepare_installed(path).map(Some),
+        EtcdBinary::StaticPod(path) => match directory.prepare_from_container(path) {
+            Ok(program) => return Ok(Some(program)),
+            Err(reason) => EtcdBinary::Unusable(reason),
+        },
+        missing => missing.clone(),
+    };
+    if !settings.probes.is_empty() {
+        binary.ensure_runs_probes()?;
+    }
+    context.warn(format!(
+        "{}, so the drill only checks the restored files; use --etcd to name the etcd binary",
+        binary.missing_reason().unwrap_or_default()
+    ));
+    Ok(None)
 }
 
 /// Stores a passed drill in its archive, where agents find it.
@@ -278,18 +305,18 @@ struct EtcdChecks<'a> {
     context: &'a Context,
     options: &'a DrillOptions,
     calls: &'a CallRunner,
-    client_url: &'a str,
     probes: &'a [Probe],
 }
 
 impl EtcdChecks<'_> {
     fn run(&self, mut etcd: EtcdProcess, expected: &HashKv) -> Result<EtcdOutcome, Failure> {
-        let Self { context, options, calls, client_url, probes } = self;
+        let Self { context, options, calls, probes } = self;
         let starting = Instant::now();
-        let (endpoints, user) = (Some((*client_url).to_owned()), options.user.clone());
-        let client =
-            connect(context, &ConnectOptions { endpoints, user, ..ConnectOptions::default() })?
-                .client;
+        let (endpoints, user) = (Some(etcd.endpoint.clone()), options.user.clone());
+        let client = connect_without_tls(
+            context,
+            &ConnectOptions { endpoints, user, ..ConnectOptions::default() },
+        )?;
         loop {
             match calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })? {
                 Ok(_) => break,
@@ -398,18 +425,17 @@ fn ensure_passed(
 
 /// The effective drill settings. Flags override the configuration.
 struct DrillSettings {
-    etcd_binary: Option<PathBuf>,
+    etcd_binary: EtcdBinary,
     probes: Vec<Probe>,
     max_duration: Option<Duration>,
 }
 
 impl DrillSettings {
-    fn new(options: &DrillOptions, drill: Option<&Drill>) -> Self {
+    fn new(options: &DrillOptions, drill: Option<&Drill>, etcd_binary: EtcdBinary) -> Self {
         let configured = drill.into_iter().flat_map(|drill| &drill.probes);
         let configured = configured.filter_map(|text| Probe::parse(text).ok()).collect();
-        let etcd = options.etcd.clone().or_else(|| drill?.etcd.clone());
         Self {
-            etcd_binary: etcd,
+            etcd_binary,
             probes: if options.probes.is_empty() { configured } else { options.probes.clone() },
             max_duration: options.within.or_else(|| Some(drill?.within.as_ref()?.0)),
         }
@@ -422,40 +448,4 @@ fn configured_drill<'a>(context: &'a Context, source: &Path) -> Option<&'a Drill
     let cluster = context.cluster()?;
     let place = text.rsplit_once('@').map_or(text, |(place, _)| place);
     cluster.archive(text).or_else(|| cluster.archive(place))?.drill.as_ref()
-}
-
-/// Finds the etcd binary: `named` if given, else `etcd` in PATH. `None` means that the drill checks
-/// only the files; that is an error if there are probes. Runs before anything is restored.
-///
-/// # Errors
-/// The named binary does not exist, or probes need a binary and none is found.
-pub fn find_etcd(named: Option<&Path>, has_probes: bool) -> Result<Option<PathBuf>, Failure> {
-    if let Some(named) = named {
-        return find_program(named).map(Some);
-    }
-    let found = find_in_path(Path::new("etcd"));
-    if found.is_none() && has_probes {
-        let message = "etcd was not found in PATH, and probes require a running etcd".to_owned();
-        return Err(Failure::usage(message).remedy(
-            "set --etcd (or drill.etcd in the configuration) to an etcd binary of the cluster's \
-             version, or remove the probes",
-        ));
-    }
-    Ok(found)
-}
-
-fn find_program(named: &Path) -> Result<PathBuf, Failure> {
-    let is_path = named.components().count() > 1 || named.is_absolute();
-    let found = match is_path {
-        true => Some(named.to_owned()).filter(|path| is_executable(path)),
-        false => find_in_path(named),
-    };
-    found.ok_or_else(|| {
-        let place = if is_path { "" } else { " in PATH" };
-        let message = format!("executable {} not found{place}", named.display());
-        Failure::usage(message).remedy(
-            "set --etcd (or drill.etcd in the configuration) to an etcd binary of the cluster's \
-             version",
-        )
-    })
 }

@@ -10,11 +10,14 @@ use rekindle_config::drill_probe::Probe;
 use rekindle_etcd::HashKv;
 use rekindle_protocol::jobs::{AtRestKey, DrillOutput, ProbeResult};
 use serde::Serialize;
+use std::path::Path;
 use std::time::Duration;
 
 /// The outcome and timings of a drill.
 pub(super) struct DrillReport<'a> {
     pub source: &'a Source,
+    /// The etcd binary that was started, or from which the started copy was made.
+    pub etcd: Option<&'a Path>,
     pub probes: &'a [Probe],
     pub expected_hash: HashKv,
     pub restore_duration: Duration,
@@ -55,6 +58,7 @@ impl Report for DrillReport<'_> {
             verdict: self.verdict().to_owned(),
             level: results.level().to_owned(),
             booted,
+            etcd: self.etcd.map(|path| path.display().to_string()),
             source: self.source.path.display().to_string(),
             revision: self.expected_hash.revision.get(),
             hash: self.expected_hash.hash,
@@ -84,6 +88,7 @@ impl Report for DrillReport<'_> {
             let point = format!("revision {} ({})", base.revision(), format_time(base.time()));
             rows.push(("restore point", point));
         }
+        rows.extend(self.etcd.map(|path| ("etcd binary", path.display().to_string())));
         if !results.has_started_etcd {
             rows.push(("member hash", results.describe_witness()));
         }

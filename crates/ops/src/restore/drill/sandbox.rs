@@ -4,17 +4,27 @@ use crate::access::spool::Spool;
 use crate::runtime::error::Failure;
 use crate::runtime::error::suggest;
 use rekindle_os::advice;
+use rekindle_os::capabilities::{is_reachable_without_capabilities, spawn_without_capabilities};
 use rekindle_os::child::command_tied_to_parent;
 use rekindle_os::directory::{Directory, open_lock_file};
 use rekindle_protocol::exit::Code;
-use std::fs::{File, OpenOptions};
-use std::io::{Read, Seek, SeekFrom};
+use rustix::fs::{Mode, OFlags};
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::net::TcpListener;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 /// Number of bytes read from the end of etcd's log when etcd fails to start.
 const LOG_TAIL_BYTES: u64 = 2000;
+/// The copy of an etcd binary, relative to the drill's directory.
+const COPY: &str = "./etcd";
+const DATA_DIR: &str = "data";
+/// The client socket in the drill's directory. etcd requires the form of a host and a port.
+const SOCKET: &str = "localhost:0";
 
 /// A URL with a loopback port that is currently free.
 pub(super) fn free_loopback_url() -> Result<String, Failure> {
@@ -27,9 +37,21 @@ pub(super) fn free_loopback_url() -> Result<String, Failure> {
     })
 }
 
+/// An etcd binary that is ready to start.
+pub(super) struct EtcdProgram {
+    /// The binary that was chosen.
+    pub origin: PathBuf,
+    /// The path to execute: [`COPY`], or the absolute path of `origin`.
+    executable: PathBuf,
+    /// Whether the binary is a container's. It then gets none of the host's variables, and serves on
+    /// [`SOCKET`], because pods on the host's network could read the restored data on loopback.
+    is_from_container: bool,
+}
+
 /// The drill's locked working directory, which is removed on drop.
 pub(super) struct DrillDirectory {
     directory: PathBuf,
+    handle: File,
     _lock: File,
 }
 
@@ -47,28 +69,91 @@ impl DrillDirectory {
         let name = spool.file.file_name().unwrap_or_default();
         let name = Directory::open(parent).and_then(|parent| parent.private_name(name));
         let name = name.map_err(|error| Failure::io("inspecting", parent, &error))?;
-        let this = Self { directory: parent.join(name), _lock: lock };
-        this.clear().map_err(|error| Failure::io("removing", &this.directory, &error))?;
-        let made = std::fs::create_dir(&this.directory);
-        made.map_err(|error| Failure::io("creating", &this.directory, &error))?;
-        Ok(this)
+        let directory = parent.join(name);
+        remove(&directory).map_err(|error| Failure::io("removing", &directory, &error))?;
+        let handle =
+            create(&directory).map_err(|error| Failure::io("creating", &directory, &error))?;
+        Ok(Self { directory, handle, _lock: lock })
     }
 
-    fn clear(&self) -> std::io::Result<()> {
-        match std::fs::remove_dir_all(&self.directory) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
+    /// A path to the open directory. The owner of the spool can replace the directory's name, but
+    /// cannot make this path lead to another program for root to run.
+    fn pinned_path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.handle.as_raw_fd()).into()
+    }
+
+    /// Prepares a binary of the host. It is copied if only a capability gives access to it.
+    pub(super) fn prepare_installed(&self, path: &Path) -> Result<EtcdProgram, Failure> {
+        let executable = if is_reachable_without_capabilities(path) {
+            std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?
+        } else {
+            self.copy_program(path).map_err(|error| Failure::io("copying", path, &error))?;
+            COPY.into()
+        };
+        Ok(EtcdProgram { origin: path.to_owned(), executable, is_from_container: false })
+    }
+
+    /// Copies a container's binary, because running it in place would keep the container's root
+    /// from being unmounted. The error explains why the copy does not run on this host.
+    pub(super) fn prepare_from_container(&self, path: &Path) -> Result<EtcdProgram, String> {
+        let directory = self.directory.display();
+        self.copy_program(path)
+            .map_err(|error| format!("cannot copy {} to {directory}: {error}", path.display()))?;
+        let socket = self.pinned_path().join(SOCKET);
+        UnixListener::bind(&socket)
+            .and_then(|_| std::fs::remove_file(&socket))
+            .map_err(|error| format!("cannot create a socket in {directory}: {error}"))?;
+        let program = EtcdProgram {
+            origin: path.to_owned(),
+            executable: COPY.into(),
+            is_from_container: true,
+        };
+        // The spool may be mounted with noexec, and the binary may need the image's libraries.
+        let mut command = self.command(&program);
+        command.arg("--version").stderr(Stdio::piped());
+        let reason =
+            match spawn_without_capabilities(&mut command).and_then(Child::wait_with_output) {
+                Ok(output) if output.status.success() => return Ok(program),
+                Ok(output) => {
+                    let printed = String::from_utf8_lossy(&output.stderr);
+                    printed.lines().next().map_or_else(|| output.status.to_string(), str::to_owned)
+                }
+                Err(error) => error.to_string(),
+            };
+        Err(format!("a copy of the pod's binary does not run in {directory}: {reason}"))
+    }
+
+    fn copy_program(&self, path: &Path) -> io::Result<()> {
+        if self.handle.metadata()?.uid() != rustix::process::geteuid().as_raw() {
+            return Err(io::Error::other("the drill's directory belongs to another user"));
         }
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true).mode(0o700);
+        io::copy(&mut File::open(path)?, &mut options.open(self.pinned_path().join(COPY))?)
+            .map(drop)
+    }
+
+    fn command(&self, program: &EtcdProgram) -> Command {
+        let mut command = command_tied_to_parent(&program.executable);
+        if program.executable.is_relative() {
+            command.current_dir(self.pinned_path());
+        }
+        if program.is_from_container {
+            command.env_clear();
+        }
+        // etcd would report its own readiness to the agent's systemd unit.
+        command.env_remove("NOTIFY_SOCKET");
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        command
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
-        self.directory.join("data")
+        self.directory.join(DATA_DIR)
     }
 
     pub(super) fn start_etcd(
         &self,
-        program: &Path,
-        client: &str,
+        program: &EtcdProgram,
         peer: &str,
         quota: i64,
     ) -> Result<EtcdProcess, Failure> {
@@ -77,31 +162,59 @@ impl DrillDirectory {
         let log = options.read(true).write(true).create(true).truncate(true).open(&etcd_log);
         let log = log.map_err(|error| Failure::io("opening", &etcd_log, &error))?;
         let output = log.try_clone().map_err(|error| Failure::io("opening", &etcd_log, &error))?;
-        let mut command = command_tied_to_parent(program);
-        command.args(["--name", "drill", "--data-dir"]).arg(self.data_dir());
-        command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
+        let mut command = self.command(program);
+        command.args(["--name", "drill", "--data-dir"]);
+        if is_reachable_without_capabilities(&self.directory) {
+            command.arg(self.data_dir());
+        } else {
+            // etcd makes a relative path absolute, and could not pass the spool's parents.
+            command.current_dir(self.pinned_path()).arg(format!("/proc/self/cwd/{DATA_DIR}"));
+        }
+        let (client, endpoint) = if program.is_from_container {
+            (
+                format!("unix://{SOCKET}"),
+                format!("unix://{}/{SOCKET}", self.pinned_path().display()),
+            )
+        } else {
+            let url = free_loopback_url()?;
+            (url.clone(), url)
+        };
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         command.args(["--initial-cluster", &format!("drill={peer}")]);
         command.arg(format!("--quota-backend-bytes={quota}"));
-        // etcd would report its own readiness to the agent's systemd unit.
-        command.env_remove("NOTIFY_SOCKET");
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
-        let child = command.spawn().map_err(|error| {
-            Failure::io("starting", program, &error)
+        let child = spawn_without_capabilities(command.stderr(output)).map_err(|error| {
+            Failure::io("starting", &program.origin, &error)
                 .remedy("set --etcd to an etcd binary of the cluster's version")
         })?;
-        Ok(EtcdProcess { child, log })
+        Ok(EtcdProcess { endpoint, child, log })
     }
 }
 
 impl Drop for DrillDirectory {
     fn drop(&mut self) {
-        let _ = self.clear();
+        let _ = remove(&self.directory);
+    }
+}
+
+/// Creates a directory that only its owner may enter, and opens it.
+fn create(directory: &Path) -> io::Result<File> {
+    DirBuilder::new().mode(0o700).create(directory)?;
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(directory, flags, Mode::empty())?.into())
+}
+
+fn remove(directory: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 
 /// The temporary etcd process, which is killed on drop.
 pub(super) struct EtcdProcess {
+    /// Where this process reaches etcd.
+    pub endpoint: String,
     child: Child,
     log: File,
 }

@@ -26,7 +26,7 @@ fn drill_snapshot(bytes: &[u8], within: Option<Duration>) -> Result<Outcome, Fai
         keys: ReadKeyOptions::default(),
     };
     let (ui, context) = RecordingUi::with_context(Answer::No);
-    let settings = DrillSettings::new(&options, None);
+    let settings = DrillSettings::new(&options, None, EtcdBinary::Missing);
     let outcome =
         restore_and_check(&context, &options, &settings, &context.calls().unwrap(), &path);
     assert_eq!(ui.questions(), 0);
