@@ -97,8 +97,13 @@ pub fn wait_for_pods(lab: &Lab, replicas: usize) -> Result<BTreeSet<String>> {
 
 /// Compares the answers from each API server's cache with a consistent read.
 fn api_servers_agree(lab: &Lab) -> Result<()> {
-    for path in ["/api/v1/configmaps", "/api/v1/namespaces/shop/pods", "/apis/apps/v1/deployments"]
-    {
+    // Only an API server with the key for encryption at rest can list the Secrets.
+    for path in [
+        "/api/v1/configmaps",
+        "/api/v1/namespaces/shop/pods",
+        "/api/v1/namespaces/shop/secrets",
+        "/apis/apps/v1/deployments",
+    ] {
         let versions = |arguments: &str| -> Result<BTreeSet<String>> {
             let list: serde_json::Value = serde_json::from_str(&lab.kubectl(arguments)?)?;
             let items = list["items"].as_array().context("the list has no items")?.iter();

@@ -22,8 +22,11 @@ pub const OUTSIDE: Host = 0;
 
 pub const KUBERNETES: &str = "kubernetes-1.34";
 const TOOLS: [&str; 3] = [KUBERNETES, "etcd-3.6", "minio"];
-const SCRIPTS: [(&str, &str); 2] =
-    [("lab.sh", include_str!("lab.sh")), ("images.sh", include_str!("../images.sh"))];
+const SCRIPTS: [(&str, &str); 3] = [
+    ("lab.sh", include_str!("lab.sh")),
+    ("past.sh", include_str!("past.sh")),
+    ("images.sh", include_str!("../images.sh")),
+];
 const TRANSCRIPT: &str = "transcript.log";
 /// The storage credentials, as the manual tells the user to set them.
 const STORAGE: [&str; 3] = [

@@ -3,9 +3,10 @@
 # runs systemd, sshd, containerd and a kubelet. The hosts are cp1 to cp3, at 192.168.77.11 to 192.168.77.13.
 # Host 0 is the network between them, with HAProxy and MinIO at 192.168.77.1. It has no route to the machine.
 #
-#   up           start the network and the hosts, and create the cluster with kubeadm
+#   up           start the network and the hosts, create the cluster with kubeadm, and give it a past (see past.sh)
 #   on N CMD...  run CMD as root on host N
-#   join N VIA   run kubeadm join --control-plane on host N, with a token from host VIA
+#   join N VIA   run kubeadm join --control-plane on host N, with a token from host VIA. The host must have the files
+#                that the API server's edited manifest names.
 #   wipe N       power host N off, and discard its disk
 #   boot N       power host N on. A host without a disk gets a new one.
 #   down         stop everything
@@ -300,16 +301,22 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 1%, imagefs.available:
 END
 }
 
+past() { # N STEP ARGUMENTS...
+  on "$1" bash -s "${@:2}" <"$lab/past.sh"
+}
+
 join() {
   local n=$1 via=$2 key command
   kubeadm_config >"$lab/n$via/root/tmp/kubeadm.yaml"
   key=$(on "$via" kubeadm init phase upload-certs --upload-certs --config /tmp/kubeadm.yaml | tail -1)
   command=$(on "$via" kubeadm token create --print-join-command)
-  on "$n" sh -c "$command --control-plane --certificate-key $key --ignore-preflight-errors=SystemVerification"
+  # The new API server needs the edits from its first start, because the token is in an encrypted Secret.
+  past "$n" write_patch
+  on "$n" sh -c "$command --control-plane --certificate-key $key --patches /tmp/patches --ignore-preflight-errors=SystemVerification"
 }
 
 up() {
-  local file name path n pid booting=()
+  local file name path n pid key booting=()
   for file in /lib/systemd/systemd /usr/bin/{dbus-daemon,ssh,gcc,curl,pgrep,apt-get} /usr/sbin/{sshd,ip}; do
     [ -x "$file" ] || fail "$file is missing: the hosts need Debian with systemd, dbus, OpenSSH, iproute2, procps, curl and gcc"
   done
@@ -319,6 +326,8 @@ up() {
   # shellcheck source=xtask/lanes/src/images.sh
   . "$lab/images.sh"
   kubernetes_images "$lab/images"
+  # Its etcd only waits.
+  image "$lab/images" look-alike localhost/look-alike:pinned "" "$lab/images/pause=usr/local/bin/etcd"
   for name in host user; do ssh-keygen -q -t ed25519 -N '' -C lab -f "$lab/ssh/$name"; done
   while IFS=: read -r _ name path; do
     name=${name#name=}
@@ -338,8 +347,14 @@ up() {
   for pid in "${booting[@]}"; do wait "$pid"; done
   kubeadm_config >"$lab/n1/root/tmp/kubeadm.yaml"
   on 1 kubeadm init --config /tmp/kubeadm.yaml
+  key=$(head -c 32 /dev/urandom | base64)
+  for n in 1 2 3; do past $n write_files "$key"; done
+  past 1 edit_manifest
+  # Only the edited API server writes an audit log.
+  wait_for 400 on 1 sh -c 'test -e /var/log/kubernetes/audit/audit.log && kubectl get --raw /readyz'
   join 2 1
   join 3 1
+  for n in 1 2 3; do past $n leave_upgrade_backups; done
   # For clients on host 0.
   cp -r "$lab"/n1/root/etc/kubernetes/{admin.conf,pki} "$lab/"
 }

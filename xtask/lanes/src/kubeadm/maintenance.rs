@@ -9,7 +9,8 @@ use super::manual::{AGENT, Administrator};
 const CONTROL_PLANE: [&str; 4] =
     ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
-/// The agent's host loses its member, manifest and certificates, and gets new ones.
+/// The agent's host loses its member, manifests and certificates, and gets new ones. It keeps the
+/// files outside /etc/kubernetes, and joins with the edits of the API server's manifest.
 pub fn reset_and_join(admin: &Administrator) -> Result<String> {
     let printed = admin.lab.run(AGENT, "kubeadm reset --force")?;
     // kubeadm only warns, and leaves the member in the cluster.

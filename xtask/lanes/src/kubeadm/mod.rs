@@ -4,6 +4,7 @@
 
 mod checks;
 mod deletion;
+mod drill;
 mod earlier_time;
 mod lab;
 mod lost_disks;
@@ -11,6 +12,7 @@ mod lost_hosts;
 mod maintenance;
 mod manual;
 mod messages;
+mod past;
 mod probes;
 mod start;
 
@@ -37,9 +39,14 @@ Requires root, hybrid cgroups, and Debian 12 with systemd, dbus, OpenSSH, iprout
 package. Without micromamba, the first run builds Kubernetes from its Go module (about 15 minutes).
 
 Boots three hosts in separate namespaces, each with systemd, sshd, containerd and a kubelet, and joins them with kubeadm
-behind a load balancer. Follows docs/start.md on the first host, with the service user. Then runs the commands of
-docs/incident.md in these scenarios, or only in the named ones, in the given order:
+behind a load balancer. The hosts have the leftovers of an upgrade. Encryption at rest and an audit policy were added to
+their manifests by hand, with files outside /etc/kubernetes.
 
+Runs `start`, and then the commands of docs/incident.md in the other scenarios, or only in the named ones, in the given
+order:
+
+  start         docs/start.md on the first host, with the service user; the agent's drill starts the static pod's etcd,
+                not that of a look-alike pod, and the archive has the files that each host needs
   before-fix    all disks are lost while the first node has kubeadm's manifest, so it starts an empty cluster
   one-disk      the second node's disk is lost, and then the first node's
   two-disks     the disks of the first two nodes are lost
@@ -65,6 +72,8 @@ have resumed. Except in before-fix, no member may answer from an empty cluster a
 /// Causes an incident and repairs it. Returns what was observed.
 type Scenario = fn(&Administrator) -> Result<String>;
 
+/// The scenario that always runs first.
+const START: &str = "start";
 /// The only scenario in which a member starts an empty cluster.
 const BEFORE_FIX: &str = "before-fix";
 
@@ -86,6 +95,7 @@ const SCENARIOS: [(&str, Scenario); 12] = [
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     let (mut scenarios, mut rekindle, mut keep) = (Vec::new(), None, None);
+    let mut names_start = false;
     while let Some(arg) = args.next()? {
         match arg {
             Arg::Long("rekindle") => {
@@ -94,11 +104,12 @@ fn run(mut args: Parser) -> Result<ExitCode> {
                 rekindle = Some(found.with_context(|| format!("cannot find {}", file.display()))?);
             }
             Arg::Long("keep") => keep = Some(PathBuf::from(args.value()?)),
+            Arg::Value(name) if name == START => names_start = true,
             Arg::Value(name) => scenarios.push(scenario(&name.string()?)?),
             other => return Err(other.unexpected().into()),
         }
     }
-    if scenarios.is_empty() {
+    if scenarios.is_empty() && !names_start {
         scenarios.extend(SCENARIOS);
     }
     packages::require_root("the test cluster requires root")?;
@@ -119,11 +130,11 @@ fn run(mut args: Parser) -> Result<ExitCode> {
 fn scenario(name: &str) -> Result<(&'static str, Scenario)> {
     let found = SCENARIOS.into_iter().find(|(known, _)| *known == name);
     let names = SCENARIOS.map(|(name, _)| name).join(", ");
-    found.with_context(|| format!("unknown scenario `{name}`; the scenarios are {names}"))
+    found.with_context(|| format!("unknown scenario `{name}`; the scenarios are {START}, {names}"))
 }
 
 fn run_scenarios(admin: &Administrator, scenarios: &[(&str, Scenario)]) -> Result<()> {
-    step(admin.lab, "start", || start::prepare(admin))?;
+    step(admin.lab, START, || start::prepare(admin))?;
     for (name, scenario) in scenarios {
         step(admin.lab, name, || {
             let before = checks::objects(admin.lab)?;

@@ -6,9 +6,9 @@ use std::fs;
 use anyhow::{Result, ensure};
 use xtask::tools;
 
-use super::checks;
 use super::lab::{HOSTS, KUBERNETES};
 use super::manual::{AGENT, Administrator, RECOVERY_KEY};
+use super::{checks, drill, past};
 use crate::runbooks::{self, ARCHIVE};
 
 /// Brings a new or a kept cluster into the state in which every scenario starts.
@@ -27,11 +27,14 @@ pub fn prepare(admin: &Administrator) -> Result<String> {
         fs::write(lab.path("workload.yaml"), include_str!("workload.yaml"))?;
         lab.kubectl("apply --filename workload.yaml")?;
         follow_page(admin)?;
-        admin.save_files()?;
         "every command of docs/start.md worked"
     };
     checks::cluster_works(admin, &BTreeSet::new())?;
-    Ok(format!("Kubernetes {version}: {observed}"))
+    drill::check(admin)?;
+    past::check(admin)?;
+    Ok(format!(
+        "Kubernetes {version}: {observed}, and the agent's drill started the static pod's etcd"
+    ))
 }
 
 fn follow_page(admin: &Administrator) -> Result<()> {
@@ -43,6 +46,8 @@ fn follow_page(admin: &Administrator) -> Result<()> {
     let printed = admin.confirm(AGENT, &init)?;
     let key = runbooks::between(&printed, "Move ", " off this host")?;
     fs::write(lab.path(RECOVERY_KEY), lab.query(AGENT, &format!("cat {key}; rm {key}"))?)?;
+    // The backup is incomplete until every member's host has saved its files.
+    admin.save_files()?;
 
     lab.run(AGENT, &format!("systemd-run --unit rekindle-trial {agent}"))?;
     admin.wait_for_backup()?;
@@ -53,7 +58,8 @@ fn follow_page(admin: &Administrator) -> Result<()> {
         admin.run(AGENT, &command)?;
     }
     lab.wait_for("a restore point is a minute old", || lab.query(AGENT, &keys))?;
-    admin.run(AGENT, &drill)?;
+    let drilled = admin.run(AGENT, &drill)?;
+    ensure!(drilled.contains("OK: etcd started"), "root's drill did not start etcd:\n{drilled}");
     lab.expect(4, AGENT, &plan)?;
     admin.run(AGENT, &save)?;
     admin.run(AGENT, &status).map(drop)
