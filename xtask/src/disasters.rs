@@ -58,13 +58,20 @@ fn run(mut args: Parser) -> Result<ExitCode> {
 
 /// Returns whether the binary `rekindle` passes the seeds that `args` select.
 pub fn pass(rekindle: &Path, args: &[impl AsRef<OsStr>]) -> Result<bool> {
+    let mut test = command(rekindle)?;
+    test.args(args);
+    Ok(test.status().with_context(|| checkout::missing(&test))?.success())
+}
+
+/// Prepares the machine, builds the test's program, and returns the command that tests `rekindle`.
+pub(crate) fn command(rekindle: &Path) -> Result<Process> {
     machine_is_fit()?;
     for tool in TOOLS {
         tools::folder(tool)?;
     }
     let mut test = Process::new(checkout::build_workspace("disasters")?);
-    test.arg(rekindle).args(args).current_dir(checkout::root());
-    Ok(test.status().with_context(|| checkout::missing(&test))?.success())
+    test.arg(rekindle).current_dir(checkout::root());
+    Ok(test)
 }
 
 /// Fails if namespaces cannot be created or the required packages cannot be installed.

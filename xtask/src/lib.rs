@@ -13,6 +13,7 @@ pub mod interrupt;
 pub mod lanes;
 pub mod packages;
 mod prerequisites;
+mod protection;
 mod quickstart;
 mod simulate;
 mod test;
@@ -41,6 +42,7 @@ const COMMANDS: &[Command] = &[
     test::COMMAND,
     simulate::COMMAND,
     disasters::COMMAND,
+    protection::COMMAND,
     book::COMMAND,
     tools::COMMAND,
     tidy::COMMAND,

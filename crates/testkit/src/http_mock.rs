@@ -1,6 +1,7 @@
 //! An HTTP server on loopback, for the cloud services that have no real counterpart in tests.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
@@ -18,9 +19,17 @@ pub struct HttpMock {
 impl HttpMock {
     /// Starts the server. `answer` is given the request line, the headers and the body as text.
     pub fn start(answer: impl Fn(&str) -> (u16, String) + Send + Sync + 'static) -> Self {
+        Self::start_at(Ipv4Addr::LOCALHOST, answer)
+    }
+
+    /// Starts the server on another address, for hosts in their own network namespaces.
+    pub fn start_at(
+        address: Ipv4Addr,
+        answer: impl Fn(&str) -> (u16, String) + Send + Sync + 'static,
+    ) -> Self {
         let (received, requests) = channel();
         let answer = Arc::new(answer);
-        let serving = Serving::start(move |socket| {
+        let serving = Serving::start_at(address, move |socket| {
             let answer = Arc::clone(&answer);
             let received = received.clone();
             async move {

@@ -1,4 +1,4 @@
-//! A server on a loopback port, on a thread of its own.
+//! A server on a free port, on a thread of its own.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::thread::{self, JoinHandle};
@@ -14,12 +14,23 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
-    /// Starts a server that calls `connection` for each accepted connection.
+    /// Starts a server on loopback that calls `connection` for each accepted connection.
     pub(crate) fn start<C>(connection: impl Fn(TcpStream) -> C + Send + 'static) -> Self
     where
         C: Future<Output: Send> + Send + 'static,
     {
-        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        Self::start_at(Ipv4Addr::LOCALHOST, connection)
+    }
+
+    /// Like [`Self::start`], on another address.
+    pub(crate) fn start_at<C>(
+        address: Ipv4Addr,
+        connection: impl Fn(TcpStream) -> C + Send + 'static,
+    ) -> Self
+    where
+        C: Future<Output: Send> + Send + 'static,
+    {
+        let listener = std::net::TcpListener::bind((address, 0)).expect("a port");
         listener.set_nonblocking(true).expect("a socket option");
         let address = listener.local_addr().expect("it is bound");
         let (stop, stopped) = oneshot::channel();

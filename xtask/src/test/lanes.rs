@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::libtest::{self, Count};
 use super::needs::Exclusions;
-use crate::{checkout, disasters, packages, tools};
+use crate::{checkout, disasters, packages, protection, tools};
 
 /// One lane. `run` receives the test filters from the command line.
 pub struct Lane {
@@ -40,7 +40,7 @@ pub const LANES: &[Lane] = &[
     lane("unit", 260, unit),
     lane("doc", 40, doc),
     lane("real", 800, real),
-    Lane { requires: disasters::machine_is_fit, ..lane("seeds", 180, seeds) },
+    Lane { requires: disasters::machine_is_fit, ..lane("seeds", 240, seeds) },
 ];
 
 fn setup(_: &[String]) -> Result<Count> {
@@ -128,15 +128,30 @@ fn real(filters: &[String]) -> Result<Count> {
 /// The seeds of the disaster test that every run includes: two lost members beside a learner, two
 /// lost static pods, a changed password and key with a wrong first command, and a rollback before
 /// the loss of all disks.
-const SEEDS: [&str; 4] = ["4", "9", "22", "24"];
+const DISASTER_SEEDS: &[&str] = &["4", "9", "22", "24"];
+/// The seed of the protection test that every run includes.
+const PROTECTION_SEEDS: &[&str] = &["1"];
 
 fn seeds(_: &[String]) -> Result<Count> {
     let rekindle = checkout::build_workspace("rekindle")?;
-    if disasters::pass(&rekindle, &["--only", &SEEDS.join(",")])? {
-        Ok(Count::new(SEEDS.len() as u64, 0))
-    } else {
-        Ok(Count::new(0, 1))
+    let tests = [
+        (disasters::command(&rekindle)?, DISASTER_SEEDS),
+        (protection::command(&rekindle)?, PROTECTION_SEEDS),
+    ];
+    // Seeds mostly wait, so both tests run at the same time.
+    let mut running = Vec::new();
+    for (mut test, seeds) in tests {
+        running.push((test.args(["--only", &seeds.join(",")]).spawn()?, seeds));
     }
+    let (mut passed, mut failed) = (0, 0);
+    for (mut test, seeds) in running {
+        if test.wait()?.success() {
+            passed += seeds.len() as u64;
+        } else {
+            failed += 1;
+        }
+    }
+    Ok(Count::new(passed, failed))
 }
 
 /// By convention, integration tests that require `cargo xtask tools` are named `real*`.

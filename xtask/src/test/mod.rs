@@ -32,7 +32,7 @@ Lanes, in this order. A lane that exceeds its time budget prints a warning:
   unit    260 s  tests of libraries, binaries and tests/*.rs; includes tidy
   doc      40 s  examples in documentation
   real    800 s  tests/real*.rs: the integration tests that run real servers and tools
-  seeds   180 s  a few fixed seeds of `cargo xtask disasters`; skipped without root and network namespaces
+  seeds   240 s  a few fixed seeds of `cargo xtask disasters` and `protection`; skipped without root and network namespaces
 
 With a FILTER, runs the setup, unit and real lanes, and only the tests whose names contain it.
 Missing tools are reported before the first lane. Tests named needs_root_* require root, and those

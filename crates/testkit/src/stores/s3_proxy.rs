@@ -34,7 +34,16 @@ struct Shared {
 impl S3Proxy {
     /// Starts a proxy in front of the server at `address`, a host and port.
     pub(super) fn start(address: String) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        Self::start_at((Ipv4Addr::LOCALHOST, 0).into(), address)
+    }
+
+    /// Starts a proxy that listens on `listen`, for hosts in their own network namespaces.
+    ///
+    /// # Panics
+    ///
+    /// If the port is in use.
+    pub fn start_at(listen: SocketAddr, address: String) -> Self {
+        let listener = TcpListener::bind(listen).expect("a port");
         let rule: Rule = Box::new(|_| None);
         let shared = Shared {
             server: address,

@@ -4,6 +4,9 @@
 use rekindle_testkit::Version;
 use std::fmt;
 
+pub const VERSIONS: [Version; 5] =
+    [Version::V3_4, Version::V3_5_16, Version::V3_5, Version::V3_6, Version::V3_7];
+
 /// Draws the choices of one seed.
 #[derive(Clone, Copy)]
 pub struct Dice(pub u64);
@@ -22,11 +25,11 @@ impl Dice {
         usize::from(u16::from_le_bytes(*self.hash(name).first_chunk().unwrap())) % count
     }
 
-    fn one_in(self, name: &str, count: usize) -> bool {
+    pub fn one_in(self, name: &str, count: usize) -> bool {
         self.below(name, count) == 0
     }
 
-    fn pick<T: Copy>(self, name: &str, options: &[T]) -> T {
+    pub fn pick<T: Copy>(self, name: &str, options: &[T]) -> T {
         options[self.below(name, options.len())]
     }
 
@@ -326,13 +329,11 @@ impl Deployment {
         };
         let has_auto_recovery = has_backup && agents == Agents::All && dice.one_in("automatic", 2);
         let is_joined = dice.one_in("joined", 2) && supervisor != Supervisor::Reconfigure;
-        let versions =
-            [Version::V3_4, Version::V3_5_16, Version::V3_5, Version::V3_6, Version::V3_7];
         Self {
             voters: dice.pick("voters", &[1, 2, 3, 3, 3, 3, 5]),
             // Automatic recovery does not start while a member is being added.
             has_learner: dice.one_in("learner", 8) && !has_auto_recovery,
-            version: dice.pick("version", &versions),
+            version: dice.pick("version", &VERSIONS),
             has_tls: dice.one_in("tls", 2),
             has_auth: dice.one_in("auth", 4),
             has_raft_snapshots: dice.one_in("raft snapshots", 2),

@@ -1,6 +1,7 @@
 //! The disaster test: real etcd, sshd and Rekindle, random disasters, and an administrator who does
 //! only what Rekindle prints. `cargo xtask disasters` builds and runs it, and
-//! `docs/internals/disaster-test.md` describes it.
+//! `docs/internals/disaster-test.md` describes it. The [protection test](protection) shares its
+//! hosts, its clients and its runner.
 
 mod administrator;
 mod choices;
@@ -12,6 +13,7 @@ mod invariants;
 mod life;
 mod mistake;
 mod network;
+mod protection;
 mod runner;
 mod setup;
 mod terminal;
@@ -20,7 +22,7 @@ mod writer;
 
 use choices::{Alarm, Choices, Dice};
 use clap::Parser;
-use runner::{FAILURE_PREFIX, Series};
+use runner::{Series, Test};
 use setup::Setup;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -61,29 +63,25 @@ fn main() -> ExitCode {
                 gigabyte::measure(&rekindle);
                 return ExitCode::SUCCESS;
             }
-            run_seed(&rekindle, seed)
+            runner::report_panics();
+            match args.series.test {
+                Test::Disasters => run_seed(&rekindle, seed),
+                Test::Protection => protection::run_seed(&rekindle, seed),
+            }
         }
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn run_seed(rekindle: &Path, seed: u64) -> bool {
-    std::panic::set_hook(Box::new(|panic| {
-        println!("{FAILURE_PREFIX}the test itself {}", panic.to_string().replace('\n', " "));
-    }));
     let choices = Choices::of(seed);
     world::log(format!("seed {seed}: {choices}"));
     let world = World::new(rekindle, choices.deployment.clone());
     let quota = if choices.disaster.alarm == Some(Alarm::NoSpace) { SMALL_QUOTA } else { QUOTA };
     let setup = Setup { world: &world, quota, settings: Setup::short_intervals() };
-    let play = || life::live(&setup, &choices, Dice(seed));
-    match std::panic::catch_unwind(std::panic::AssertUnwindSafe(play)) {
-        Ok(Ok(())) => return true,
-        Ok(Err(violation)) => {
-            println!("{FAILURE_PREFIX}{}", violation.to_string().replace('\n', " "));
-        }
-        Err(_) => {}
+    let has_passed = runner::passes(|| life::live(&setup, &choices, Dice(seed)));
+    if !has_passed {
+        world.print_logs(30);
     }
-    world.print_logs();
-    false
+    has_passed
 }

@@ -5,6 +5,8 @@ use std::process::Command;
 
 /// A range reserved for documentation (RFC 5737). The hosts have no route to any other.
 const NET: &str = "192.0.2";
+/// The address at which the hosts reach the test itself.
+pub const TEST_ADDRESS: &str = "192.0.2.1";
 pub const STORE_ADDRESS: &str = "192.0.2.2";
 /// A locally administered hardware address that no interface has.
 const NOWHERE: &str = "02:00:00:00:00:01";
@@ -21,7 +23,7 @@ pub fn create() {
     ip(&format!(
         "ip link set lo up
          ip link add hub address 02:00:00:00:00:02 up type bridge
-         ip addr add {NET}.1/24 dev hub"
+         ip addr add {TEST_ADDRESS}/24 dev hub"
     ));
     set_store_reachable(true);
 }

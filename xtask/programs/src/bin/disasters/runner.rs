@@ -1,6 +1,7 @@
 //! Runs many seeds at once, each as a process in namespaces of its own.
 
-use crate::choices::Choices;
+use crate::{choices, protection};
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -9,12 +10,47 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 /// The start of the line with which a seed reports its failure.
-pub const FAILURE_PREFIX: &str = "FAILED: ";
+const FAILURE_PREFIX: &str = "FAILED: ";
 /// Time limit of one seed, in seconds.
 const TIME_LIMIT: &str = "900";
 
+/// The tests that have seeds.
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub enum Test {
+    Disasters,
+    Protection,
+}
+
+impl Test {
+    /// The word after `cargo xtask`, and the value of `--test`.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Disasters => "disasters",
+            Self::Protection => "protection",
+        }
+    }
+
+    fn choices(self, seed: u64) -> String {
+        match self {
+            Self::Disasters => choices::Choices::of(seed).to_string(),
+            Self::Protection => protection::Choices::of(seed).to_string(),
+        }
+    }
+
+    /// Whether the report of a failed seed includes this line of its log.
+    fn is_reported(self, line: &str) -> bool {
+        match self {
+            Self::Disasters => line.contains("$ ") && !line.contains("$ rekindle doctor:"),
+            Self::Protection => line.contains(protection::EVENT_MARK),
+        }
+    }
+}
+
 #[derive(clap::Args)]
 pub struct Series {
+    /// The test to run
+    #[arg(long, value_enum, default_value = "disasters")]
+    pub test: Test,
     /// The first seed
     #[arg(long, default_value_t = 1)]
     first_seed: u64,
@@ -42,9 +78,9 @@ pub struct Series {
     /// Print the choices of the seeds, and run nothing
     #[arg(long)]
     list: bool,
-    /// Directory for the log of each seed
-    #[arg(long, default_value = "target/disasters")]
-    logs: PathBuf,
+    /// Directory for the log of each seed [default: target/TEST]
+    #[arg(long)]
+    logs: Option<PathBuf>,
 }
 
 impl Series {
@@ -52,10 +88,10 @@ impl Series {
     pub fn run(&self, rekindle: &std::path::Path) -> bool {
         let seeds = self.selected();
         if self.list {
-            seeds.iter().for_each(|seed| println!("seed {seed}: {}", Choices::of(*seed)));
+            seeds.iter().for_each(|seed| println!("seed {seed}: {}", self.test.choices(*seed)));
             return true;
         }
-        fs::create_dir_all(&self.logs).unwrap();
+        fs::create_dir_all(self.logs()).unwrap();
         let (began, queue) = (Instant::now(), Mutex::new(seeds.into_iter()));
         let (passed, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let next = || {
@@ -80,12 +116,16 @@ impl Series {
         failed == 0
     }
 
+    fn logs(&self) -> PathBuf {
+        self.logs.clone().unwrap_or_else(|| PathBuf::from("target").join(self.test.name()))
+    }
+
     fn selected(&self) -> Vec<u64> {
         if !self.only.is_empty() {
             return self.only.clone();
         }
         let is_selected = |seed: &u64| {
-            let choices = Choices::of(*seed).to_string();
+            let choices = self.test.choices(*seed);
             self.with.iter().all(|text| choices.contains(text))
                 && !self.without.iter().any(|text| choices.contains(text))
         };
@@ -94,12 +134,14 @@ impl Series {
     }
 
     fn run_seed(&self, rekindle: &std::path::Path, seed: u64) -> bool {
-        let path = self.logs.join(format!("{seed}.log"));
+        let path = self.logs().join(format!("{seed}.log"));
         let log = File::create(&path).unwrap();
         let mut command = isolated(rekindle, TIME_LIMIT);
         // The directory is removed here, because a seed that is killed cannot do it.
         let scratch = tempfile::tempdir().unwrap();
-        command.arg(format!("--inside={seed}")).env("TMPDIR", scratch.path());
+        let test = self.test.name();
+        command.args([format!("--test={test}"), format!("--inside={seed}")]);
+        command.env("TMPDIR", scratch.path());
         let began = Instant::now();
         let status = command.stdout(log.try_clone().unwrap()).stderr(log).status().unwrap();
         let seconds = began.elapsed().as_secs();
@@ -108,18 +150,32 @@ impl Series {
             return true;
         }
         let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
-        let commands =
-            text.lines().filter(|line| line.contains("$ ") && !line.contains("$ rekindle doctor:"));
+        let reported = text.lines().filter(|line| self.test.is_reported(line));
         let failure = text.lines().find_map(|line| line.strip_prefix(FAILURE_PREFIX));
         println!(
-            "seed {seed}: FAILED in {seconds} s: {}\n  choices: {}\n{}  log: {}\n  again: cargo xtask disasters --only {seed}",
+            "seed {seed}: FAILED in {seconds} s: {}\n  choices: {}\n{}  log: {}\n  again: cargo xtask {test} --only {seed}",
             failure.unwrap_or("the time limit was reached"),
-            Choices::of(seed),
-            commands.map(|line| format!("  {line}\n")).collect::<String>(),
+            self.test.choices(seed),
+            reported.map(|line| format!("  {line}\n")).collect::<String>(),
             path.display(),
         );
         false
     }
+}
+
+/// Makes a panic in any thread of a seed the reason of its failure.
+pub fn report_panics() {
+    std::panic::set_hook(Box::new(|panic| report_failure(format!("the test itself {panic}"))));
+}
+
+/// Plays one seed, and prints the reason if it fails.
+pub fn passes<E: Display>(play: impl FnOnce() -> Result<(), E>) -> bool {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(play));
+    result.is_ok_and(|result| result.map_err(report_failure).is_ok())
+}
+
+fn report_failure(reason: impl Display) {
+    println!("{FAILURE_PREFIX}{}", reason.to_string().replace('\n', " "));
 }
 
 /// Returns a command that runs this program in new namespaces. Their processes and networks end

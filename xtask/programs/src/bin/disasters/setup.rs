@@ -47,6 +47,14 @@ impl Setup<'_> {
 
     /// Boots all hosts, and starts the first `members` of them as a cluster.
     pub fn install(&self, members: usize) {
+        self.boot();
+        self.create_archive();
+        self.configure();
+        self.start_cluster(members);
+    }
+
+    /// Gives all hosts their certificates, and switches them on.
+    pub fn boot(&self) {
         let world = self.world;
         for host in 0..world.hosts.len() {
             let files = [
@@ -65,8 +73,11 @@ impl Setup<'_> {
             }
             world.power_on(host);
         }
-        self.create_archive();
-        self.configure();
+    }
+
+    /// Starts the first `members` hosts as a cluster.
+    pub fn start_cluster(&self, members: usize) {
+        let world = self.world;
         let founders = if world.deployment.bootstrap == Bootstrap::Static { members } else { 1 };
         (0..founders).for_each(|host| self.start_etcd(host, 0..founders, "new"));
         (0..founders).for_each(|host| _ = world.write(host, 1));

@@ -25,6 +25,12 @@ pub const UNIT: &str = "/etc/etcd/unit";
 pub const METRICS_PORT: u16 = 8379;
 /// Timeout for anything that must happen eventually. Many seeds share the machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Sends `$signal` to each of the agent's processes, and sets `$found` if there is one.
+const SIGNAL_AGENT: &str = r#"session=$(cat /run/agent.pid) found=
+for file in /proc/[0-9]*/stat; do
+    read -r pid _ _ _ _ own _ <"$file" || continue
+    if [ "$own" = "$session" ]; then found=yes; kill -"$signal" "$pid" || :; fi
+done"#;
 
 pub struct World {
     pub deployment: Deployment,
@@ -240,14 +246,14 @@ impl World {
 
     /// Kills all of the agent's processes at once, as systemd does.
     pub fn kill_agent(&self, host: usize) {
-        self.node(host).wait_for(
-            r#"session=$(cat /run/agent.pid) found=
-            for file in /proc/[0-9]*/stat; do
-                read -r pid _ _ _ _ own _ <"$file" || continue
-                if [ "$own" = "$session" ]; then found=yes; kill -KILL "$pid" || :; fi
-            done
-            [ -z "$found" ]"#,
-        );
+        self.node(host).wait_for(&format!("signal=KILL\n{SIGNAL_AGENT}\n[ -z \"$found\" ]"));
+    }
+
+    /// Stops or resumes all of the agent's processes.
+    pub fn set_agent_frozen(&self, host: usize, is_frozen: bool) {
+        let signal = if is_frozen { "STOP" } else { "CONT" };
+        // The second pass reaches a child that was started during the first.
+        self.node(host).run(&format!("signal={signal}\n{SIGNAL_AGENT}\n{SIGNAL_AGENT}"));
     }
 
     /// The samples of one of an agent's metrics, each as its labels and its value.
@@ -322,10 +328,11 @@ impl World {
         })
     }
 
-    pub fn print_logs(&self) {
+    /// Prints the end of each etcd's log, and the last `agent_lines` of each agent's.
+    pub fn print_logs(&self, agent_lines: usize) {
         for host in &self.hosts {
             println!("{}", host.node.log_tail("/var/log/etcd", 12));
-            println!("{}", host.node.log_tail("/var/log/agent", 30));
+            println!("{}", host.node.log_tail("/var/log/agent", agent_lines));
         }
     }
 }

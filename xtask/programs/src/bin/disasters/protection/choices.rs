@@ -1,0 +1,155 @@
+//! The deployment and the faults that a seed determines.
+
+use crate::choices::{Agents, Backup, Bootstrap, Deployment, Dice, Supervisor, VERSIONS};
+use std::fmt;
+
+/// Number of hosts. Each has a member and an agent.
+pub const HOSTS: usize = 3;
+
+pub struct Choices {
+    pub deployment: Deployment,
+    /// At most one fault of each part, in the order in which they are applied.
+    pub faults: Vec<Fault>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Fault {
+    AgentsKilled(Hosts),
+    AgentsFrozen(Hosts),
+    WrongStorageSecret(Hosts),
+    WrongEtcdPassword(Hosts),
+    MemberStopped(Hosts),
+    QuorumLost(Hosts),
+    /// Damage that a copy repairs.
+    Objects(Damage),
+    /// Damage of which there is no copy.
+    LostForGood(Damage),
+    StoreStopped,
+    StoreHanging,
+    StoreReadOnly,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Damage {
+    PacksZeroed,
+    PacksDeleted,
+    BasesDeleted,
+    SegmentsDeleted,
+    LastSegmentDeleted,
+    ArchiveDeleted,
+}
+
+/// Hosts, named by the roles of their agents before the faults.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Hosts {
+    Writer,
+    Standby,
+    OtherStandby,
+    WriterAndStandby,
+    Standbys,
+    All,
+}
+
+impl Hosts {
+    /// The numbers of these hosts, if the host `writer` writes the change log.
+    pub fn numbers(self, writer: usize) -> impl Iterator<Item = usize> {
+        let offsets = match self {
+            Self::Writer => 0..1,
+            Self::Standby => 1..2,
+            Self::OtherStandby => 2..3,
+            Self::WriterAndStandby => 0..2,
+            Self::Standbys => 1..3,
+            Self::All => 0..3,
+        };
+        offsets.map(move |offset| (writer + offset) % HOSTS)
+    }
+}
+
+impl Choices {
+    pub fn of(seed: u64) -> Self {
+        let dice = Dice(seed);
+        let candidates = [
+            ("agents", agent_fault(dice)),
+            ("credentials", credential_fault(dice)),
+            ("members", member_fault(dice)),
+            ("objects", object_fault(dice)),
+            ("store", store_fault(dice)),
+        ];
+        let mut parts = candidates.map(|(part, _)| part);
+        parts.sort_by_key(|part| dice.below(&format!("order {part}"), 1000));
+        let chosen = &parts[..1 + dice.below("faults", 3)];
+        let faults = candidates.iter().filter(|(part, _)| chosen.contains(part));
+        let faults: Vec<_> = faults.map(|(_, fault)| *fault).collect();
+        let needs_auth = faults.iter().any(|fault| matches!(fault, Fault::WrongEtcdPassword(_)));
+        let deployment = Deployment {
+            voters: HOSTS,
+            has_learner: false,
+            version: dice.pick("version", &VERSIONS),
+            has_tls: dice.one_in("tls", 2),
+            has_auth: needs_auth || dice.one_in("auth", 4),
+            has_raft_snapshots: false,
+            supervisor: Supervisor::Kubelet,
+            bootstrap: Bootstrap::Static,
+            backup: Backup::S3,
+            agents: Agents::All,
+            has_service_user: true,
+            has_auto_recovery: false,
+        };
+        Self { deployment, faults }
+    }
+
+    pub fn is_data_lost(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault, Fault::LostForGood(_)))
+    }
+}
+
+fn agent_fault(dice: Dice) -> Fault {
+    use Hosts::{All, Standby, Standbys, Writer, WriterAndStandby};
+    let hosts = dice.pick("agents", &[Writer, Writer, Standby, WriterAndStandby, Standbys, All]);
+    dice.pick("agent fault", &[Fault::AgentsKilled(hosts), Fault::AgentsFrozen(hosts)])
+}
+
+fn credential_fault(dice: Dice) -> Fault {
+    use Hosts::{All, OtherStandby, Writer};
+    let hosts = dice.pick("credentials", &[Writer, OtherStandby, All, All]);
+    dice.pick("credential", &[Fault::WrongStorageSecret(hosts), Fault::WrongEtcdPassword(hosts)])
+}
+
+fn member_fault(dice: Dice) -> Fault {
+    let faults = [
+        Fault::MemberStopped(Hosts::Writer),
+        Fault::MemberStopped(Hosts::OtherStandby),
+        Fault::QuorumLost(Hosts::WriterAndStandby),
+        Fault::QuorumLost(Hosts::Standbys),
+    ];
+    dice.pick("member fault", &faults)
+}
+
+fn object_fault(dice: Dice) -> Fault {
+    let faults = [
+        Fault::Objects(Damage::PacksZeroed),
+        Fault::Objects(Damage::PacksDeleted),
+        Fault::Objects(Damage::BasesDeleted),
+        Fault::Objects(Damage::SegmentsDeleted),
+        Fault::Objects(Damage::LastSegmentDeleted),
+        Fault::Objects(Damage::ArchiveDeleted),
+        Fault::LostForGood(Damage::PacksZeroed),
+        Fault::LostForGood(Damage::PacksDeleted),
+    ];
+    dice.pick("object fault", &faults)
+}
+
+fn store_fault(dice: Dice) -> Fault {
+    dice.pick("store fault", &[Fault::StoreStopped, Fault::StoreHanging, Fault::StoreReadOnly])
+}
+
+/// Formats the choices as words that `--with` can select.
+impl fmt::Display for Choices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Deployment { version, has_tls, has_auth, .. } = self.deployment;
+        let tls = if has_tls { " Tls" } else { "" };
+        let auth = if has_auth { " Auth" } else { "" };
+        write!(f, "{version}{tls}{auth} | faults={}", self.faults.len())?;
+        self.faults.iter().try_for_each(|fault| write!(f, " {fault:?}"))
+    }
+}

@@ -1,0 +1,89 @@
+//! Sets up the agents with `rekindle init`, as the manual describes, and shortens their intervals.
+
+use super::choices::HOSTS;
+use super::receivers::{EXPECTED_WARNING, HEARTBEAT_INTERVAL, Receivers};
+use super::{MAX_LAG, VERIFY_INTERVAL};
+use crate::setup::IDENTITY;
+use crate::world::{CONFIG, PASSWORDS, World, log};
+use rekindle_testkit::node::{Node, succeed};
+use serde_json::{Value, json};
+use std::fs;
+use std::time::Duration;
+
+const RECOVERY_KEY: &str = "/etc/rekindle/recovery-key.txt";
+/// The exit code of `rekindle agent --check` for an invalid configuration.
+const INVALID_CONFIGURATION: i32 = 2;
+
+pub struct Installation {
+    /// The contents of the recovery key's file, which no host has any more.
+    pub recovery_key: String,
+    /// Whether the binary knows `alerts.accept`. Version 0.2 does not.
+    pub accepts_warning: bool,
+}
+
+/// `variables` has the storage's endpoint and credentials.
+pub fn install(
+    world: &World,
+    variables: &[(String, String)],
+    receivers: &Receivers,
+) -> Installation {
+    let first = world.node(0);
+    run_init(world, first, variables);
+    let recovery_key = fs::read_to_string(first.path(RECOVERY_KEY)).unwrap();
+    fs::remove_file(first.path(RECOVERY_KEY)).unwrap();
+    for host in 1..HOSTS {
+        world.node(host).write(IDENTITY, &fs::read_to_string(first.path(IDENTITY)).unwrap());
+        run_init(world, world.node(host), variables);
+    }
+    edit_config(first, |config| config["alerts"] = json!({"accept": [EXPECTED_WARNING]}));
+    let check = first.shell("rekindle agent --check").output().unwrap();
+    let accepts_warning = check.status.code() != Some(INVALID_CONFIGURATION);
+    log(format!("the agent knows alerts.accept: {accepts_warning}"));
+    for host in 0..HOSTS {
+        edit_config(world.node(host), |config| {
+            config["webhooks"] = json!([{"format": "slack", "url": receivers.chat_url(host)}]);
+            config["heartbeat"] = json!({"url": receivers.heartbeat_url(host)});
+            config["alerts"] =
+                if accepts_warning { json!({"accept": [EXPECTED_WARNING]}) } else { json!({}) };
+            shorten_intervals(config);
+        });
+    }
+    Installation { recovery_key, accepts_warning }
+}
+
+fn run_init(world: &World, node: &Node, variables: &[(String, String)]) {
+    let mut init = node.shell(&format!("rekindle init {} --yes 2>&1", world.archive()));
+    init.envs(variables.iter().cloned());
+    if world.deployment.has_auth {
+        init.envs([("ETCDCTL_USER", "root"), ("ETCDCTL_PASSWORD", PASSWORDS[0])]);
+    }
+    let output = succeed(&mut init);
+    log(format!("rekindle init on {}:\n{output}", node.name));
+    // The other printed commands are for systemd, whose part the test plays.
+    for command in output.lines().map(str::trim).filter(|line| line.starts_with("chown ")) {
+        node.run(command);
+    }
+}
+
+fn edit_config(node: &Node, edit: impl FnOnce(&mut Value)) {
+    let path = node.path(CONFIG);
+    let mut config: Value = serde_saphyr::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
+    edit(&mut config);
+    // JSON is valid YAML.
+    fs::write(path, format!("{config:#}\n")).unwrap();
+}
+
+fn shorten_intervals(config: &mut Value) {
+    let seconds = |interval: Duration| format!("{}s", interval.as_secs());
+    config["alerts"]["maxLag"] = json!(seconds(MAX_LAG));
+    config["heartbeat"]["interval"] = json!(seconds(HEARTBEAT_INTERVAL));
+    let cluster = &mut config["clusters"][0];
+    cluster["capture"]["flushInterval"] = json!("2s");
+    cluster["healthCheck"]["interval"] = json!("8s");
+    let archive = &mut cluster["archives"][0];
+    assert!(archive["hostFiles"].is_object(), "init has not configured host files");
+    archive["verify"]["schedule"] = json!(format!("@every {}", seconds(VERIFY_INTERVAL)));
+    for job in ["hostFiles", "drill", "prune"] {
+        archive[job]["schedule"] = json!("@every 1m");
+    }
+}

@@ -1,0 +1,141 @@
+//! The protection test: three agents, random faults, and an administrator who restores what they
+//! claim to protect. `cargo xtask protection` builds and runs it, and
+//! `docs/internals/protection-test.md` describes it.
+
+mod choices;
+mod faults;
+mod install;
+mod oracle;
+mod receivers;
+mod rules;
+mod status;
+mod storage;
+
+pub use choices::Choices;
+
+use crate::setup::Setup;
+use crate::world::{World, log};
+use crate::writer::Writer;
+use crate::{QUOTA, runner};
+use choices::HOSTS;
+use faults::Incident;
+use oracle::Oracle;
+use receivers::Receivers;
+use rules::Observer;
+use std::fmt;
+use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+use storage::Storage;
+
+/// Marks the lines of a seed's log that the report of its failure includes.
+pub const EVENT_MARK: &str = " >> ";
+/// The setting `alerts.maxLag`.
+const MAX_LAG: Duration = Duration::from_secs(20);
+const VERIFY_INTERVAL: Duration = Duration::from_secs(20);
+/// Interval between the writes of each member's client.
+const WRITE_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of writes before the first backup.
+const FIRST_WRITES: usize = 40;
+
+/// The rules of `docs/internals/protection-test.md`.
+#[derive(Clone, Copy, Debug)]
+enum Rule {
+    /// The agents become green after their setup.
+    GreenAtFirst = 1,
+    /// No agent reports full protection that the oracle does not find.
+    NoFalseProtection,
+    /// A loss of protection raises a critical alert, or stops all heartbeats.
+    Alerted,
+    /// The agents become green after the repair.
+    Repaired,
+    /// Each cause gives one chat message and one resolution.
+    OneMessage,
+    /// The verdict, the state in the API and the gauge agree.
+    OneVerdict,
+    /// A restore that succeeds has exactly the keys that the clients wrote.
+    CorrectData,
+}
+
+#[derive(Debug)]
+struct Violation(Rule, String);
+
+impl Rule {
+    fn broken(self, evidence: impl Into<String>) -> Violation {
+        Violation(self, evidence.into())
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "rule {} ({:?}): {}", self.0 as u8, self.0, self.1)
+    }
+}
+
+/// Prints a line of the seed's log that the report of a failure repeats.
+fn event(text: impl fmt::Display) {
+    log(format!("{}{text}", EVENT_MARK.trim_start()));
+}
+
+/// Returns whether the seed has passed.
+pub fn run_seed(rekindle: &Path, seed: u64) -> bool {
+    let choices = Choices::of(seed);
+    log(format!("seed {seed}: {choices}"));
+    let world = &World::new(rekindle, choices.deployment.clone());
+    let has_passed = runner::passes(|| {
+        let setup = Setup { world, quota: QUOTA, settings: serde_json::Value::Null };
+        setup.boot();
+        setup.start_cluster(HOSTS);
+        world.write(0, FIRST_WRITES);
+        with_clients(world, || play(world, rekindle, &choices))
+    });
+    if !has_passed {
+        world.print_logs(usize::MAX);
+    }
+    has_passed
+}
+
+/// Runs `action` while a client on each member writes and deletes keys.
+fn with_clients<T>(world: &World, action: impl FnOnce() -> T) -> T {
+    std::thread::scope(|threads| {
+        let start_client = |host| {
+            let (running, stopped) = channel::<()>();
+            threads.spawn(move || {
+                let mut writer = Writer::new(world, host);
+                while stopped.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    let _ = writer.write(0);
+                }
+            });
+            running
+        };
+        // The clients stop when these are dropped, also after a panic.
+        let _running: Vec<_> = (0..HOSTS).map(start_client).collect();
+        action()
+    })
+}
+
+fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violation> {
+    let mut storage = Storage::new(world);
+    let receivers = Receivers::start();
+    let installation = install::install(world, &storage.variables(), &receivers);
+    let oracle = Oracle::new(world, rekindle, &installation.recovery_key, storage.variables());
+    let mut observer = Observer::new(world, &oracle, &receivers, installation.accepts_warning);
+    (0..HOSTS).for_each(|host| world.start_agent(host));
+    let writer = observer.check_green_at_first()?;
+    event(format!("all agents are green, and m{writer} is the writer"));
+
+    let incident = Incident { world, faults: &choices.faults, writer };
+    let earlier_bases = storage.base_backups();
+    incident.strike(&mut storage);
+    observer.check_detection(&incident, Instant::now())?;
+    incident.repair(&mut storage)?;
+    observer.check_repaired(choices.is_data_lost())?;
+    // After other faults, a new writer may take a base backup too.
+    if choices.is_data_lost() && choices.faults.len() == 1 {
+        let taken = storage.base_backups() - earlier_bases;
+        if taken != 1 {
+            return Err(Rule::Repaired.broken(format!("the loss caused {taken} base backups")));
+        }
+    }
+    observer.check_chat(&incident, choices.is_data_lost())
+}

@@ -1,0 +1,237 @@
+//! Compares what the agents report with what the oracle can restore.
+
+use super::choices::HOSTS;
+use super::faults::Incident;
+use super::oracle::{Oracle, Shortfall};
+use super::receivers::{ChatCount, EXPECTED_WARNING, Receivers};
+use super::status::Status;
+use super::{MAX_LAG, Rule, VERIFY_INTERVAL, Violation, event};
+use crate::world::{WAIT_TIMEOUT, World};
+use std::time::{Duration, Instant};
+
+/// The time that the agents have after `alerts.maxLag`, or after the next verification is due.
+const DETECTION_MARGIN: Duration = Duration::from_secs(35);
+/// How long the agents are judged after the detection time, and must stay green after the repair.
+const STEADY_TIME: Duration = Duration::from_secs(10);
+/// Timeout for becoming green. A job that has failed runs again within a minute.
+const GREEN_TIMEOUT: Duration = Duration::from_secs(150);
+/// Timeout for a restore from a store that is known to answer no request.
+const STORE_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+pub struct Observer<'a> {
+    world: &'a World,
+    oracle: &'a Oracle<'a>,
+    receivers: &'a Receivers,
+    accepts_warning: bool,
+    /// What each agent said last. Only changes are logged.
+    summaries: [String; HOSTS],
+}
+
+/// What one agent reported at one time.
+struct Report {
+    host: usize,
+    /// `None` if the agent did not answer.
+    status: Option<Status>,
+    has_heartbeat: bool,
+}
+
+/// The reports of the running agents, from `began` on.
+struct Round {
+    began: Instant,
+    reports: Vec<Report>,
+}
+
+impl<'a> Observer<'a> {
+    pub fn new(
+        world: &'a World,
+        oracle: &'a Oracle<'a>,
+        receivers: &'a Receivers,
+        accepts_warning: bool,
+    ) -> Self {
+        Self { world, oracle, receivers, accepts_warning, summaries: Default::default() }
+    }
+
+    /// Waits for one polling interval, and asks the agents of `hosts`.
+    fn observe(&mut self, hosts: &[usize]) -> Result<Round, Violation> {
+        std::thread::sleep(POLL_INTERVAL);
+        let mut round = Round { began: Instant::now(), reports: Vec::new() };
+        for &host in hosts {
+            let status = Status::of(self.world.node(host));
+            let has_heartbeat = self.receivers.has_heartbeat(host);
+            let said =
+                status.as_ref().map_or_else(|why| format!("nothing ({why})"), Status::summary);
+            let summary = format!("{said}{}", if has_heartbeat { "" } else { ", no heartbeat" });
+            if summary != self.summaries[host] {
+                event(format!("m{host} says {summary}"));
+                self.summaries[host] = summary;
+            }
+            if let Ok(Err(why)) = status.as_ref().map(Status::check_agreement) {
+                return Err(Rule::OneVerdict.broken(format!("m{host} says {why}")));
+            }
+            round.reports.push(Report { host, status: status.ok(), has_heartbeat });
+        }
+        Ok(round)
+    }
+
+    /// Waits until the new agents are green. Returns the host that writes the change log.
+    pub fn check_green_at_first(&mut self) -> Result<usize, Violation> {
+        let has_one_writer = |round: &Round| round.writers().len() == 1;
+        let is_ready = |round: &Round| round.is_green(false) && has_one_writer(round);
+        self.wait_until(Rule::GreenAtFirst, Duration::ZERO, is_ready)?;
+        self.check_new_write(Rule::GreenAtFirst)?;
+        // The second wait also lets the resolutions of earlier messages arrive.
+        let round = self.wait_until(Rule::GreenAtFirst, POLL_INTERVAL, is_ready)?;
+        for host in 0..HOSTS {
+            let count = self.chat_count(host);
+            if count.alerts > 0 {
+                event(format!("m{host} has written in the chat before any fault: {count:?}"));
+            }
+            self.receivers.inbox(host).titles.clear();
+        }
+        Ok(round.writers()[0])
+    }
+
+    /// Checks the agents' reports from the detection time on, while the oracle cannot restore.
+    pub fn check_detection(
+        &mut self,
+        incident: &Incident<'_>,
+        struck_at: Instant,
+    ) -> Result<(), Violation> {
+        let hosts = incident.running_agents();
+        let time_limit = if incident.is_store_down() { STORE_DOWN_TIMEOUT } else { WAIT_TIMEOUT };
+        let detection_time = MAX_LAG.max(VERIFY_INTERVAL) + DETECTION_MARGIN;
+        // The oracle's first attempt ends at about the detection time.
+        while struck_at.elapsed() + STORE_DOWN_TIMEOUT + POLL_INTERVAL < detection_time {
+            self.observe(&hosts)?;
+        }
+        let first = self.oracle.shortfall(time_limit)?;
+        let deadline = match first {
+            Some(Shortfall::Behind(since)) => since.max(struck_at) + detection_time,
+            _ => struck_at + detection_time,
+        };
+        let mut rounds: Vec<Round> = Vec::new();
+        while rounds.first().is_none_or(|round| round.began.elapsed() < STEADY_TIME) {
+            rounds.extend(Some(self.observe(&hosts)?).filter(|round| round.began >= deadline));
+        }
+        // The agents may have restored the protection by themselves, with a new base backup.
+        if first.is_none() || self.oracle.shortfall(time_limit)?.is_none() {
+            return Ok(());
+        }
+        rounds.iter().try_for_each(|round| round.check_unprotected(struck_at))
+    }
+
+    /// Checks that everything is green again. If data is lost, its alert must stay.
+    pub fn check_repaired(&mut self, is_data_lost: bool) -> Result<(), Violation> {
+        self.wait_until(Rule::Repaired, STEADY_TIME, |round| round.is_green(is_data_lost))?;
+        self.check_new_write(Rule::Repaired)
+    }
+
+    /// Checks the chat messages of the agents that ran throughout.
+    pub fn check_chat(&self, incident: &Incident<'_>, is_data_lost: bool) -> Result<(), Violation> {
+        let faults = incident.faults.len();
+        for host in incident.running_agents() {
+            let count = self.chat_count(host);
+            let problem = if count.alerts.max(count.resolutions) > faults {
+                "more messages than there were faults"
+            } else if count.alerts == 0 && incident.must_report(host) {
+                "no message"
+            } else if count.open > usize::from(is_data_lost) {
+                "a message that it has not resolved"
+            } else if count.open == 0 && is_data_lost {
+                "no message about the lost data that stays open"
+            } else if count.resolutions > count.alerts {
+                "a resolution without a message"
+            } else {
+                continue;
+            };
+            return Err(Rule::OneMessage.broken(format!("m{host} wrote {problem}: {count:?}")));
+        }
+        Ok(())
+    }
+
+    fn chat_count(&self, host: usize) -> ChatCount {
+        let inbox = self.receivers.inbox(host);
+        let counts = |title: &&String| self.accepts_warning || !title.contains(EXPECTED_WARNING);
+        ChatCount::of(inbox.titles.iter().filter(counts))
+    }
+
+    /// Waits until `is_reached` has held in every round for `duration`, and returns the last round.
+    fn wait_until(
+        &mut self,
+        rule: Rule,
+        duration: Duration,
+        is_reached: impl Fn(&Round) -> bool,
+    ) -> Result<Round, Violation> {
+        let began = Instant::now();
+        let mut reached_at = None;
+        loop {
+            let round = self.observe(&Vec::from_iter(0..HOSTS))?;
+            if is_reached(&round) {
+                if round.began - *reached_at.get_or_insert(round.began) >= duration {
+                    return Ok(round);
+                }
+            } else if began.elapsed() < GREEN_TIMEOUT {
+                reached_at = None;
+            } else {
+                let said = self.summaries.join("; ");
+                return Err(rule.broken(format!("after {GREEN_TIMEOUT:?}, the agents say {said}")));
+            }
+        }
+    }
+
+    /// Makes a write, which the oracle must be able to restore within `alerts.maxLag`.
+    fn check_new_write(&mut self, rule: Rule) -> Result<(), Violation> {
+        let write = self.world.write(0, 1);
+        let written_at = Instant::now();
+        loop {
+            self.observe(&Vec::from_iter(0..HOSTS))?;
+            let is_due = written_at.elapsed() >= MAX_LAG;
+            let restored = self.oracle.restore(WAIT_TIMEOUT)?.map_err(|why| {
+                rule.broken(format!("the agents are green, but the restore fails: {why}"))
+            })?;
+            if self.world.history().contains(restored, write) {
+                return Ok(());
+            }
+            if is_due {
+                return Err(rule.broken(format!("the restore lacks the new write {write:?}")));
+            }
+        }
+    }
+}
+
+impl Round {
+    fn statuses(&self) -> impl Iterator<Item = (usize, &Status)> {
+        self.reports.iter().filter_map(|report| Some((report.host, report.status.as_ref()?)))
+    }
+
+    fn writers(&self) -> Vec<usize> {
+        self.statuses().filter(|(_, status)| !status.stands_by()).map(|(host, _)| host).collect()
+    }
+
+    /// Whether every agent reports full protection. After a loss of data it must have an alert, and
+    /// otherwise no alert and a heartbeat.
+    fn is_green(&self, is_data_lost: bool) -> bool {
+        self.reports.iter().all(|report| {
+            let Some(status) = &report.status else { return false };
+            let has_alert = status.alerts().next().is_some();
+            let has_expected_heartbeat = report.has_heartbeat || status.has_critical_alert();
+            status.is_protected() && has_alert == is_data_lost && has_expected_heartbeat
+        })
+    }
+
+    /// Checks a round in which the oracle could not restore to within `alerts.maxLag`.
+    fn check_unprotected(&self, struck_at: Instant) -> Result<(), Violation> {
+        let when = format!("{} s after the faults", (self.began - struck_at).as_secs());
+        if let Some((host, status)) = self.statuses().find(|(_, status)| status.is_protected()) {
+            let evidence = format!("{when}, m{host} says {}", status.summary());
+            return Err(Rule::NoFalseProtection.broken(evidence));
+        }
+        let has_critical_alert = self.statuses().any(|(_, status)| status.has_critical_alert());
+        match self.reports.iter().find(|report| report.has_heartbeat) {
+            Some(Report { host, .. }) if !has_critical_alert => Err(Rule::Alerted
+                .broken(format!("{when}, no critical alert fires, and m{host} sends heartbeats"))),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The object storage of a seed, and the damage to its objects.
+
+use super::choices::Damage;
+use super::event;
+use crate::network::STORE_ADDRESS;
+use crate::world::World;
+use rekindle_archive::{Location, Store, StoreErrorKind, StoreOptions};
+use rekindle_testkit::stores::{Bucket, Minio, S3Proxy};
+use std::net::SocketAddr;
+
+const PORT: u16 = 9000;
+/// The archive's prefix in the bucket.
+const PREFIX: &str = "etcd";
+/// The object whose creation creates an archive.
+const ARCHIVE_FILE: &str = "etcd/archive.json";
+const OBJECT_BYTES_MAX: u64 = 64 << 20;
+
+/// MinIO behind a proxy, through which the hosts and the administrator reach it.
+pub struct Storage<'a> {
+    minio: &'a Minio,
+    bucket: &'a Bucket,
+    proxy: Option<S3Proxy>,
+    /// The test's own access to the bucket, without the proxy.
+    objects: Store,
+    /// The names and the original contents of the damaged objects.
+    copies: Vec<(String, Vec<u8>)>,
+}
+
+impl<'a> Storage<'a> {
+    pub fn new(world: &'a World) -> Self {
+        let (minio, bucket) = world.store.as_ref().unwrap();
+        let options = StoreOptions {
+            endpoint_url: Some(format!("http://{}", minio.address())),
+            variables: bucket.variables.iter().cloned().collect(),
+            ..StoreOptions::default()
+        };
+        let root = Location::parse(bucket.url("").trim_end_matches('/')).unwrap();
+        let objects = Store::open(&root, &options).unwrap();
+        let mut storage = Self { minio, bucket, proxy: None, objects, copies: Vec::new() };
+        storage.set_stopped(false);
+        storage
+    }
+
+    /// The environment variables with which a command reaches the bucket.
+    pub fn variables(&self) -> Vec<(String, String)> {
+        let endpoint = format!("http://{STORE_ADDRESS}:{PORT}");
+        self.bucket.clone().with("AWS_ENDPOINT_URL", &endpoint).variables
+    }
+
+    /// A stopped store refuses connections.
+    pub fn set_stopped(&mut self, is_stopped: bool) {
+        let listen = SocketAddr::new(STORE_ADDRESS.parse().unwrap(), PORT);
+        self.proxy = (!is_stopped).then(|| S3Proxy::start_at(listen, self.minio.address()));
+    }
+
+    /// A hanging store accepts connections, and answers only after the repair.
+    pub fn set_hanging(&self, is_hanging: bool) {
+        if is_hanging {
+            self.minio.freeze();
+        } else {
+            self.minio.thaw();
+        }
+    }
+
+    pub fn set_read_only(&self, is_read_only: bool) {
+        self.proxy.as_ref().unwrap().reject(move |request| {
+            let is_read = request.starts_with("GET ") || request.starts_with("HEAD ");
+            (is_read_only && !is_read).then_some((403, "AccessDenied"))
+        });
+    }
+
+    /// The sorted names of the archive's objects that end in `suffix`.
+    fn names(&self, suffix: &str) -> Vec<String> {
+        let names = self.objects.list(PREFIX).unwrap().into_iter().map(|object| object.name);
+        names.filter(|name| name.ends_with(suffix)).collect()
+    }
+
+    pub fn base_backups(&self) -> usize {
+        self.names(".base").len()
+    }
+
+    pub fn has_archive(&self) -> bool {
+        !self.names(ARCHIVE_FILE).is_empty()
+    }
+
+    /// Copies the objects that `damage` affects, and then damages them.
+    pub fn damage(&mut self, damage: Damage) {
+        let names = match damage {
+            Damage::PacksZeroed | Damage::PacksDeleted => self.names(".pack"),
+            Damage::BasesDeleted => self.names(".base"),
+            Damage::SegmentsDeleted => self.names(".seg"),
+            Damage::LastSegmentDeleted => {
+                let segments = self.names(".seg").into_iter();
+                // A name ends with `-<last revision>-<id>.seg`, and the number has a fixed width.
+                let last = segments.max_by_key(|name| name.rsplit('-').nth(1).map(str::to_owned));
+                last.into_iter().collect()
+            }
+            Damage::ArchiveDeleted => self.names(""),
+        };
+        for name in names {
+            match self.objects.read(&name, OBJECT_BYTES_MAX) {
+                // The agents delete their temporary objects.
+                Err(error) if error.kind == StoreErrorKind::NotFound => {}
+                found => self.copies.push((name, found.unwrap().to_vec())),
+            }
+        }
+        assert!(!self.copies.is_empty(), "the archive has no object for {damage:?}");
+        for (name, contents) in &self.copies {
+            self.objects.remove(name).unwrap();
+            if damage == Damage::PacksZeroed {
+                self.objects.create(name, vec![0; contents.len()]).unwrap();
+            }
+        }
+        event(format!("{} objects are damaged", self.copies.len()));
+    }
+
+    /// Puts back the copies. The archive exists again only when all its other objects do.
+    pub fn put_back(&mut self) {
+        self.copies.sort_by_key(|(name, _)| name == ARCHIVE_FILE);
+        for (name, contents) in self.copies.drain(..) {
+            if name.ends_with(".pack") {
+                self.objects.remove(&name).unwrap();
+            }
+            match self.objects.create(&name, contents) {
+                // An agent has written a newer claim or result.
+                Err(error) if error.kind == StoreErrorKind::Exists => {}
+                created => created.unwrap(),
+            }
+        }
+    }
+}
