@@ -129,8 +129,9 @@ fn real(filters: &[String]) -> Result<Count> {
 /// lost static pods, a changed password and key with a wrong first command, and a rollback before
 /// the loss of all disks.
 const DISASTER_SEEDS: &[&str] = &["4", "9", "22", "24"];
-/// The seed of the protection test that every run includes.
-const PROTECTION_SEEDS: &[&str] = &["1"];
+/// The seed of the protection test that every run includes: the writer, its member and the store
+/// stop at once.
+const PROTECTION_SEEDS: &[&str] = &["32"];
 
 fn seeds(_: &[String]) -> Result<Count> {
     let rekindle = checkout::build_workspace("rekindle")?;

@@ -41,7 +41,7 @@ impl Test {
     fn is_reported(self, line: &str) -> bool {
         match self {
             Self::Disasters => line.contains("$ ") && !line.contains("$ rekindle doctor:"),
-            Self::Protection => line.contains(protection::EVENT_MARK),
+            Self::Protection => line.split_whitespace().nth(1) == Some(protection::EVENT_MARK),
         }
     }
 }

@@ -28,8 +28,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 use storage::Storage;
 
-/// Marks the lines of a seed's log that the report of its failure includes.
-pub const EVENT_MARK: &str = " >> ";
+/// The word after the time in those lines of a seed's log that the report of its failure includes.
+pub const EVENT_MARK: &str = ">>";
 /// The setting `alerts.maxLag`.
 const MAX_LAG: Duration = Duration::from_secs(20);
 const VERIFY_INTERVAL: Duration = Duration::from_secs(20);
@@ -66,6 +66,12 @@ impl Rule {
     }
 }
 
+impl Violation {
+    fn log(&self) {
+        event(self);
+    }
+}
+
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rule {} ({:?}): {}", self.0 as u8, self.0, self.1)
@@ -74,7 +80,7 @@ impl fmt::Display for Violation {
 
 /// Prints a line of the seed's log that the report of a failure repeats.
 fn event(text: impl fmt::Display) {
-    log(format!("{}{text}", EVENT_MARK.trim_start()));
+    log(format!("{EVENT_MARK} {}", text.to_string().replace('\n', " ")));
 }
 
 /// Returns whether the seed has passed.
@@ -127,15 +133,19 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
     let incident = Incident { world, faults: &choices.faults, writer };
     let earlier_bases = storage.base_backups();
     incident.strike(&mut storage);
-    observer.check_detection(&incident, Instant::now())?;
-    incident.repair(&mut storage)?;
-    observer.check_repaired(choices.is_data_lost())?;
-    // After other faults, a new writer may take a base backup too.
-    if choices.is_data_lost() && choices.faults.len() == 1 {
-        let taken = storage.base_backups() - earlier_bases;
-        if taken != 1 {
-            return Err(Rule::Repaired.broken(format!("the loss caused {taken} base backups")));
+    // The repair follows a violation too, so that one run shows both results.
+    let detection = observer.check_detection(&incident, Instant::now()).inspect_err(Violation::log);
+    let mut check_repair = || {
+        incident.repair(&mut storage)?;
+        observer.check_repaired(choices.is_data_lost())?;
+        // After other faults, a new writer may take a base backup too.
+        if choices.is_data_lost() && choices.faults.len() == 1 {
+            let taken = storage.base_backups() - earlier_bases;
+            if taken != 1 {
+                return Err(Rule::Repaired.broken(format!("the loss caused {taken} base backups")));
+            }
         }
-    }
-    observer.check_chat(&incident, choices.is_data_lost())
+        observer.check_chat(&incident, choices.is_data_lost())
+    };
+    detection.and(check_repair().inspect_err(Violation::log))
 }

@@ -84,8 +84,9 @@ impl<'a> Observer<'a> {
         let round = self.wait_until(Rule::GreenAtFirst, POLL_INTERVAL, is_ready)?;
         for host in 0..HOSTS {
             let count = self.chat_count(host);
-            if count.alerts > 0 {
-                event(format!("m{host} has written in the chat before any fault: {count:?}"));
+            if count.open > 0 {
+                let evidence = format!("m{host} has not resolved a message: {count:?}");
+                return Err(Rule::GreenAtFirst.broken(evidence));
             }
             self.receivers.inbox(host).titles.clear();
         }
