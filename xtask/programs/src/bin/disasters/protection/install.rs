@@ -83,7 +83,8 @@ fn shorten_intervals(config: &mut Value) {
     let archive = &mut cluster["archives"][0];
     assert!(archive["hostFiles"].is_object(), "init has not configured host files");
     archive["verify"]["schedule"] = json!(format!("@every {}", seconds(VERIFY_INTERVAL)));
+    // These jobs queue behind `verify`, and the timeouts of their requests cannot be shortened.
     for job in ["hostFiles", "drill", "prune"] {
-        archive[job]["schedule"] = json!("@every 1m");
+        archive[job]["schedule"] = json!("@every 2m");
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const DETECTION_MARGIN: Duration = Duration::from_secs(35);
 /// How long the agents are judged after the detection time, and must stay green after the repair.
 const STEADY_TIME: Duration = Duration::from_secs(10);
-/// Timeout for becoming green. A job that has failed runs again within a minute.
+/// Timeout for becoming green. A job that has failed runs again within two minutes.
 const GREEN_TIMEOUT: Duration = Duration::from_secs(150);
 /// Timeout for a restore from a store that is known to answer no request.
 const STORE_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
