@@ -42,6 +42,7 @@ pub use catalog::history_record::{
     GivenUp, HistoryEvent, HistoryPoint, HistoryRecord, HistoryRecords,
 };
 pub use catalog::host_files::HostFilesEntry;
+pub use catalog::loss::Loss;
 pub use catalog::marks::GRACE_PERIOD_MS;
 pub use catalog::point_names::NamedPoint;
 pub use catalog::verified::{ArchiveCheck, VerificationHistory, VerificationRecord};

@@ -204,6 +204,8 @@ impl CaptureStatus {
 pub struct ArchiveStatus {
     /// The last revision that is durably stored in the archive.
     pub written: Option<Revision>,
+    /// On standby, the last revision of the cluster's timeline that was seen in the archive.
+    pub seen: Option<Revision>,
     /// Whether another host is writing to the archive.
     pub is_standby: bool,
     /// Uncompressed bytes of the records that this capture has written to the change log.

@@ -95,7 +95,8 @@ impl WebhookFormat {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Heartbeat {
-    /// URL that the agent requests with GET while no critical alert is firing.
+    /// URL that the agent requests with GET while every cluster can be restored as configured, and
+    /// no critical alert is firing.
     pub url: Secret,
     /// Interval between heartbeat requests.
     #[serde(rename = "interval", alias = "every", default = "defaults::seconds::<60>")]

@@ -83,7 +83,7 @@ pub(crate) struct ClusterPlan {
     pub cluster: Value,
     /// Contents of the files that the entry references, by file name.
     pub files: BTreeMap<String, Vec<u8>>,
-    /// Archives to create if they are missing.
+    /// Archives to create if they are missing. One in object storage is left out once it has had a backup.
     pub archives: Vec<Archive>,
     /// Errors that affect only a part of the configuration. The rest runs.
     pub partial_errors: Vec<FieldError>,
@@ -163,6 +163,8 @@ impl ClusterPlan {
             set_if_some(&mut how, "timeZone", time_zone_for(spec, Some(bases)));
             cluster["capture"] = how;
         }
+        let used = configuration.status.as_ref().map_or(&[][..], |status| &status.archives);
+        maker.plan.archives.retain(|archive| !used.contains(&archive.place));
         maker.plan.cluster = cluster;
         maker.plan.validate()?;
         Ok(maker.plan)

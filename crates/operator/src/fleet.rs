@@ -80,7 +80,12 @@ fn cluster_view(
     });
     // Prefer a reachable agent, because an unreachable agent's view is stale.
     let worst = views.min_by_key(|(view, _, is_silent)| (*is_silent, view.standing));
-    let worst = worst.map(|(view, agent, _)| (view, agent));
+    let worst = worst.map(|(mut view, agent, is_silent)| {
+        if is_silent {
+            view.mark_unknown(view.protection.time);
+        }
+        (view, agent)
+    });
     worst.unwrap_or_else(|| (unreported_view(&name, configuration.status.as_ref()), None))
 }
 

@@ -11,11 +11,12 @@ use crate::resources::{
 use crate::secret_hints::with_secret_hint;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use rekindle_agent::monitor::overview::{How, Standing};
+use rekindle_agent::monitor::overview::How;
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::cause::{Cause, Component};
 use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::jobs::JobOutput;
+use rekindle_protocol::protection::Restorable;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of job runs in a status.
@@ -80,6 +81,7 @@ pub(crate) fn compute_status(
                 newest: newest.map(truncate_to_second),
             })
             .or(before.restore_points),
+        archives: remote_archives(before.archives, &clusters),
         estimated_restore_seconds: seconds.or(before.estimated_restore_seconds),
         records: match records.is_empty() {
             // Keep the previous job runs while no agent responds.
@@ -87,6 +89,20 @@ pub(crate) fn compute_status(
             false => records.iter().take(RECORDS_MAX).map(|(node, it)| to_run(node, it)).collect(),
         },
     }
+}
+
+/// The configured archives in object storage that have had a restore point.
+fn remote_archives(
+    before: Vec<String>,
+    clusters: &BTreeMap<&String, &ClusterReport>,
+) -> Vec<String> {
+    if clusters.is_empty() {
+        return before;
+    }
+    let destinations = clusters.values().flat_map(|it| &it.view.destinations);
+    let used = destinations.filter(|it| it.is_archive && it.place.contains("://"));
+    let used = used.filter(|it| it.newest.is_some() || before.contains(&it.place));
+    used.map(|it| it.place.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Whether the new status must be written. Changes to the restore points alone are written at most
@@ -275,7 +291,7 @@ impl ConditionEvaluator<'_> {
     /// The `Ready` condition of agents that run without a critical alert.
     fn backup_summary(&self) -> ConditionState {
         let views = || self.clusters.iter().map(|(node, cluster)| (node, &cluster.view));
-        let lost = views().filter(|(_, view)| view.standing == Standing::Lost);
+        let lost = views().filter(|(_, view)| view.newest.is_none());
         let mut failures = lost.filter_map(|(node, view)| {
             let mut destinations = view.destinations.iter();
             destinations.find_map(|it| Some((node, &it.place, it.failure.as_ref()?)))
@@ -288,8 +304,16 @@ impl ConditionEvaluator<'_> {
                 None,
             );
         }
-        let restorable = views().map(|(_, view)| view).filter(|view| view.newest.is_some());
-        let mut message = match restorable.min_by_key(|view| view.standing) {
+        let known = views()
+            .map(|(_, view)| view)
+            .filter(|view| view.newest.is_some() || view.protection.state != Restorable::Nothing);
+        let mut message = match known.min_by_key(|view| view.standing) {
+            Some(view) if view.protection.state == Restorable::Unknown => {
+                return state("Unknown", "AgentsBegin", &view.verdict);
+            }
+            Some(view) if !view.protection.is_protected => {
+                return state("False", "Behind", &view.verdict);
+            }
             Some(view) => view.verdict.clone(),
             None => "The agents are running, and are waiting for the first backup.".to_owned(),
         };
@@ -387,7 +411,7 @@ impl ConditionEvaluator<'_> {
             let message = format!("{node} cannot write to {}: {why}", destination.place);
             return self.destination_failure("Away", &message, &destination.place, run.cause());
         }
-        match remotes().any(|(_, it)| it.newest.is_some()) {
+        match remotes().any(|(_, it)| it.protection.state >= Restorable::Until) {
             true => state(
                 "True",
                 "Written",
@@ -396,7 +420,7 @@ impl ConditionEvaluator<'_> {
             false => state(
                 "Unknown",
                 "NothingWritten",
-                "No backup has been written to the remote storage yet.",
+                "No backup has been found in the remote storage yet.",
             ),
         }
     }
@@ -413,14 +437,17 @@ impl ConditionEvaluator<'_> {
             return self.alert_failure("Behind", node, alarm);
         }
         let archives = self.clusters.values().flat_map(|it| &it.view.destinations);
-        let has = archives.filter(|it| it.is_archive).any(|it| it.newest.is_some());
-        match has {
-            true => state(
+        let worst =
+            archives.filter(|it| it.is_archive).map(|it| it.protection).min_by_key(|it| it.state);
+        match worst.map(|protection| (protection.state, protection.summary())) {
+            Some((Restorable::Current, _)) => state(
                 "True",
                 "Following",
                 "Continuous backup is running, and point-in-time recovery is available.",
             ),
-            false => state("Unknown", "Begins", "No archive has a restore point yet."),
+            Some((Restorable::Until, summary)) => state("False", "Behind", format!("{summary}.")),
+            Some((_, summary)) => state("Unknown", "Begins", format!("{summary}.")),
+            None => state("Unknown", "Begins", "No archive has a restore point yet."),
         }
     }
 
@@ -431,6 +458,7 @@ impl ConditionEvaluator<'_> {
         let fails = |alarm: &&Alarm| {
             matches!(alarm.name, AlertName::JobFailed | AlertName::JobOverdue)
                 && alarm.subject.starts_with(job)
+                || alarm.name == AlertName::BackupLost
         };
         if let Some(alarm) = alarms.find(fails) {
             return self.alert_failure("Failed", &alarm.subject, alarm);
@@ -465,7 +493,8 @@ impl ConditionEvaluator<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_agent::monitor::overview::{ClusterView, Destination};
+    use rekindle_agent::monitor::overview::{ClusterView, Destination, Standing};
+    use rekindle_protocol::protection::Protection;
     use serde_json::json;
 
     /// Returns the conditions of a configuration whose only agent has no backup.
@@ -475,7 +504,7 @@ mod tests {
             EtcdBackupConfiguration::new("etcd", serde_json::from_value(spec).unwrap());
         let view = ClusterView {
             standing: Standing::Lost,
-            verdict: "Not restorable: no backup exists yet.".to_owned(),
+            protection: Protection { state: Restorable::Nothing, ..Protection::default() },
             ..ClusterView::default()
         };
         let clusters = [("etcd".to_owned(), ClusterReport { view, ..Default::default() })].into();
@@ -492,12 +521,8 @@ mod tests {
             agent.clusters.get_mut("etcd").unwrap().view.destinations.push(Destination {
                 name: "snapshot-s3".to_owned(),
                 place: "s3://b/%s.db".to_owned(),
-                is_archive: false,
-                newest: None,
-                stands_by: false,
-                is_outdated: false,
                 failure: Some(why.to_owned()),
-                stored_bytes: None,
+                ..Destination::default()
             });
         })
     }

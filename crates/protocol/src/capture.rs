@@ -88,6 +88,9 @@ pub struct ArchiveLine {
     pub archive: String,
     /// The last revision that is durably stored in the archive.
     pub written: Option<i64>,
+    /// On standby, the last revision that this process has seen in the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<i64>,
     /// Whether this process is on standby because another host writes to the archive.
     pub stands_by: bool,
     /// Uncompressed bytes of the key versions that this process wrote to the change log.

@@ -12,5 +12,6 @@ pub mod health;
 pub mod host_files;
 pub mod jobs;
 pub mod pause;
+pub mod protection;
 pub mod restore_job;
 pub mod suggestion;

@@ -1,5 +1,7 @@
 //! Derives the firing alerts from the [`AgentState`], each with its start time and remedy.
 
+mod backups;
+
 use super::summary::{one_line, sanitize};
 use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
@@ -101,6 +103,7 @@ pub(crate) fn firing_alerts(
     for (name, state) in &agent_state.clusters {
         name.clone_into(&mut judge.cluster);
         judge.check_cluster(state, agent_state.started_at);
+        judge.check_backups(state, agent_state);
     }
     let outages = judge.alerts.iter_mut().filter_map(|alert| alert.cause.as_mut()?.outage.as_mut());
     outages.for_each(|outage| outage.error = sanitize(&outage.error));
@@ -301,26 +304,6 @@ impl AlertEvaluator<'_> {
             self.raise(AlertName::AnotherHistory, "", text, remedy, *since);
         }
         for (place, archive) in &state.archives {
-            let since = archive.complete_at.unwrap_or(capture.first_started_at);
-            if archive.lag(capture.first_started_at, self.now) >= self.config.alarms.behind.0 {
-                let why = capture.failure.as_ref().filter(|(at, _)| *at >= since);
-                let why = archive.failure.as_ref().or(why);
-                let why = match why {
-                    Some((_, why)) => split_remedy(why).0,
-                    None if capture.is_running => {
-                        "continuous backup is running, but has not caught up"
-                    }
-                    None => "the capture process is not running",
-                };
-                let summary =
-                    format!("archive {place} is missing recent changes of the cluster: {why}");
-                let check = self.agent_command("agent --check");
-                let remedy =
-                    &format!("run `{check}` to test the connections to etcd and the storage");
-                let cause = state.cause_of_lag(place, since, self.now);
-                self.raise(AlertName::ArchiveBehind, place, &summary, remedy, since).cause =
-                    Some(cause);
-            }
             if let Some((since, text)) = &archive.base_conflict {
                 let remedy = &format!(
                     "compare the members with `{}`. The archive or the cluster may have wrong \
@@ -673,8 +656,11 @@ mod tests {
             }),
             ..ClusterState::default()
         };
-        let complete = ArchiveState { complete_at: Some(at(now)), ..ArchiveState::default() };
+        let (complete_at, stored_revision) = (Some(at(now)), Some(9));
+        let complete = ArchiveState { complete_at, stored_revision, ..ArchiveState::default() };
         state.archives.insert("/a".to_owned(), complete);
+        state.cluster = Some(config().clusters.remove(0).into());
+        state.observe_base("/a", 5, at(0), at(now));
         change(&mut state);
         agent_state.clusters.insert("a".to_owned(), state);
         let found = firing_alerts(&agent_state, &config(), files(), at(now));
@@ -731,6 +717,11 @@ mod tests {
         };
         check(behind, 999, &[]);
         check(behind, 1000, &["ArchiveBehind"]);
+        // The cluster is idle, and the storage stops answering.
+        let unread =
+            |state: &mut ClusterState| state.checks.get_mut("/a").unwrap().read_at = Some(at(700));
+        check(unread, 999, &[]);
+        check(unread, 1001, &["ArchiveBehind"]);
     }
 
     #[test]

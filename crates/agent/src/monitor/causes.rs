@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The alerts that describe a cause best come first.
-const LEADERS: [AlertName; 7] = [
+const LEADERS: [AlertName; 9] = [
     AlertName::RecoveryWanted,
     AlertName::NoQuorum,
     AlertName::StateDiskFailing,
     AlertName::NotFollowed,
+    AlertName::BackupLost,
     AlertName::ArchiveBehind,
+    AlertName::BackupUnavailable,
     AlertName::BaseFailed,
     AlertName::JobFailed,
 ];

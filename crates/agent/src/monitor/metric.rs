@@ -43,6 +43,9 @@ metrics! {
         "Number of failed attempts to deliver an alert or a heartbeat, by receiver.";
     ClusterPaused: gauge "rekindle_cluster_paused",
         "1 while the cluster's scheduled jobs are paused.";
+    Protected: gauge "rekindle_protected",
+        "1 if a usable backup is known to be as recent as `alerts.maxLag` or the schedule requires. \
+         0 if it is older, if none exists, or if the backups cannot be read.";
     CaptureRunning: gauge "rekindle_capture_running",
         "1 while the continuous backup (capture) process is running.";
     CaptureStartsTotal: counter "rekindle_capture_starts_total",
@@ -59,8 +62,8 @@ metrics! {
     ArchiveRevision: gauge "rekindle_archive_revision",
         "Latest revision that is durably stored in the archive.";
     ArchiveLagSeconds: gauge "rekindle_archive_lag_seconds",
-        "Seconds since the archive last contained all of the cluster's changes. A disaster now \
-         would lose the changes of this period.";
+        "Seconds since the archive was last known to have all of the cluster's changes in a usable \
+         backup. A disaster now could lose the changes of this period.";
     ArchiveStandingBy: gauge "rekindle_archive_standing_by",
         "1 while this agent is on standby because another host writes to the archive.";
     ArchiveRecordBytesTotal: counter "rekindle_archive_record_bytes_total",

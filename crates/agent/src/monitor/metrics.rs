@@ -1,5 +1,6 @@
 //! The agent's metrics, in the Prometheus text format.
 
+use super::destinations::Backups;
 use super::metric::{Metric, MetricDefinition};
 use super::overview::{How, proofs};
 use crate::jobs::records::Outcome;
@@ -35,6 +36,8 @@ pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> Str
     for (name, state) in &agent_state.clusters {
         let cluster = ("cluster", &**name);
         samples.add(Metric::ClusterPaused, &[cluster], flag(state.paused.is_some()));
+        let backups = Backups::of(state, agent_state, now);
+        samples.add(Metric::Protected, &[cluster], flag(backups.protection.is_protected));
         if let Some(capture) = &state.capture {
             let one = [cluster];
             samples.add(Metric::CaptureRunning, &one, flag(capture.is_running));
@@ -47,10 +50,12 @@ pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> Str
             for (place, archive) in &state.archives {
                 let two = [cluster, ("archive", &**place)];
                 let line = &archive.status;
-                let lag = archive.lag(capture.first_started_at, now).as_secs_f64();
+                let destination = backups.destinations.iter().find(|it| it.place == *place);
+                let complete_at = destination.map(|it| it.complete_at(state, agent_state));
+                let lag = complete_at.map(|at| now.duration_since(at).as_secs_f64().max(0.0));
                 let number = |it: Option<i64>| it.map(|it| it as f64);
                 samples.add_if(Metric::ArchiveRevision, &two, number(line.written));
-                samples.add(Metric::ArchiveLagSeconds, &two, lag);
+                samples.add_if(Metric::ArchiveLagSeconds, &two, lag);
                 samples.add(Metric::ArchiveStandingBy, &two, flag(line.stands_by));
                 let (records, stored) = (line.record_bytes as f64, line.stored_bytes as f64);
                 samples.add(Metric::ArchiveRecordBytesTotal, &two, records);
@@ -298,7 +303,9 @@ mod tests {
         job.certificates = vec![Certificate { path, subject, not_after: at(70) }];
         let health = health(at(9));
         let passed = [(rekindle_archive::ArchiveCheck::Read, at(9))].into();
+        let yaml = "clusters: [{name: a, endpoints: ['h:1'], archives: [{url: '/a \"b\"'}]}]";
         ClusterState {
+            cluster: Some(rekindle_config::Config::parse(yaml).unwrap().clusters.remove(0).into()),
             health,
             checks: [("/a".to_owned(), ArchiveChecks { passed, ..ArchiveChecks::default() })]
                 .into(),

@@ -2,6 +2,7 @@
 
 pub mod alerts;
 pub mod causes;
+pub(crate) mod destinations;
 mod metric;
 pub mod metrics;
 pub mod notify;

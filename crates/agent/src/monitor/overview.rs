@@ -1,24 +1,21 @@
 //! Summarizes each cluster: whether it can be restored, to which time, how long a restore takes,
 //! and how the backups were verified.
 
+use super::destinations::{Backups, successful_run};
+pub use super::destinations::{Destination, Newest};
 use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{Alarm, AlertName, Severity};
-use crate::state::restore_points::ArchivePoints;
 use crate::state::{AgentState, ArchiveChecks, ClusterState, JobState};
 use crate::text::group_digits;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::ArchiveCheck;
-use rekindle_protocol::jobs::JobOutput;
+use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::time::Duration;
 
 /// Time after startup during which a cluster without a known backup is shown as Unknown.
 const STARTUP_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
-
-/// Time that a backup may take to finish, and to become known to another host.
-const OTHER_HOST_DELAY: Duration = Duration::from_mins(15);
 
 /// Backup status of a cluster, ordered from most to least severe.
 #[derive(
@@ -28,20 +25,32 @@ const OTHER_HOST_DELAY: Duration = Duration::from_mins(15);
 pub enum Standing {
     /// No backup: the cluster cannot be restored now.
     Lost,
-    /// Critical: the cluster can be restored, but a critical alert is firing.
+    /// Critical: the newest restore point is too old, or a critical alert is firing.
     Urgent,
-    /// Warning: the cluster can be restored, but a warning alert is firing.
-    Warned,
-    /// Unknown: the agent has just started and has not found a backup yet.
+    /// Unknown: the agent has just started, or cannot read the backups.
     #[default]
     Begins,
+    /// Warning: the cluster can be restored, but a warning alert is firing.
+    Warned,
     /// Healthy: the cluster can be restored, and no alert is firing.
     Well,
 }
 
 impl Standing {
     /// All states, from most to least severe.
-    pub const ALL: [Self; 5] = [Self::Lost, Self::Urgent, Self::Warned, Self::Begins, Self::Well];
+    pub const ALL: [Self; 5] = [Self::Lost, Self::Urgent, Self::Begins, Self::Warned, Self::Well];
+
+    /// The status of a cluster with this protection, whose most severe alert has `severity`.
+    pub fn of(protection: &Protection, severity: Option<Severity>) -> Self {
+        match (protection.state, severity) {
+            (Restorable::Nothing, _) => Self::Lost,
+            (_, Some(Severity::Critical)) => Self::Urgent,
+            (Restorable::Unknown, _) => Self::Begins,
+            _ if !protection.is_protected => Self::Urgent,
+            (_, Some(Severity::Warning)) => Self::Warned,
+            (_, None) => Self::Well,
+        }
+    }
 
     /// The state's label in the dashboard and in `rekindle top`.
     pub fn label(self) -> &'static str {
@@ -65,6 +74,9 @@ pub struct ClusterView {
     pub standing: Standing,
     /// The backup status as a sentence.
     pub verdict: String,
+    /// What could be restored now.
+    #[serde(default)]
+    pub protection: Protection,
     /// The newest restore point of all destinations.
     pub newest: Option<Newest>,
     /// Latest successful verifications of the backups, with the most thorough method first.
@@ -81,16 +93,13 @@ pub struct ClusterView {
     pub alarms: Vec<Alarm>,
 }
 
-/// The newest restore point in a destination.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Newest {
-    /// Time of the cluster state in the restore point.
-    pub at: Timestamp,
-    /// Revision of the restore point, if known.
-    pub revision: Option<i64>,
-    /// Path or URL of the archive or snapshot file.
-    pub place: String,
+impl ClusterView {
+    /// Withdraws the verdict, because the agent that gave it no longer answers.
+    pub fn mark_unknown(&mut self, since: Option<Timestamp>) {
+        self.protection = Protection::unknown(since);
+        self.standing = self.standing.min(Standing::Begins);
+        self.verdict = verdict(&self.protection, &[]);
+    }
 }
 
 /// Method by which a backup was verified, ordered from most to least thorough.
@@ -123,29 +132,6 @@ pub struct Proof {
     pub place: String,
     /// The result as a sentence.
     pub words: String,
-}
-
-/// An archive or snapshot location that receives backups.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Destination {
-    /// Name of the archive or of the snapshot job.
-    pub name: String,
-    /// Path or URL of the destination.
-    pub place: String,
-    /// True for an archive, false for snapshot files.
-    pub is_archive: bool,
-    /// The newest restore point in the destination.
-    pub newest: Option<Newest>,
-    /// Whether this agent is on standby because another host writes to the archive.
-    pub stands_by: bool,
-    /// Whether the newest restore point is older than continuous backup or the schedule allows.
-    #[serde(default)]
-    pub is_outdated: bool,
-    /// Error message, if the destination cannot be read or written.
-    pub failure: Option<String>,
-    /// Size of the archive or of the last snapshot, in bytes.
-    pub stored_bytes: Option<u64>,
 }
 
 /// Counts of a cluster's voting members.
@@ -186,15 +172,18 @@ pub fn headline(standings: &[Standing]) -> String {
     match worst {
         _ if all == 0 => "No clusters are configured yet.".to_owned(),
         Standing::Lost if all == 1 => "The cluster cannot be restored now.".to_owned(),
-        Standing::Urgent if all == 1 => "The cluster has a critical alert.".to_owned(),
+        Standing::Urgent if all == 1 => "The cluster has a critical problem.".to_owned(),
         Standing::Warned if all == 1 => "The cluster can be restored, but has warnings.".to_owned(),
         Standing::Well if all == 1 => "The cluster can be restored.".to_owned(),
         Standing::Lost => format!("{count} of {all} clusters cannot be restored now."),
-        Standing::Urgent => format!("Critical alerts are firing for {count} of {all} clusters."),
+        Standing::Urgent => format!("{count} of {all} clusters have a critical problem."),
         Standing::Warned => {
             format!("All {all} clusters can be restored. Warnings are firing for {count} of them.")
         }
-        Standing::Begins => "The agent has just started and is checking the backups.".to_owned(),
+        Standing::Begins if all == 1 => "The state of the backups is unknown.".to_owned(),
+        Standing::Begins => {
+            format!("The state of the backups is unknown for {count} of {all} clusters.")
+        }
         Standing::Well => format!("All {all} clusters can be restored."),
     }
 }
@@ -209,11 +198,7 @@ pub fn view(
     let mut alarms: Vec<_> =
         agent_state.alerts.iter().filter(|alarm| alarm.cluster == name).cloned().collect();
     alarms.sort_by_key(|alarm| (alarm.severity, alarm.since));
-    let mut destinations = destinations(state);
-    for destination in &mut destinations {
-        destination.is_outdated =
-            destination.is_older_than_expected(state, agent_state.max_lag, now);
-    }
+    let Backups { protection, destinations } = Backups::of(state, agent_state, now);
     let newest = destinations.iter().filter_map(|it| it.newest.clone()).max_by_key(|it| it.at);
     let health = &state.health;
     let members = health.checked_at.map(|_| Voters {
@@ -221,14 +206,14 @@ pub fn view(
         voters: u32::try_from(health.report.voters).unwrap_or(u32::MAX),
         quorum: u32::try_from(health.report.quorum).unwrap_or(u32::MAX),
     });
-    let has_failed = destinations.iter().any(|it| it.failure.is_some());
-    let begins = now.duration_since(agent_state.started_at) < STARTUP_GRACE_PERIOD && !has_failed;
-    let standing = match (&newest, alarms.first().map(|alarm| alarm.severity)) {
-        (None, _) if begins => Standing::Begins,
-        (None, _) => Standing::Lost,
-        (Some(_), Some(Severity::Critical)) => Standing::Urgent,
-        (Some(_), Some(Severity::Warning)) => Standing::Warned,
-        (Some(_), None) => Standing::Well,
+    let awaits_first = protection.state == Restorable::Nothing
+        && protection.verification != CheckResult::Failed
+        && now.duration_since(agent_state.started_at) < STARTUP_GRACE_PERIOD
+        && destinations.iter().all(|it| it.failure.is_none());
+    let standing = if awaits_first {
+        Standing::Begins
+    } else {
+        Standing::of(&protection, alarms.first().map(|alarm| alarm.severity))
     };
     let drilled = state.jobs.iter().filter(|(name, _)| name.starts_with("drill-"));
     let drilled =
@@ -236,7 +221,8 @@ pub fn view(
     ClusterView {
         name: name.to_owned(),
         standing,
-        verdict: verdict(standing, &alarms, has_failed),
+        verdict: verdict(&protection, &alarms),
+        protection,
         newest,
         proofs: proofs(state),
         restore_seconds: drilled.and_then(|record| Some(record.drills().next()?.seconds)),
@@ -247,131 +233,33 @@ pub fn view(
     }
 }
 
-fn verdict(standing: Standing, alarms: &[Alarm], has_failed: bool) -> String {
+/// The verdict as a sentence. Alerts only add to it.
+fn verdict(protection: &Protection, alarms: &[Alarm]) -> String {
     let has = |names: &[AlertName]| alarms.iter().any(|alarm| names.contains(&alarm.name));
-    let text = match standing {
-        Standing::Lost if has_failed => "Not restorable: no backup can be read.",
-        Standing::Lost => "Not restorable: no backup exists yet.",
-        Standing::Begins => "The agent has just started and is checking the backups.",
-        Standing::Urgent if has(&[AlertName::NoQuorum]) => {
-            "The cluster is down. It can be restored from a backup."
-        }
-        Standing::Urgent if has(&[AlertName::BaseContradicts, AlertName::MembersDiffer]) => {
-            "Restorable, but the backup may contain inconsistent data."
-        }
-        Standing::Urgent
-            if has(&[AlertName::ArchiveBehind, AlertName::NotFollowed, AlertName::NotGuarded]) =>
+    let summary = protection.summary();
+    if has(&[AlertName::NoQuorum]) {
+        return format!("{summary}. The cluster is down.");
+    }
+    let has_failed =
+        [protection.verification, protection.host_files].contains(&CheckResult::Failed);
+    let addition = match alarms.first().map(|alarm| alarm.severity) {
+        _ if !protection.is_protected || has_failed => "",
+        Some(Severity::Critical)
+            if has(&[AlertName::BaseContradicts, AlertName::MembersDiffer]) =>
         {
-            "Restorable, but the latest changes are not backed up."
+            ", but the backup may contain inconsistent data"
         }
-        Standing::Urgent => "Restorable, but a critical alert is firing.",
-        Standing::Warned => match super::causes::group_by_cause(alarms).len() {
-            1 => "Restorable, with 1 warning.",
-            count => return format!("Restorable, with {count} warnings."),
+        Some(Severity::Critical) if has(&[AlertName::NotFollowed, AlertName::NotGuarded]) => {
+            ", but backups have stopped"
+        }
+        Some(Severity::Critical) => ", but a critical alert is firing",
+        Some(Severity::Warning) => match super::causes::group_by_cause(alarms).len() {
+            1 => ", with 1 warning",
+            count => &format!(", with {count} warnings"),
         },
-        Standing::Well => "Restorable, with no alerts.",
+        None => ", with no alerts",
     };
-    text.to_owned()
-}
-
-fn destinations(state: &ClusterState) -> Vec<Destination> {
-    let Some(cluster) = &state.cluster else { return Vec::new() };
-    let archives = cluster.archives.iter().map(|archive| {
-        let place = &archive.place;
-        let (followed, holding) = (state.archives.get(place), state.listings.get(place));
-        let points = state.restore_points(place).map(|(_, points)| points);
-        let listed = points.as_ref().and_then(ArchivePoints::newest);
-        let listed = listed.map(|it| (it.at, Some(it.revision_max)));
-        // The change log cannot be restored without a base backup, and a standby writes nothing.
-        let written = followed.filter(|it| it.status.base.is_some() && !it.status.stands_by);
-        let written = written.and_then(|it| Some((it.complete_at?, Some(it.status.written?))));
-        let failure = followed.and_then(|it| it.failure.as_ref());
-        let failure = failure.or_else(|| holding.and_then(|it| it.failure.as_ref()));
-        Destination {
-            name: archive.name.clone(),
-            place: place.clone(),
-            is_archive: true,
-            newest: newest_of(place, listed.max(written)),
-            stands_by: followed.is_some_and(|it| it.status.stands_by),
-            is_outdated: false,
-            failure: failure.map(|(_, why)| why.clone()),
-            stored_bytes: points.map(|points| points.stored.total()),
-        }
-    });
-    let snapshots = cluster.snapshots.iter().flat_map(|job| {
-        job.to.iter().enumerate().map(|(number, to)| {
-            let name = match number {
-                0 => format!("snapshot-{}", job.name),
-                number => format!("snapshot-{}-{}", job.name, number + 1),
-            };
-            let job = state.jobs.get(&name);
-            let last = job.and_then(successful_run);
-            let output = last.and_then(Record::decoded_output);
-            let revision = output.as_ref().and_then(JobOutput::revision);
-            let file = output.as_ref().and_then(JobOutput::file).unwrap_or(to);
-            let at = last.map(|last| last.began).or_else(|| job?.last_success);
-            let failing = job.and_then(|job| job.failing.as_ref());
-            Destination {
-                name,
-                place: to.clone(),
-                is_archive: false,
-                newest: newest_of(file, at.map(|at| (at, revision))),
-                stands_by: false,
-                is_outdated: false,
-                failure: failing.and_then(|(_, record)| record.reason.clone()),
-                stored_bytes: last.and_then(Record::bytes),
-            }
-        })
-    });
-    archives.chain(snapshots).collect()
-}
-
-fn newest_of(place: &str, point: Option<(Timestamp, Option<i64>)>) -> Option<Newest> {
-    point.map(|(at, revision)| Newest { at, revision, place: place.to_owned() })
-}
-
-impl Destination {
-    fn is_older_than_expected(
-        &self,
-        state: &ClusterState,
-        max_lag: Duration,
-        now: Timestamp,
-    ) -> bool {
-        let Some(newest) = &self.newest else { return false };
-        if let Some(capture) = state.capture.as_ref().filter(|_| self.is_archive) {
-            let allowed = max_lag.saturating_add(if self.stands_by {
-                OTHER_HOST_DELAY
-            } else {
-                Duration::ZERO
-            });
-            let limit = now.checked_sub(allowed).unwrap_or(Timestamp::MIN);
-            return newest.at < limit
-                && !newest.revision.is_some_and(|it| capture.was_at(it, limit));
-        }
-        let name = if self.is_archive { format!("base-{}", self.name) } else { self.name.clone() };
-        let job = state.jobs.get(&name);
-        let deadline = job.and_then(|job| {
-            job.deadline(
-                job.last_success.map_or(newest.at, |at| at.max(newest.at)),
-                1,
-                OTHER_HOST_DELAY,
-            )
-        });
-        deadline.is_some_and(|deadline| now > deadline)
-    }
-
-    /// The path or URL that a suggested restore or drill names, if the destination has a backup.
-    pub(crate) fn restore_source<'a>(&'a self, state: &'a ClusterState) -> Option<&'a str> {
-        let job = state.jobs.get(&self.name).filter(|_| !self.is_archive);
-        let recommended =
-            job.and_then(|job| job.recommended_snapshot.as_ref()).map(|(_, file)| file);
-        self.newest.as_ref().map(|newest| recommended.unwrap_or(&newest.place).as_str())
-    }
-}
-
-/// Returns the job's last run if it succeeded.
-fn successful_run(job: &JobState) -> Option<&Record> {
-    job.last_run.as_ref().filter(|record| record.outcome == Outcome::Done)
+    format!("{summary}{addition}.")
 }
 
 /// The time of a job's last successful run, and that run if no other has followed.
@@ -498,20 +386,32 @@ mod tests {
 
     #[test]
     fn an_old_restore_point_is_outdated_unless_the_cluster_is_idle() {
-        let mut state = written();
-        let is_outdated = |state: &ClusterState| {
-            view("a", state, &AgentState::new(at(0)), at(40 * 3600)).destinations[0].is_outdated
-        };
-        assert!(is_outdated(&state));
-        state.capture.as_mut().unwrap().revision_samples.push_back((at(40 * 3600), 1));
-        assert!(!is_outdated(&state));
+        let now = at(40 * 3600);
+        for (head, is_outdated) in [(8, true), (7, false)] {
+            let mut state = written();
+            state.observe_base("/a", 5, at(1), now);
+            let capture = state.capture.as_mut().unwrap();
+            (capture.head, capture.last_contact) = (Some(head), Some(now));
+            let view = view("a", &state, &AgentState::new(at(0)), now);
+            assert_eq!(view.destinations[0].is_outdated, is_outdated);
+            assert_eq!(view.protection.is_protected, !is_outdated);
+        }
     }
 
     fn written() -> ClusterState {
         let mut state = state();
-        let mut archive = ArchiveState { complete_at: Some(at(90)), ..ArchiveState::default() };
-        (archive.status.written, archive.status.base) = (Some(7), Some(5));
+        let (complete_at, stored_revision) = (Some(at(90)), Some(7));
+        let archive = ArchiveState { complete_at, stored_revision, ..ArchiveState::default() };
         state.archives.insert("/a".to_owned(), archive);
+        state.observe_base("/a", 5, at(1), at(90));
+        state.capture.as_mut().unwrap().last_contact = Some(at(90));
+        state
+    }
+
+    /// The writer's segments are acknowledged, but the archive has no base backup.
+    fn empty() -> ClusterState {
+        let mut state = written();
+        state.listings.get_mut("/a").unwrap().points = Some((at(50), Arc::default()));
         state
     }
 
@@ -538,33 +438,40 @@ mod tests {
 
     #[test]
     fn verdict_reports_most_severe_problem() {
-        let lost = "Not restorable: no backup exists yet.";
+        let lost = "Not restorable: no usable backup exists.";
+        check(&empty(), &[], 59, (Standing::Begins, lost));
+        check(&empty(), &[], 100, (Standing::Lost, lost));
+        check(&written(), &[], 100, (Standing::Well, "Restorable up to now, with no alerts."));
+        let warned = [alarm(AlertName::OneDestination, Severity::Warning)];
         check(
-            &state(),
-            &[],
-            59,
-            (Standing::Begins, "The agent has just started and is checking the backups."),
+            &written(),
+            &warned,
+            100,
+            (Standing::Warned, "Restorable up to now, with 1 warning."),
         );
-        check(&state(), &[], 60, (Standing::Lost, lost));
-        check(&written(), &[], 100, (Standing::Well, "Restorable, with no alerts."));
-        let warned = alarm(AlertName::OneDestination, Severity::Warning);
-        let look = "Restorable, with 1 warning.";
-        check(&written(), std::slice::from_ref(&warned), 100, (Standing::Warned, look));
-        let down = [warned, alarm(AlertName::NoQuorum, Severity::Critical)];
-        let back = "The cluster is down. It can be restored from a backup.";
-        check(&written(), &down, 100, (Standing::Urgent, back));
-        check(&state(), &down, 100, (Standing::Lost, lost));
-        let mut unread = state();
-        let holding = unread.listings.entry("/a".to_owned()).or_default();
-        holding.failure = Some((at(1), "denied".to_owned()));
-        let read = "Not restorable: no backup can be read.";
-        check(&unread, &[], 2, (Standing::Lost, read));
+        let down = [alarm(AlertName::NoQuorum, Severity::Critical)];
+        check(
+            &written(),
+            &down,
+            100,
+            (Standing::Urgent, "Restorable up to now. The cluster is down."),
+        );
+        let unknown = "Unknown since 1970-01-12 13:46:40 UTC: the backups are not confirmed.";
+        check(&state(), &warned, 100, (Standing::Begins, unknown));
+        let mut unread = written();
+        unread.listings.get_mut("/a").unwrap().failure = Some((at(0), "denied".to_owned()));
+        check(&unread, &[], 100, (Standing::Begins, unknown));
+        // The segments after a hole in the change log cannot be restored.
+        let mut broken = written();
+        broken.listings.get_mut("/a").unwrap().incomplete_since = Some(at(50));
+        let old = "Only restorable up to 1970-01-12 13:46:41 UTC.";
+        check(&broken, &[], 301, (Standing::Urgent, old));
     }
 
     #[test]
     fn sorts_most_severe_first() {
         let mut agent_state = AgentState::new(at(0));
-        for (name, state) in [("b", written()), ("a", written()), ("c", state())] {
+        for (name, state) in [("b", written()), ("a", written()), ("c", empty())] {
             agent_state.clusters.insert(name.to_owned(), state);
         }
         agent_state.alerts = vec![Alarm {

@@ -110,8 +110,14 @@ alerts! {
         "Continuous backup has had no response from the cluster for a minute: the cluster is \
          unreachable, or the capture process keeps exiting.";
     ArchiveBehind: State, [Critical], "Archive lags behind the cluster",
-        "An archive lags behind the cluster by `alerts.maxLag` or more. Does not fire while \
-         another host writes to the archive.";
+        "For `alerts.maxLag` or longer, an archive with continuous backup has lacked changes of \
+         the cluster, has had no usable base backup, or could not be read. Also fires on a standby.";
+    BackupUnavailable: State, [Critical], "Scheduled backup cannot be found",
+        "For `alerts.maxLag` or longer, the newest snapshot of a job, or an archive without \
+         continuous backup, has been missing or could not be read.";
+    BackupLost: FailedJob, [Critical], "Backup data is lost",
+        "A verification found missing or corrupt data in an archive. The alert names the affected \
+         period. Resolves when a verification of the whole archive finds no loss.";
     LogGap: Event, [Warning], "Gap in the change log",
         "Revisions cannot be restored from an archive, because etcd compacted them before they \
          were backed up. Fires for one day, or until the archive has them. Pruned revisions are \

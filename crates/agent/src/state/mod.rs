@@ -5,6 +5,7 @@ pub mod activity;
 pub mod alert;
 pub mod cause;
 pub mod disk;
+pub mod evidence;
 pub mod gaps;
 pub mod health;
 pub mod known_members;
@@ -21,7 +22,7 @@ use alert::Alarm;
 use health::Health;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
-use rekindle_archive::ArchiveCheck;
+use rekindle_archive::{ArchiveCheck, Loss};
 use rekindle_config::risks::SetupRisk;
 use rekindle_config::schedule::Schedule;
 use rekindle_config::{Archive, Cluster, Http};
@@ -55,6 +56,8 @@ pub struct AgentState {
     pub http: Arc<Http>,
     /// The setting `alerts.maxLag`.
     pub max_lag: Duration,
+    /// The setting `alerts.missedRuns`.
+    pub missed_runs: u32,
 }
 
 /// Current state of one cluster.
@@ -109,8 +112,16 @@ pub struct ArchiveChecks {
     pub point_passed: BTreeMap<ArchiveCheck, Timestamp>,
     /// Number of recipients whose private keys are not on this host, if known.
     pub other_recipients: Option<usize>,
+    /// The data that verification has found missing or corrupt.
+    pub loss: Option<Arc<Loss>>,
+    /// Time when the storage last answered, once the verification results have been read.
+    pub read_at: Option<Timestamp>,
     /// Error message, while these cannot be read.
     pub failure: Option<String>,
+    /// Start time of that failure.
+    pub failing_since: Option<Timestamp>,
+    /// Whether that failure is the storage's answer that the archive does not exist.
+    pub is_missing: bool,
 }
 
 /// Cached listing of an archive's restore points and storage usage.
@@ -120,33 +131,14 @@ pub struct ArchiveListing {
     pub points: Option<(Timestamp, Arc<ArchivePoints>)>,
     /// Start time and latest error message, while listing fails.
     pub failure: Option<(Timestamp, String)>,
+    /// The lost data that `points` leaves out.
+    pub loss: Option<Arc<Loss>>,
+    /// Time since which the newest restore point has lacked revisions that the archive had.
+    pub incomplete_since: Option<Timestamp>,
+    /// Object name of the newest usable base backup. Removed when the storage no longer has it.
+    pub newest_base: Option<String>,
     /// Storage usage of the archive per day.
     pub daily_usage: Arc<DailyUsage>,
-}
-
-impl ClusterState {
-    /// Returns the time of an archive's last listing, and its restore points extended by the
-    /// changes captured since.
-    pub fn restore_points(&self, place: &str) -> Option<(Timestamp, ArchivePoints)> {
-        let (listed, points) = self.listings.get(place)?.points.as_ref()?;
-        let written = self.archives.get(place).and_then(|archive| {
-            let revision = match archive.status.stands_by {
-                false => archive.status.written?,
-                // A standby knows only that the cluster is still at the newest listed revision.
-                true => {
-                    let capture = self.capture.as_ref().filter(|it| it.lag_revisions <= 0)?;
-                    Some(points.newest()?.revision)
-                        .filter(|newest| capture.head == Some(*newest))?
-                }
-            };
-            Some((revision, archive.complete_at?))
-        });
-        let points = match written {
-            Some((written, at)) => points.extended_to(written, at),
-            None => (**points).clone(),
-        };
-        Some((*listed, points))
-    }
 }
 
 /// State of the process that runs continuous backup for a cluster.
@@ -199,7 +191,9 @@ const PENDING_REVISIONS_MAX: usize = 512;
 pub struct ArchiveState {
     /// Latest status that the capture process reported for the archive.
     pub status: ArchiveLine,
-    /// Latest time up to which the archive has all of the cluster's changes.
+    /// Latest revision that the storage has acknowledged, or that a standby has seen there.
+    pub stored_revision: Option<i64>,
+    /// Latest time up to which that revision covers all of the cluster's changes.
     pub complete_at: Option<Timestamp>,
     /// Revisions that the archive does not have yet, each with the time when the cluster was at
     /// that revision.
@@ -267,6 +261,8 @@ pub struct JobState {
     pub rolled_back_at: Option<Timestamp>,
     /// End time of the last successful save, and the snapshot that it recommends for a restore.
     pub recommended_snapshot: Option<(Timestamp, String)>,
+    /// The last attempt to find that snapshot in its storage.
+    pub snapshot_check: Option<evidence::SnapshotCheck>,
     /// Certificates that the last run found in the host files.
     pub certificates: Vec<Certificate>,
     /// Number of runs on this agent, by [`Outcome::name`].
@@ -289,6 +285,7 @@ impl AgentState {
             delivery_failures: BTreeMap::new(),
             http: Arc::default(),
             max_lag: rekindle_config::Alarms::default().behind.0,
+            missed_runs: rekindle_config::Alarms::default().missed_runs,
         }
     }
 }
@@ -322,11 +319,6 @@ impl CaptureState {
 
     pub(crate) fn is_silent(&self, now: Timestamp) -> bool {
         now.duration_since(self.silent_since()) >= CAPTURE_GRACE_PERIOD
-    }
-
-    /// Whether the cluster has been at `revision` or an earlier one since `since`.
-    pub(crate) fn was_at(&self, revision: i64, since: Timestamp) -> bool {
-        self.revision_samples.iter().any(|(at, sampled)| *at >= since && *sampled <= revision)
     }
 
     /// Records a sample of the cluster's revision, at most one per [`SAMPLE_INTERVAL`].
@@ -379,6 +371,7 @@ impl ClusterState {
         for (name, job) in &mut self.jobs {
             if let Some(before) = before.jobs.get_mut(name) {
                 job.certificates = std::mem::take(&mut before.certificates);
+                job.snapshot_check = before.snapshot_check.take();
                 job.run_counts = std::mem::take(&mut before.run_counts);
             }
         }
@@ -388,7 +381,10 @@ impl ClusterState {
     /// Returns the time when data loss was first found in the archive, if the last verification
     /// still found it.
     pub(crate) fn data_loss_since(&self, archive: &Archive) -> Option<Timestamp> {
-        self.jobs.get(&format!("verify-{}", archive.name))?.data_loss_since
+        let stored = self.checks.get(&archive.place).and_then(|checks| checks.loss.as_ref());
+        let of_job =
+            self.jobs.get(&format!("verify-{}", archive.name)).and_then(|job| job.data_loss_since);
+        of_job.or_else(|| Timestamp::from_millisecond(stored?.since().0).ok())
     }
 
     /// Returns the error and remedy if `job` is a prune that must not run now.
@@ -507,9 +503,11 @@ impl ArchiveState {
             // The host that writes to the archive also takes the base backups now.
             self.base_failure = None;
         }
+        let stored = if self.status.stands_by { self.status.seen } else { self.status.written };
+        self.stored_revision = stored.or(self.stored_revision);
         let Some((newest, at)) = newest else { return };
-        let has = |revision: i64| self.status.written.is_some_and(|written| written >= revision);
-        if self.status.stands_by || has(newest) {
+        let has = |revision: i64| stored >= Some(revision);
+        if has(newest) {
             self.complete_at = Some(at);
             self.pending_revisions.clear();
             return;
@@ -530,13 +528,6 @@ impl ArchiveState {
                 is_kept
             });
         }
-    }
-
-    /// Returns the time since the archive last had all of the cluster's changes, or since `since`
-    /// if it never had.
-    pub fn lag(&self, since: Timestamp, now: Timestamp) -> Duration {
-        let complete = self.complete_at.unwrap_or(since);
-        Duration::try_from(now.duration_since(complete)).unwrap_or_default()
     }
 }
 

@@ -178,6 +178,15 @@ impl ArchivePoints {
         self.bases.get(after.checked_sub(1)?)
     }
 
+    /// Returns the times of the restore points before and after the revisions `first` to `last`.
+    pub(crate) fn around(&self, first: i64, last: i64) -> (Option<Timestamp>, Option<Timestamp>) {
+        let bases = self.bases.iter().map(|base| (base.revision, base.at));
+        let ends = bases.clone().chain(self.spans.iter().map(|span| (span.last, span.to)));
+        let before = ends.filter(|(revision, _)| *revision < first).map(|(_, at)| at).max();
+        let after = bases.filter(|(revision, at)| *revision >= last && Some(*at) > before);
+        (before, after.map(|(_, at)| at).min())
+    }
+
     /// Returns the gaps between the continuous ranges. Within a gap, only base backups can be
     /// restored.
     pub fn gaps(&self) -> impl Iterator<Item = (Timestamp, Timestamp)> {

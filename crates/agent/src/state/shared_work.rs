@@ -9,6 +9,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_archive::{ArchiveCheck, VerificationHistory, VerificationLevel};
 use rekindle_config::{Archive, VerifyLevel};
 use rekindle_protocol::jobs::JobOutput;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Time that a run on another agent gets before this agent looks for it.
@@ -67,6 +68,9 @@ impl ClusterState {
         let checks = self.checks.entry(archive.place.clone()).or_default();
         checks.passed =
             history.passed.iter().filter_map(|(check, at)| Some((*check, time(*at)?))).collect();
+        if checks.loss.as_deref() != history.loss.as_ref() {
+            checks.loss = history.loss.clone().map(Arc::new);
+        }
         let levels = [
             (ArchiveCheck::Read, VerificationLevel::Read),
             (ArchiveCheck::HashVerified, VerificationLevel::HashVerified),
@@ -100,13 +104,14 @@ impl ClusterState {
         (may_run && last.outcome != Outcome::Done && last.ended < passed).then_some(passed)
     }
 
-    fn last_passed(&self, place: &str, checks: &[ArchiveCheck]) -> Option<Timestamp> {
+    pub(super) fn last_passed(&self, place: &str, checks: &[ArchiveCheck]) -> Option<Timestamp> {
         let passed = &self.checks.get(place)?.passed;
         checks.iter().filter_map(|check| passed.get(check)).max().copied()
     }
 }
 
-const VERIFICATIONS: [ArchiveCheck; 2] = [ArchiveCheck::Read, ArchiveCheck::HashVerified];
+pub(super) const VERIFICATIONS: [ArchiveCheck; 2] =
+    [ArchiveCheck::Read, ArchiveCheck::HashVerified];
 const DRILLS: [ArchiveCheck; 2] = [ArchiveCheck::OfflineDrill, ArchiveCheck::Drill];
 
 #[cfg(test)]
@@ -116,7 +121,6 @@ mod tests {
     use crate::jobs::records::{AgentIdentity, JobRun};
     use crate::state::ArchiveState;
     use serde_json::json;
-    use std::sync::Arc;
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(1_000_000 + second).unwrap()

@@ -24,7 +24,10 @@ fn state_with_capture() -> ClusterState {
 }
 
 fn lag(state: &ClusterState, now: i64) -> u64 {
-    state.archives["/a"].lag(at(0), at(now)).as_secs()
+    at(now)
+        .duration_since(state.archives["/a"].complete_at.unwrap_or(at(0)))
+        .unsigned_abs()
+        .as_secs()
 }
 
 #[test]
@@ -50,28 +53,23 @@ fn lag_counts_only_unwritten_revisions() {
     assert_eq!(lag(&state, 2001), 0);
 }
 
-/// An agent on standby writes nothing, so any lag belongs to the writing agent.
+fn standby_status(head: i64, seen: Option<i64>) -> CaptureLine {
+    let mut line = status(head, 1);
+    if let CaptureLine::Status { archives, .. } = &mut line {
+        archives[0].stands_by = true;
+        archives[0].seen = seen;
+    }
+    line
+}
+
 #[test]
-fn standby_has_no_lag() {
+fn the_lag_of_a_standby_counts_from_what_it_has_seen_in_the_archive() {
     let mut state = state_with_capture();
-    let CaptureLine::Status { mut archives, head, behind, behind_seconds, silent_seconds, .. } =
-        status(10, 1)
-    else {
-        unreachable!()
-    };
-    archives[0].stands_by = true;
-    let stands_by = CaptureLine::Status {
-        archives,
-        head,
-        behind,
-        behind_seconds,
-        silent_seconds,
-        activity: None,
-    };
-    state.apply_line(status(10, 1), at(0));
-    assert_eq!(lag(&state, 90), 90);
-    state.apply_line(stands_by, at(100));
-    assert_eq!(lag(&state, 100), 0);
+    state.apply_line(standby_status(10, None), at(50));
+    assert_eq!(lag(&state, 50), 50);
+    state.apply_line(standby_status(10, Some(10)), at(100));
+    state.apply_line(standby_status(11, Some(10)), at(900));
+    assert_eq!(lag(&state, 900), 800);
 }
 
 /// A standby compares neither members nor base backups, so it must drop what it found as a writer.
@@ -115,12 +113,7 @@ fn standby_compares_revisions_to_date_the_newest_restore_point() {
         };
         let listing = state.listings.entry("/a".to_owned()).or_default();
         listing.points = Some((at(5), Arc::new(points)));
-        // This host wrote revision 10 before another one took over.
-        let mut line = status(head, 10);
-        if let CaptureLine::Status { archives, .. } = &mut line {
-            archives[0].stands_by = true;
-        }
-        state.apply_line(line, at(900));
+        state.apply_line(standby_status(head, Some(10)), at(900));
         let point = state.restore_points("/a").unwrap().1.newest().unwrap();
         assert_eq!((point.revision, point.at), (10, newest), "head {head}");
     }

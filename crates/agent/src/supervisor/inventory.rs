@@ -2,25 +2,28 @@
 //! dashboard never waits for storage.
 
 use super::context::ClusterContext;
+use super::early_base::EarlyBase;
 use super::gaps;
-use super::restarts::{BasesByTimeline, Restarts, by_timeline};
+use super::restarts::{BasesByTimeline, Restarts, by_timeline, timeline_of};
 use crate::jobs::records::now;
 use crate::jobs::{BASE_JOB, Job, Lane};
-use crate::state::ArchiveListing;
 use crate::state::alert::RECHECK_INTERVAL;
+use crate::state::evidence::is_bucket;
 use crate::state::gaps::Extent;
 use crate::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
 use crate::state::usage::{DayUse, UsageHistory};
+use crate::state::{ArchiveListing, ClusterState};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, BaseEntry, Error, ListedObject, Location, LogCursor, LogRange};
+use rekindle_archive::{Archive, BaseEntry, Error, ListedObject, LogCursor, LogRange, Loss};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Interval between listings of an archive that has no known changes. Object storage is listed less
-/// often, and a standby reads only the end of its change log at this interval.
+/// often.
 const LIST_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum interval between such listings in object storage, which charges for each page. Exceeds
 /// the default interval of base backups, each of which causes a listing on the host that takes it.
@@ -37,26 +40,54 @@ const UNREPORTED_BASE_DELAY: Duration = Duration::from_secs(40);
 /// Unused bytes are computed only for archives with at most this many base backups.
 const UNUSED_SCAN_BASES_MAX: usize = 1000;
 
-pub(super) fn run(context: &Arc<ClusterContext>) {
-    let mut looked: BTreeMap<&str, ListingCache> = BTreeMap::new();
-    let mut usage = UsageHistory::read(context.directory.join("usage.json"));
+/// Lists one archive until the agent stops. Each archive has its own thread, so that one that hangs
+/// does not make the state of the others unknown.
+pub(super) fn run(
+    context: &ClusterContext,
+    archive: &rekindle_config::Archive,
+    usage: &Mutex<UsageHistory>,
+) {
+    let (mut looked, mut early_base) = (ListingCache::default(), EarlyBase::default());
     loop {
-        for archive in &context.cluster.archives {
-            let looked = looked.entry(&archive.place).or_default();
-            follow_log(context, &archive.place, looked);
-            let changes = change_counter(context, &archive.place)
-                .saturating_add(gaps::needs_listing(context, &archive.place).into());
-            if looked.is_due(changes, Instant::now()) {
-                let began = Instant::now();
-                refresh_listing(context, archive, looked, &mut usage);
-                looked.last = Some((began, began.elapsed(), changes));
-            }
-            if context.stop.is_set() {
-                return;
-            }
+        follow_log(context, archive, &mut looked);
+        let changes = change_counter(context, &archive.place)
+            .saturating_add(gaps::needs_listing(context, &archive.place).into());
+        let doubt = context.with_state(|state| Doubt::of(state, &archive.place));
+        if looked.is_due(changes, doubt, Instant::now()) {
+            let began = Instant::now();
+            refresh_listing(context, archive, &mut looked, usage);
+            looked.last = Some((began, began.elapsed(), changes));
+        }
+        if !context.stop.is_set() {
+            early_base.poll(context, archive);
         }
         if context.stop.wait(POLL_INTERVAL) {
             return;
+        }
+    }
+}
+
+/// A reason to list an archive sooner than usual.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Doubt {
+    /// The last listing is known to be wrong.
+    Outdated,
+    /// The last listing failed, or lacked data. The status is bad until a listing shows otherwise.
+    Failing,
+}
+
+impl Doubt {
+    fn of(state: &ClusterState, place: &str) -> Option<Self> {
+        let listing = state.listings.get(place)?;
+        let loss = state.checks.get(place).and_then(|checks| checks.loss.as_ref());
+        let has_bases = listing.points.as_ref().is_some_and(|(_, it)| !it.bases.is_empty());
+        if listing.failure.is_some() {
+            Some(Self::Failing)
+        } else if listing.loss.as_ref() != loss || (has_bases && listing.newest_base.is_none()) {
+            Some(Self::Outdated)
+        } else {
+            (listing.incomplete_since.is_some() || !has_bases && state.capture.is_some())
+                .then_some(Self::Failing)
         }
     }
 }
@@ -89,29 +120,31 @@ fn change_counter(context: &ClusterContext, place: &str) -> u64 {
     })
 }
 
-pub(super) fn is_bucket(place: &str) -> bool {
-    matches!(Location::parse(place), Ok(Location::Bucket { .. }))
-}
-
-/// On a standby, extends the restore points by the segments that the writer has added. Sends no
-/// request while the archive is known to have the cluster's revision.
-fn follow_log(context: &ClusterContext, place: &str, looked: &mut ListingCache) {
-    let is_due = |log: &&mut FollowedLog| log.checked_at.elapsed() >= LIST_INTERVAL;
+/// On a standby, extends the restore points by the segments that the writer has added. `capture`
+/// usually reports them sooner, so this sends no request unless the archive is about to count as behind.
+fn follow_log(
+    context: &ClusterContext,
+    archive: &rekindle_config::Archive,
+    looked: &mut ListingCache,
+) {
+    let (place, max_lag) = (&*archive.place, context.shared.lock().max_lag);
+    let is_due = |log: &&mut FollowedLog| log.checked_at.elapsed() >= max_lag / 6;
     let Some(log) = looked.log.as_mut().filter(is_due) else { return };
-    log.checked_at = Instant::now();
-    let head = context.with_state(|state| {
+    let is_behind = context.with_state(|state| {
         state.archives.get(place).filter(|archive| archive.status.stands_by)?;
-        state.capture.as_ref()?.head
+        let (newest, cluster) = state.newest_point(place).zip(state.latest_point())?;
+        let lag = cluster.at.duration_since(newest.at);
+        Some(newest.revision != cluster.revision && lag.unsigned_abs() >= max_lag - max_lag / 3)
     });
-    if head.is_none_or(|head| head == log.cursor.last().get()) {
+    if is_behind != Some(true) {
         return;
     }
+    log.checked_at = Instant::now();
     let reached = log.archive.advance(&mut log.cursor).ok().flatten();
-    let Some((last, at)) = reached.and_then(|(last, at)| Some((last.get(), time_of(at)?))) else {
-        // The writer may have left a gap or started a timeline, which only a listing shows.
-        looked.log = None;
-        return;
-    };
+    let reached = reached.and_then(|(last, at)| Some((last.get(), time_of(at)?)));
+    // The writer may have left a gap or started a timeline, which only a listing shows.
+    log.has_stalled = reached.is_none();
+    let Some((last, at)) = reached else { return };
     looked.points = Arc::new(looked.points.extended_to(last, at));
     context.with_state(|state| {
         let listed = state.listings.get_mut(place).and_then(|listing| listing.points.as_mut());
@@ -121,22 +154,14 @@ fn follow_log(context: &ClusterContext, place: &str, looked: &mut ListingCache) 
     });
 }
 
-/// The end of the newest change log of an archive in object storage.
+/// The end of the newest change log of an archive.
 struct FollowedLog {
     archive: Archive,
     cursor: LogCursor,
-    /// Time of the last listing, or of the last comparison with the cluster's revision.
+    /// Time of the last listing of the archive or of the log's end.
     checked_at: Instant,
-    /// Number of objects in the last listing.
-    objects: usize,
-}
-
-impl FollowedLog {
-    /// The interval between listings. It allows at most one page per [`LIST_INTERVAL`].
-    fn list_interval(&self) -> Duration {
-        let pages = u32::try_from(self.objects.div_ceil(PAGE_OBJECTS)).unwrap_or(u32::MAX);
-        BUCKET_LIST_INTERVAL.max(LIST_INTERVAL.saturating_mul(pages))
-    }
+    /// Whether the last look at the log's end found nothing new.
+    has_stalled: bool,
 }
 
 /// Data cached between the listings of one archive.
@@ -152,63 +177,99 @@ struct ListingCache {
     restarts: Restarts,
     /// The oldest revision that each base backup can restore, by [`BasePoint::id`].
     first_revisions: BTreeMap<u64, i64>,
-    /// `None` for a directory, and while the archive has no base backup or cannot be listed.
+    /// `None` while the archive has no base backup or cannot be listed.
     log: Option<FollowedLog>,
-    /// Whether the last listing failed.
-    has_failed: bool,
+    /// Number of objects in the last listing, if the storage charges for them.
+    charged_objects: usize,
 }
 
 impl ListingCache {
-    fn is_due(&self, changes: u64, now: Instant) -> bool {
+    fn is_due(&self, changes: u64, doubt: Option<Doubt>, now: Instant) -> bool {
         let Some((last, took, known)) = self.last else { return true };
         let rest = took.saturating_mul(LIST_PAUSE_RATIO);
-        let unchanged = self.log.as_ref().map_or(LIST_INTERVAL, FollowedLog::list_interval);
-        let mut every = if changes == known { unchanged.max(rest) } else { rest };
-        if self.has_failed {
-            // The dashboard shows the failure until a listing succeeds.
-            every = every.min(took.saturating_mul(2).saturating_add(RECHECK_INTERVAL));
-        }
-        now.duration_since(last) >= every.max(POLL_INTERVAL)
+        let pages = u32::try_from(self.charged_objects.div_ceil(PAGE_OBJECTS)).unwrap_or(u32::MAX);
+        let is_followed = pages > 0 && self.log.as_ref().is_some_and(|log| !log.has_stalled);
+        // Object storage is usually asked for at most one page per `LIST_INTERVAL`.
+        let unchanged = if is_followed {
+            BUCKET_LIST_INTERVAL.max(LIST_INTERVAL.saturating_mul(pages))
+        } else {
+            LIST_INTERVAL
+        };
+        let every = if changes == known { unchanged.max(rest) } else { rest };
+        let soon = match doubt {
+            Some(Doubt::Outdated) => took,
+            Some(Doubt::Failing) => {
+                took.saturating_mul(2) + RECHECK_INTERVAL.saturating_mul(pages.max(1))
+            }
+            None => every,
+        };
+        now.duration_since(last) >= every.min(soon).max(POLL_INTERVAL)
     }
+}
+
+/// The result of a listing.
+struct Listed {
+    points: ArchivePoints,
+    /// The extents of each history, including the base backups that are lost.
+    histories: Vec<Vec<Extent>>,
+    /// Object name of the newest usable base backup.
+    newest_base: Option<String>,
+    /// Whether the newest timeline has revisions that cannot be restored after those that can.
+    has_hole: bool,
 }
 
 fn refresh_listing(
     context: &ClusterContext,
     archive: &rekindle_config::Archive,
     looked: &mut ListingCache,
-    usage: &mut UsageHistory,
+    usage: &Mutex<UsageHistory>,
 ) {
-    let written = gaps::written(context, &archive.place);
+    let (place, started_at) = (&archive.place, now());
+    let written = gaps::written(context, place);
+    let (stored, loss) = context.with_state(|state| {
+        let stored = state.archives.get(place).and_then(|it| it.stored_revision);
+        (stored, state.checks.get(place).and_then(|checks| checks.loss.clone()))
+    });
     let opened = context.archives.open(archive);
-    let found = opened.as_ref().map_err(Clone::clone).and_then(|opened| {
-        list_restore_points(opened, looked).map_err(|error| error.to_string().replace('\n', "; "))
+    let mut found = opened.as_ref().map_err(Clone::clone).and_then(|opened| {
+        list_restore_points(opened, looked, loss.as_deref())
+            .map_err(|error| error.to_string().replace('\n', "; "))
     });
-    let found = found.map(|(points, histories)| {
-        gaps::update(context, archive, histories, written);
-        points
-    });
+    if let Ok(listed) = &mut found {
+        gaps::update(context, archive, std::mem::take(&mut listed.histories), written);
+    }
     let (is_listed, now) = (found.is_ok(), now());
-    looked.has_failed = !is_listed;
-    looked.log.take_if(|_| !is_listed || !is_bucket(&archive.place));
+    looked.log.take_if(|_| !is_listed);
+    if !is_listed || !is_bucket(place) {
+        looked.charged_objects = 0;
+    }
     context.with_state(|state| {
-        let holding: &mut ArchiveListing = state.listings.entry(archive.place.clone()).or_default();
+        let listing: &mut ArchiveListing = state.listings.entry(place.clone()).or_default();
         match found {
-            Ok(points) => {
+            Ok(Listed { points, newest_base, has_hole, .. }) => {
+                let ends = points.spans.iter().map(|span| span.last);
+                let highest = ends.chain(points.bases.iter().map(|base| base.revision)).max();
+                let is_incomplete =
+                    has_hole || highest < stored || (highest.is_none() && loss.is_some());
+                listing.incomplete_since =
+                    is_incomplete.then(|| listing.incomplete_since.unwrap_or(now));
                 looked.points = Arc::new(points);
-                holding.points = Some((now, Arc::clone(&looked.points)));
-                holding.failure = None;
+                listing.points = Some((now, Arc::clone(&looked.points)));
+                listing.loss = loss;
+                listing.newest_base = newest_base;
+                listing.failure = None;
                 if let Some(base) = looked.points.bases.last().filter(|base| base.at <= now) {
-                    state.record_base(&archive.place, base.at);
+                    state.record_base(place, base.at);
                 }
             }
             Err(why) => {
-                let since = holding.failure.as_ref().map_or(now, |(since, _)| *since);
-                holding.failure = Some((since, why));
+                let since = listing.failure.as_ref().map_or(started_at, |(since, _)| *since);
+                listing.failure = Some((since, why));
             }
         }
     });
     if let (true, Ok(opened)) = (is_listed, opened) {
-        record_usage(context, &archive.place, &opened, looked, usage);
+        record_usage(context, place, &opened, looked, usage);
     }
 }
 
@@ -218,18 +279,20 @@ fn record_usage(
     place: &str,
     archive: &Archive,
     looked: &ListingCache,
-    usage: &mut UsageHistory,
+    usage: &Mutex<UsageHistory>,
 ) {
     let (today, points) = (now().strftime("%Y-%m-%d").to_string(), &looked.points);
     // Computing unused bytes reads every restore point, so try at most once a day, and only for
     // small enough archives.
-    let dead = match usage.for_archive(place).get(&today) {
+    let known = usage.lock().for_archive(place);
+    let dead = match known.get(&today) {
         Some(day) => day.dead,
         None if points.bases.len() > UNUSED_SCAN_BASES_MAX => None,
         None => rekindle_archive::dead(archive, &|| context.stop.is_set()).ok().flatten(),
     };
     let size = points.bases.last().map_or(0, |base| base.size);
     // If the file cannot be written, the usage stays in memory until the agent exits.
+    let mut usage = usage.lock();
     let _ = usage.record(place, &today, DayUse { stored: points.stored.total(), size, dead });
     context.with_state(|state| {
         state.listings.entry(place.to_owned()).or_default().daily_usage =
@@ -237,13 +300,14 @@ fn record_usage(
     });
 }
 
-/// Lists an archive's restore points, and the extents of each history. Only base backups that are new since the last listing are
-/// read.
+/// Lists an archive's restore points, without those that `loss` affects. Only base backups that are
+/// new since the last listing are read.
 fn list_restore_points(
     archive: &Archive,
     looked: &mut ListingCache,
-) -> Result<(ArchivePoints, Vec<Vec<Extent>>), Error> {
-    let survey = archive.survey()?;
+    loss: Option<&Loss>,
+) -> Result<Listed, Error> {
+    let survey = archive.survey(loss)?;
     let mut stored = Stored::default();
     survey.objects.iter().for_each(|found| stored.add(&found.name, found.bytes));
     let names: BTreeMap<u64, ListedObject> = survey
@@ -264,12 +328,19 @@ fn list_restore_points(
         looked.first_revisions.insert(id_of(&base.name), first);
     }
     bases.sort_by_key(|base| (base.at, base.revision));
+    let name_of = |base: &BasePoint| names.get(&base.id).map(|object| &*object.name);
+    let latest = bases.last().and_then(name_of);
+    let listed_timelines = by_timeline(&bases, &names);
+    bases.retain(|base| {
+        let at = Moment(base.at.as_millisecond());
+        !loss.zip(name_of(base)).is_some_and(|(loss, name)| loss.affects_base(name, at))
+    });
     let timelines = by_timeline(&bases, &names);
     looked.restarts.refresh(archive, &timelines, &names)?;
     let mut ends = BTreeMap::new();
     let mut spans = Vec::new();
     let log = survey.log_ranges();
-    let histories = extents(looked, &timelines, &log);
+    let histories = extents(looked, &listed_timelines, &log);
     for range in log {
         let own = timelines.get(&range.timeline);
         let Some((first, last)) = own.and_then(|own| within(own, &range)) else { continue };
@@ -285,15 +356,28 @@ fn list_restore_points(
     }
     let spans = looked.restarts.join(&timelines, spans);
     looked.range_ends = ends;
-    let newest = bases.last().and_then(|base| names.get(&base.id));
-    looked.log = newest.and_then(|base| survey.cursor_after(&base.name)).map(|cursor| {
-        let (checked_at, objects) = (Instant::now(), survey.objects.len());
-        FollowedLog { archive: archive.clone(), cursor, checked_at, objects }
+    let newest_base = bases.last().and_then(name_of);
+    let cursor = newest_base.and_then(|base| survey.cursor_after(base));
+    let has_hole = latest.is_some_and(|latest| {
+        let is_usable = newest_base.is_some_and(|base| timeline_of(base) == timeline_of(latest));
+        cursor.filter(|_| is_usable).map(|cursor| cursor.last()) < survey.highest_revision(latest)
     });
-    let (unreadable, sealed) = (new.unreadable.len(), archive.is_encrypted());
-    let bases = Arc::new(bases);
-    let names = archive.named_points().unwrap_or_default();
-    Ok((ArchivePoints { bases, spans, names, stored, unreadable, is_encrypted: sealed }, histories))
+    looked.charged_objects = survey.objects.len();
+    looked.log = cursor.map(|cursor| FollowedLog {
+        archive: archive.clone(),
+        cursor,
+        checked_at: Instant::now(),
+        has_stalled: false,
+    });
+    let points = ArchivePoints {
+        spans,
+        names: archive.named_points().unwrap_or_default(),
+        stored,
+        unreadable: new.unreadable.len(),
+        is_encrypted: archive.is_encrypted(),
+        bases: Arc::new(bases),
+    };
+    Ok(Listed { points, histories, newest_base: newest_base.map(str::to_owned), has_hole })
 }
 
 /// The revisions that the base backups and the change log contain, by history.

@@ -12,7 +12,6 @@ use crate::log::Level;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Archive, Store};
 use rekindle_os::child::OnFreeze;
-use rekindle_os::command::ShellCommand;
 use rekindle_os::priority::lower_priority;
 use rekindle_protocol::capture::CaptureLine;
 use rekindle_protocol::jobs::{CapturedBase, CapturedBasesOutput, JobOutput, append_output};
@@ -402,9 +401,6 @@ impl<'a> JobWorker<'a> {
         self.context.with_state(|state| {
             state.jobs.entry(job.name.clone()).or_default().running_since = Some(started_at);
         });
-        if job.lane == Lane::Base {
-            self.disable_reuse_after_loss();
-        }
         let record = match &job.work {
             JobWork::Commands(commands) => Some(self.run_commands(job, run, commands, started_at)),
             JobWork::Base if request.is_some() => self.run_requested_base(job, run, started_at),
@@ -442,37 +438,6 @@ impl<'a> JobWorker<'a> {
         if ended.is_some_and(|ended| ended.as_second() == now.as_second()) {
             let elapsed = Duration::from_nanos(now.subsec_nanosecond().unsigned_abs().into());
             self.context.stop.wait(Duration::from_secs(1).saturating_sub(elapsed));
-        }
-    }
-
-    /// A base backup depends on the objects that it shares with older ones. If an archive has lost
-    /// data since this host's last base backup there, the next one is written in full.
-    fn disable_reuse_after_loss(&self) {
-        for archive in &self.context.cluster.archives {
-            let Some(at) = self.context.with_state(|state| state.data_loss_since(archive)) else {
-                continue;
-            };
-            let Ok(opened) = self.context.archives.open(archive) else { continue };
-            let place = &archive.place;
-            match opened.remove_digest_tables(&self.context.archives.spool, at.into()) {
-                Ok(false) => {}
-                Ok(true) => {
-                    let text = format!(
-                        "archive {place} has missing or corrupt objects, so its next base backup \
-                         will be written in full"
-                    );
-                    self.context.log(Level::Info, None, text);
-                }
-                Err(error) => {
-                    let save = ShellCommand::rekindle("save --full").location(place);
-                    let save = save.args(self.context.program.without_output_flag().extra_args);
-                    let text = format!(
-                        "the next base backup in {place} may depend on missing or corrupt objects \
-                         ({error}); to write a full backup, run `{save}`"
-                    );
-                    self.context.log(Level::Warning, None, text);
-                }
-            }
         }
     }
 

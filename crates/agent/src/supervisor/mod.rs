@@ -6,6 +6,7 @@ mod auto_recovery;
 mod capture;
 mod context;
 mod disk;
+mod early_base;
 mod gaps;
 mod health;
 mod inventory;
@@ -18,12 +19,14 @@ mod requests;
 mod respawn;
 mod restarts;
 mod shared_snapshot;
+mod snapshot_check;
 mod state_dir;
 mod trends;
 
-pub use opener::OpenArchive;
+pub use opener::{OpenArchive, OpenFailure};
 pub use recheck::ParseCertificates;
 pub use requests::{JobRequest, PointName, pause, resume};
+pub use snapshot_check::FindSnapshot;
 pub use state_dir::saved_config_path;
 
 use crate::jobs::{Job, Lane, jobs_of, records};
@@ -33,6 +36,7 @@ use crate::monitor::notify::Notifier;
 use crate::state::alert::{Alarm, AlertKey, RECHECK_INTERVAL};
 use crate::state::health::Health;
 use crate::state::mass_deletion::RecentDeletions;
+use crate::state::usage::UsageHistory;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState, SharedState};
 use context::ClusterContext;
 use jiff::{SignedDuration, Timestamp};
@@ -95,6 +99,8 @@ pub struct AgentOptions {
     pub config_path: PathBuf,
     /// Opens the archives in which job runs are stored.
     pub open_archive: OpenArchive,
+    /// Checks that a snapshot exists.
+    pub find_snapshot: FindSnapshot,
     /// Finds the certificates in a host file.
     pub parse_certificates: ParseCertificates,
     /// Path of the `rekindle` executable.
@@ -211,6 +217,7 @@ impl Supervisor {
             self.shared.lock().clusters.retain(|name, _| is_configured(name));
             let files =
                 ConfigFiles { original: &self.options.config_path, copy: &self.child_config };
+            self.shared.lock().missed_runs = self.config.alarms.missed_runs;
             self.shared.lock().observe_outages(self.config.alarms.behind.0, now);
             let mut found = firing_alerts(&self.shared.lock(), &self.config, files, now);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
@@ -312,7 +319,7 @@ impl Supervisor {
         if *is_degraded {
             return Ok(());
         }
-        Ok(start_backup_threads(&context, threads, self.options.parse_certificates)?)
+        Ok(start_backup_threads(&context, threads, &self.options)?)
     }
 
     /// Starts the work that a failing state disk has prevented, once the disk works.
@@ -459,9 +466,10 @@ impl Supervisor {
 fn start_backup_threads(
     context: &Arc<ClusterContext>,
     threads: &mut Vec<JoinHandle<()>>,
-    parse: ParseCertificates,
+    options: &AgentOptions,
 ) -> io::Result<()> {
-    let cluster = &context.cluster;
+    let (cluster, parse, find) =
+        (&context.cluster, options.parse_certificates, options.find_snapshot);
     threads.push(thread("host-recheck", context, move |it| recheck::watch_host(it, parse))?);
     for archive in cluster.archives.clone() {
         // Not joined, so that a request to an archive that hangs does not delay a reload.
@@ -471,8 +479,14 @@ fn start_backup_threads(
         threads.push(thread("capture", context, capture::run)?);
         threads.push(thread("activity", context, activity::run)?);
     }
-    if !cluster.archives.is_empty() {
-        threads.push(thread("listing", context, inventory::run)?);
+    for job in context.jobs.clone().into_iter().filter(|job| job.lane == Lane::Snapshot) {
+        thread("snapshot-check", context, move |it| snapshot_check::run(it, &job, find))?;
+    }
+    let usage = UsageHistory::read(context.directory.join("usage.json"));
+    let usage = Arc::new(parking_lot::Mutex::new(usage));
+    for archive in cluster.archives.clone() {
+        let usage = Arc::clone(&usage);
+        threads.push(thread("listing", context, move |it| inventory::run(it, &archive, &usage))?);
     }
     if cluster.auto_recovery.is_some() {
         threads.push(thread("auto-recovery", context, auto_recovery::run)?);

@@ -80,7 +80,7 @@ fn add_name(
 ) -> Result<(), String> {
     let PointName { name, keep_for, request } = wanted.clone();
     // The archive has just received a backup, so an earlier failure to open it is out of date.
-    let opened = context.archives.open_now(archive)?;
+    let opened = context.archives.open_now(archive).map_err(|failure| failure.message)?;
     let now = moment();
     let expires = NamedPoint::expiry(now, keep_for);
     let point =

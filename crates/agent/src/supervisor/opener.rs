@@ -13,7 +13,22 @@ const SKIP_DURATION_MAX: Duration = Duration::from_secs(600);
 /// Opens a configured archive, given the cluster's spool directory. Fails if the archive is
 /// missing, or if its keys differ from those that this host has recorded (pinned) for it.
 pub type OpenArchive =
-    Arc<dyn Fn(&rekindle_config::Archive, &Path) -> Result<Archive, String> + Send + Sync>;
+    Arc<dyn Fn(&rekindle_config::Archive, &Path) -> Result<Archive, OpenFailure> + Send + Sync>;
+
+/// The reason why an archive cannot be opened.
+#[derive(Clone, Debug)]
+pub struct OpenFailure {
+    /// The error, on one line.
+    pub message: String,
+    /// Whether the storage has answered that no archive is there.
+    pub is_missing: bool,
+}
+
+impl From<String> for OpenFailure {
+    fn from(message: String) -> Self {
+        Self { message, is_missing: false }
+    }
+}
 
 /// Opens the archives of one cluster.
 pub(super) struct ArchiveOpener {
@@ -33,16 +48,21 @@ impl ArchiveOpener {
         if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
             return Err(why);
         }
-        self.open_now(archive)
+        self.open_now(archive).map_err(|failure| failure.message)
     }
 
     /// Opens an archive even if it is being skipped. A success ends the skipping.
-    pub(super) fn open_now(&self, archive: &rekindle_config::Archive) -> Result<Archive, String> {
+    pub(super) fn open_now(
+        &self,
+        archive: &rekindle_config::Archive,
+    ) -> Result<Archive, OpenFailure> {
         let began = Instant::now();
         let opened = (self.open)(archive, &self.spool);
         match &opened {
             Ok(_) => _ = self.unreachable.0.lock().remove(&archive.place),
-            Err(why) => self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now()),
+            Err(why) => {
+                self.unreachable.add(&archive.place, &why.message, began.elapsed(), Instant::now());
+            }
         }
         opened
     }

@@ -3,15 +3,16 @@
 //! nothing else.
 
 use super::context::ClusterContext;
-use super::inventory::is_bucket;
+use super::opener::OpenFailure;
 use super::record_sync::{SYNC_LOOKBACK, import_record};
 use super::requests::JobRequest;
 use crate::jobs::records::{RecordReader, now};
 use crate::jobs::{Job, Lane};
 use crate::log::Level;
 use crate::state::alert::RECHECK_INTERVAL;
+use crate::state::evidence::{BUCKET_RESULTS_INTERVAL, evidence_lifetime, is_bucket};
 use jiff::{SignedDuration, Timestamp};
-use rekindle_archive::Archive;
+use rekindle_archive::{Archive, StoreErrorKind};
 use rekindle_config::risks::RiskKind;
 use rekindle_config::risks::{HostInfo, at_rest_config, find_risks, other_recipients};
 use rekindle_protocol::host_files::Certificate;
@@ -21,8 +22,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Interval for reading the verification results in object storage while no alert depends on them.
-const BUCKET_RESULTS_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval for reading the keys in object storage while no alert depends on them.
 const BUCKET_KEYS_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long before the last search for job runs the next one starts. A run is stored when it ends,
@@ -97,13 +96,15 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
         jobs: context.jobs.iter().filter(is_shared).collect(),
         opened: None,
         results_read_at: None,
+        probed_at: None,
         records: RecordReader::default(),
         searched_at: None,
         retried: BTreeMap::new(),
     };
     loop {
-        let failure = watcher.check().err();
-        if let Some(cause) = &failure {
+        let started_at = now();
+        let result = watcher.check();
+        if let Err(OpenFailure { message: cause, .. }) = &result {
             // Continuous backup, the jobs and the listing report an unreachable archive.
             tracing::debug!(
                 cluster = context.cluster.name,
@@ -111,12 +112,20 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
                 config.place
             );
             watcher.opened = None;
+            watcher.results_read_at = None;
         }
         if context.stop.is_set() {
             return;
         }
         context.with_state(|state| {
-            state.checks.entry(config.place.clone()).or_default().failure = failure;
+            let checks = state.checks.entry(config.place.clone()).or_default();
+            checks.is_missing = result.as_ref().is_err_and(|failure| failure.is_missing);
+            if checks.is_missing || matches!(result, Ok(true)) {
+                checks.read_at = Some(now());
+            }
+            checks.failure = result.err().map(|failure| failure.message);
+            checks.failing_since =
+                checks.failure.as_ref().map(|_| checks.failing_since.unwrap_or(started_at));
             for job in &watcher.jobs {
                 state.jobs.entry(job.name.clone()).and_modify(|it| it.awaits_shared_runs = false);
             }
@@ -135,17 +144,20 @@ struct ArchiveWatcher<'a> {
     /// The archive, and the time when its keys were read.
     opened: Option<(Archive, Instant)>,
     results_read_at: Option<Instant>,
+    /// Time of the last request for the newest base backup.
+    probed_at: Option<Instant>,
     records: RecordReader,
     /// Time of the last successful search for job runs.
     searched_at: Option<Timestamp>,
     /// For each job that was retried, the time of the check that caused the retry.
-    retried: BTreeMap<&'a str, Timestamp>,
+    retried: BTreeMap<String, Timestamp>,
 }
 
 impl ArchiveWatcher<'_> {
     /// Reads what may have changed. Object storage charges for requests, so it is read at every
-    /// call only while an alert depends on the answer.
-    fn check(&mut self) -> Result<(), String> {
+    /// call only while an alert depends on the answer. Returns whether the storage has confirmed
+    /// that the archive is there.
+    fn check(&mut self) -> Result<bool, OpenFailure> {
         let context = self.context;
         let is_free = !is_bucket(&self.config.place);
         let archive = self.open(is_free)?;
@@ -157,13 +169,74 @@ impl ArchiveWatcher<'_> {
             self.import_runs(&archive, &awaited)?;
         }
         let is_due = self.results_read_at.is_none_or(|at| at.elapsed() >= BUCKET_RESULTS_INTERVAL);
-        if is_free || is_due || awaited.iter().any(|job| job.lane == Lane::Maintenance) {
+        let reads_results =
+            is_free || is_due || awaited.iter().any(|job| job.lane == Lane::Maintenance);
+        if reads_results {
             let history = self.unless_stopped(archive.verification_history())?;
             self.results_read_at = Some(Instant::now());
             context.with_state(|state| state.apply_verifications(self.config, &history));
             self.retry_failed_jobs();
+            self.verify_after_corruption();
         }
+        let interval = evidence_lifetime(context.shared.lock().max_lag) / 2;
+        let is_probe_due = self.probed_at.is_none_or(|at| at.elapsed() >= interval);
+        if is_free || (is_probe_due && context.cluster.has_capture()) {
+            self.probed_at = Some(Instant::now());
+            self.probe_newest_base(&archive)?;
+            return Ok(true);
+        }
+        Ok(reads_results)
+    }
+
+    /// Asks for the newest base backup with one request. If it is gone, the archive is listed again.
+    fn probe_newest_base(&self, archive: &Archive) -> Result<(), String> {
+        let (context, place) = (self.context, &self.config.place);
+        let name = context.with_state(|state| state.listings.get(place)?.newest_base.clone());
+        let found = archive.store().modified(name.as_deref().unwrap_or("archive.json"));
+        if name.is_none() || !found.as_ref().is_err_and(|it| it.kind == StoreErrorKind::NotFound) {
+            return self.unless_stopped(found).map(drop);
+        }
+        context.with_state(|state| state.listings.get_mut(place)?.newest_base.take());
         Ok(())
+    }
+
+    /// Requests a verification if this agent's run of another job has found corrupt data.
+    fn verify_after_corruption(&mut self) {
+        let context = self.context;
+        let name = format!("verify-{}", self.config.name);
+        let Some(job) = self.jobs.iter().find(|job| job.name == name).copied() else { return };
+        let found_at = context.with_state(|state| {
+            let found_at = state.corruption_found_at(self.config)?;
+            let mut runs = state.jobs.values().filter_map(|job| job.failing.as_ref());
+            let is_own =
+                runs.any(|(_, run)| run.ended == found_at && run.agent == context.agent.id);
+            let verify = state.jobs.get(&name).filter(|job| job.running_since.is_none())?;
+            let is_news = verify.last_run.as_ref().is_none_or(|run| run.ended < found_at);
+            // A known loss explains the failure, and suspends prune with the same error.
+            let is_known = state.data_loss_since(self.config).is_some();
+            (is_own && is_news && !is_known && state.paused.is_none()).then_some(found_at)
+        });
+        if let Some(at) = found_at {
+            self.request(job, at, &format!("another job found corrupt data at {at}"));
+        }
+    }
+
+    /// Requests one run of `job` for the event at `at`.
+    fn request(&mut self, job: &Job, at: Timestamp, reason: &str) {
+        if self.retried.get(&job.name) == Some(&at) {
+            return;
+        }
+        let request =
+            JobRequest { asked: now(), job: Some(job.name.clone()), ..JobRequest::default() };
+        // A failing disk has its own alert, and the next check repeats the request.
+        if request.submit(&self.context.directory).is_ok() {
+            self.retried.insert(job.name.clone(), at);
+            self.context.log(
+                Level::Info,
+                Some(&job.name),
+                format!("running the job now, because {reason}"),
+            );
+        }
     }
 
     /// Discards an answer that arrives after the cluster's threads were stopped, because the state
@@ -176,7 +249,7 @@ impl ArchiveWatcher<'_> {
     }
 
     /// Returns the archive. If its keys are due to be read, opens it again and counts them.
-    fn open(&mut self, is_free: bool) -> Result<Archive, String> {
+    fn open(&mut self, is_free: bool) -> Result<Archive, OpenFailure> {
         let (context, place) = (self.context, &self.config.place);
         let has_key_alert = context.with_state(|state| {
             state
@@ -184,7 +257,11 @@ impl ArchiveWatcher<'_> {
                 .iter()
                 .any(|it| it.kind == RiskKind::IdentitiesOnHost && it.subject == *place)
         });
-        let is_due = is_free || has_key_alert || context.archives.is_skipped(place);
+        let is_failing = context.with_state(|state| {
+            state.archives.get(place).is_some_and(|it| it.failure.is_some())
+                || state.listings.get(place).is_some_and(|it| it.failure.is_some())
+        });
+        let is_due = is_free || has_key_alert || is_failing || context.archives.is_skipped(place);
         let is_current = |(_, at): &&(_, Instant)| !is_due && at.elapsed() < BUCKET_KEYS_INTERVAL;
         if let Some((archive, _)) = self.opened.as_ref().filter(is_current) {
             return Ok(archive.clone());
@@ -219,21 +296,11 @@ impl ArchiveWatcher<'_> {
     /// Requests a run of each job that failed before the archive passed a check.
     fn retry_failed_jobs(&mut self) {
         let context = self.context;
-        for job in self.jobs.iter().filter(|job| job.lane == Lane::Maintenance) {
-            let reason =
+        for job in self.jobs.clone().into_iter().filter(|job| job.lane == Lane::Maintenance) {
+            let passed =
                 context.with_state(|state| state.retry_reason(job, &context.agent.id, now()));
-            let Some(passed) = reason.filter(|at| self.retried.get(&*job.name) != Some(at)) else {
-                continue;
-            };
-            let request =
-                JobRequest { asked: now(), job: Some(job.name.clone()), ..JobRequest::default() };
-            // A failing disk has its own alert, and the next check repeats the request.
-            if request.submit(&context.directory).is_ok() {
-                self.retried.insert(&job.name, passed);
-                let text = format!(
-                    "running the job again, because the archive passed a check at {passed}"
-                );
-                context.log(Level::Info, Some(&job.name), text);
+            if let Some(at) = passed {
+                self.request(job, at, &format!("the archive passed a check at {at}"));
             }
         }
     }

@@ -9,6 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The base backups of each timeline, oldest first.
 pub(super) type BasesByTimeline = BTreeMap<TimelineId, Vec<BasePoint>>;
 
+/// The timeline of the named object.
+pub(super) fn timeline_of(name: &str) -> Option<TimelineId> {
+    TimelineId::parse(name.split('/').nth(1)?)
+}
+
 /// Groups base backups by timeline. `objects` has their objects by [`BasePoint::id`].
 pub(super) fn by_timeline(
     bases: &[BasePoint],
@@ -16,8 +21,7 @@ pub(super) fn by_timeline(
 ) -> BasesByTimeline {
     let mut timelines = BasesByTimeline::new();
     for base in bases {
-        let directory = objects.get(&base.id).and_then(|object| object.name.split('/').nth(1));
-        if let Some(timeline) = directory.and_then(TimelineId::parse) {
+        if let Some(timeline) = objects.get(&base.id).and_then(|object| timeline_of(&object.name)) {
             timelines.entry(timeline).or_default().push(*base);
         }
     }

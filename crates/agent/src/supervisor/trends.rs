@@ -2,9 +2,11 @@
 
 use super::context::ClusterContext;
 use crate::jobs::records::now;
-use crate::state::ClusterState;
+use crate::monitor::destinations::{Backups, Destination};
 use crate::state::trends::{TRENDS_FILE, Trends};
+use crate::state::{AgentState, ClusterState};
 use jiff::Timestamp;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,8 +26,9 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
     let mut attempted_at = Instant::now();
     loop {
         let is_stopping = context.stop.wait(SAMPLE_INTERVAL);
+        let lags = lags(&context.shared.lock(), &context.cluster.name, now());
         let trends = context.with_state(|state| {
-            sample(state, now());
+            sample(state, &lags, now());
             Arc::clone(&state.trends)
         });
         // The state of a removed cluster is empty, and must not replace the file.
@@ -43,20 +46,30 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
     }
 }
 
+/// The lag of each archive with continuous backup in milliseconds, by the archive's name.
+fn lags(agent: &AgentState, cluster: &str, now: Timestamp) -> BTreeMap<String, u64> {
+    let Some(state) = agent.clusters.get(cluster).filter(|state| state.capture.is_some()) else {
+        return BTreeMap::new();
+    };
+    let archives =
+        Backups::of(state, agent, now).destinations.into_iter().filter(|it| it.is_archive);
+    let lag = |archive: Destination| {
+        let lag = now.duration_since(archive.complete_at(state, agent)).as_millis();
+        (archive.name, u64::try_from(lag).unwrap_or_default())
+    };
+    archives.map(lag).collect()
+}
+
 /// Records the values that are known at `now`. A value whose source is failing is left out.
-fn sample(state: &mut ClusterState, now: Timestamp) {
+fn sample(state: &mut ClusterState, lags: &BTreeMap<String, u64>, now: Timestamp) {
     let Some(cluster) = &state.cluster else { return };
     let trends = Arc::make_mut(&mut state.trends);
     for series in [&mut trends.lag, &mut trends.stored] {
         series.retain(|name, _| cluster.archives.iter().any(|archive| archive.name == *name));
     }
     for archive in &cluster.archives {
-        // A standby does not know the lag of the host that writes.
-        let written = state.archives.get(&archive.place).filter(|it| !it.status.stands_by);
-        if let Some((written, capture)) = written.zip(state.capture.as_ref()) {
-            let lag = written.lag(capture.first_started_at, now).as_millis();
-            let series = trends.lag.entry(archive.name.clone()).or_default();
-            series.record(now, u64::try_from(lag).unwrap_or(u64::MAX));
+        if let Some(lag) = lags.get(&archive.name) {
+            trends.lag.entry(archive.name.clone()).or_default().record(now, *lag);
         }
         let listing = state.listings.get(&archive.place).filter(|it| it.failure.is_none());
         if let Some((_, points)) = listing.and_then(|listing| listing.points.as_ref()) {
@@ -91,13 +104,13 @@ mod tests {
         let cluster = Some(Arc::new(Config::parse(yaml).unwrap().clusters.remove(0)));
         let mut state = ClusterState { cluster, ..ClusterState::default() };
         state.health.report.members = vec![MemberHealth::default()];
-        sample(&mut state, at(0));
+        sample(&mut state, &BTreeMap::new(), at(0));
         assert_eq!(*state.trends, Trends::default());
         let member = &mut state.health.report.members[0];
         (member.db_size, member.db_size_quota) = (Some(7), Some(0));
-        sample(&mut state, at(300));
+        sample(&mut state, &BTreeMap::new(), at(300));
         state.health.record_failure("timed out".to_owned(), at(600));
-        sample(&mut state, at(600));
+        sample(&mut state, &BTreeMap::new(), at(600));
         assert_eq!(state.trends.db_size.points(), [(300, 7)]);
         assert!(state.trends.quota.points().is_empty());
     }

@@ -8,6 +8,7 @@ pub(crate) mod history_record;
 pub(crate) mod host_files;
 pub(crate) mod index;
 pub(crate) mod inventory;
+pub(crate) mod loss;
 pub(crate) mod marks;
 pub(crate) mod object;
 mod old_versions;

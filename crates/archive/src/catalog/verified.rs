@@ -8,6 +8,7 @@
 //! needless full backup, or force the user to select the newest point explicitly. Restored data is
 //! always verified regardless.
 
+use super::loss::Loss;
 use super::{Archive, marks, now, object};
 use crate::error::Error;
 use crate::format::header::Moment;
@@ -41,6 +42,9 @@ struct VerifiedFile {
     /// The start time of the last passed check of each kind, by [`ArchiveCheck::name`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     passed: BTreeMap<String, String>,
+    /// The data that is missing or corrupt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    loss: Option<Loss>,
 }
 
 /// A check of an archive whose last success is stored in the archive.
@@ -76,6 +80,8 @@ pub struct VerificationHistory {
     pub points: BTreeMap<String, VerificationRecord>,
     /// The start time of the last check of each kind that found no problem.
     pub passed: BTreeMap<ArchiveCheck, Moment>,
+    /// The data that is missing or corrupt.
+    pub loss: Option<Loss>,
 }
 
 impl VerificationHistory {
@@ -151,6 +157,12 @@ impl Archive {
         verified.get(base).is_some_and(|found| found.level.is_none())
     }
 
+    /// Whether a verification has found a loss that a backup built on `base` could inherit.
+    pub(crate) fn has_loss_since(&self, base: &BaseEntry) -> bool {
+        let loss = self.verification_history().unwrap_or_default().loss;
+        loss.is_some_and(|loss| loss.contains(&base.name) || base.time() <= loss.found_at())
+    }
+
     /// The stored verification result of each base backup, by object name.
     pub fn verified(&self) -> Result<BTreeMap<String, VerificationRecord>, Error> {
         Ok(self.verification_history()?.points)
@@ -166,7 +178,8 @@ impl Archive {
         // Results of base backups are not rewritten, because a concurrent prune may be removing
         // some. A file that supersedes such results must stay for as long as they do.
         let (mut files, _) = self.read_verified_files()?;
-        let with_points = files.iter().filter(|(_, file)| !file.points.is_empty());
+        let with_points =
+            files.iter().filter(|(_, file)| !file.points.is_empty() || file.loss.is_some());
         let with_points: BTreeSet<_> = with_points.map(|(name, _)| name.clone()).collect();
         files.retain(|name, file| {
             !file.replaces.iter().chain([name]).any(|name| with_points.contains(name))
@@ -174,7 +187,7 @@ impl Archive {
         let mut passed = last_passes(files.values());
         let last = passed.entry(check).or_insert(started_at);
         *last = started_at.max(*last);
-        let history = VerificationHistory { points: BTreeMap::new(), passed };
+        let history = VerificationHistory { passed, ..VerificationHistory::default() };
         self.write_verified(files.into_keys().collect(), history).map(drop)
     }
 
@@ -188,10 +201,8 @@ impl Archive {
             None => lost.contains(&point.entry.name),
         };
         let found: Vec<_> = verdict.points.iter().filter(says_anything).collect();
-        if found.is_empty() {
-            return Ok(());
-        }
-        self.amend_verified(|points| {
+        self.amend_verified(|VerificationHistory { points, loss, .. }| {
+            *loss = Loss::after(loss.as_ref(), verdict, now);
             for PointResult { entry, level } in &found {
                 let found = VerificationRecord { level: *level, at: now };
                 let known = points.entry(entry.name.clone()).or_insert(found);
@@ -209,7 +220,7 @@ impl Archive {
     ) -> Result<BTreeMap<String, VerificationRecord>, Error> {
         let mut removed = BTreeMap::new();
         if !going.is_empty() {
-            self.amend_verified(|points| {
+            self.amend_verified(|VerificationHistory { points, .. }| {
                 removed.extend(going.iter().filter_map(|name| points.remove_entry(name)));
             })?;
         }
@@ -224,7 +235,7 @@ impl Archive {
         if results.is_empty() {
             return Ok(());
         }
-        self.amend_verified(|points| {
+        self.amend_verified(|VerificationHistory { points, .. }| {
             for (name, result) in results {
                 points
                     .entry(name)
@@ -236,36 +247,31 @@ impl Archive {
 
     /// Moves the verification result of a base backup to its verified replacement.
     pub(crate) fn move_verified(&self, old: &str, new: String) -> Result<(), Error> {
-        self.amend_verified(|points| {
+        self.amend_verified(|VerificationHistory { points, .. }| {
             let known = points.remove(old);
             points.extend(known.map(|known| (new, known)));
         })
     }
 
-    fn amend_verified(
-        &self,
-        amend: impl FnOnce(&mut BTreeMap<String, VerificationRecord>),
-    ) -> Result<(), Error> {
+    fn amend_verified(&self, amend: impl FnOnce(&mut VerificationHistory)) -> Result<(), Error> {
         let existing = self.base_names()?;
-        let (files, VerificationHistory { points: before, passed }) = self.read_verified()?;
-        let mut points = before.clone();
-        amend(&mut points);
-        if points == before {
+        let (files, before) = self.read_verified()?;
+        let mut history = before.clone();
+        amend(&mut history);
+        if history == before {
             return Ok(());
         }
-        let written = self.write_verified(
-            files,
-            VerificationHistory { points: points.clone(), passed: passed.clone() },
-        )?;
+        let written = self.write_verified(files, history.clone())?;
         // Drop the backups that were pruned concurrently, so that they are not reported as lost.
         let left = self.base_names()?;
-        let was_there = |name: &String| existing.contains(name) || !before.contains_key(name);
+        let was_there =
+            |name: &String| existing.contains(name) || !before.points.contains_key(name);
         let is_gone = |name: &String| was_there(name) && !left.contains(name);
-        if !points.keys().any(is_gone) {
+        if !history.points.keys().any(is_gone) {
             return Ok(());
         }
-        points.retain(|name, _| !is_gone(name));
-        self.write_verified(vec![written], VerificationHistory { points, passed }).map(drop)
+        history.points.retain(|name, _| !is_gone(name));
+        self.write_verified(vec![written], history).map(drop)
     }
 
     /// The verified base backups that are missing although they were not pruned, each with the time
@@ -322,7 +328,7 @@ impl Archive {
     fn write_verified(
         &self,
         files: Vec<String>,
-        VerificationHistory { points, passed }: VerificationHistory,
+        VerificationHistory { points, passed, loss }: VerificationHistory,
     ) -> Result<String, Error> {
         let point =
             |(name, VerificationRecord { level, at }): (String, VerificationRecord)| {
@@ -335,7 +341,8 @@ impl Archive {
         let pass = |(check, at): (ArchiveCheck, Moment)| (check.name().to_owned(), format_time(at));
         let passed = passed.into_iter().map(pass).collect();
         let (requires, replaces) = (Vec::new(), files.clone());
-        let file = VerifiedFile { format: FORMAT_VERSION, requires, replaces, points, passed };
+        let file =
+            VerifiedFile { format: FORMAT_VERSION, requires, replaces, points, passed, loss };
         let name = names::verified(object::random_id()?);
         let replace = || files.iter().try_for_each(|name| marks::remove(self, name).map(drop));
         match self.store().create(&name, to_json(&file)) {
@@ -362,6 +369,7 @@ impl Archive {
         }
         let replaced: BTreeSet<_> = files.values().flat_map(|file| &file.replaces).collect();
         let valid = files.iter().filter(|(name, _)| !replaced.contains(name));
+        let losses = valid.clone().filter_map(|(_, file)| file.loss.clone());
         let records = valid.flat_map(|(_, file)| &file.points);
         let records = records.filter_map(|(name, point)| Some((point.parse()?, name)));
         // Cap future timestamps, or a result from a fast clock would override newer ones until that
@@ -377,7 +385,10 @@ impl Archive {
             *known = known.merge(point);
         }
         let passed = last_passes(files.values());
-        Ok((files.into_keys().collect(), VerificationHistory { points, passed }))
+        let lost = points.iter().filter(|(_, point)| point.level.is_none());
+        let loss = losses.max_by_key(Loss::found_at).map(|loss| loss.not_later_than(now));
+        let loss = loss.or_else(|| Loss::of_bases(lost.map(|(name, point)| (name, point.at))));
+        Ok((files.into_keys().collect(), VerificationHistory { points, passed, loss }))
     }
 
     /// Reads the verification results files by name. Also returns whether every listed file still

@@ -88,6 +88,8 @@ pub struct PointResult {
 pub struct Verdict {
     /// The restore points that were verified, oldest first.
     pub points: Vec<PointResult>,
+    /// The level of the verification, unless it covered only selected restore points.
+    pub whole_archive_level: Option<VerificationLevel>,
     /// The number of member hashes that match the archived data.
     pub matching_witnesses: usize,
     /// The highest revision of those hashes. No member hash confirms later revisions.

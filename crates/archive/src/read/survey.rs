@@ -4,11 +4,13 @@
 use super::log_tail::{ErasedObjects, LogRange, last_current_time};
 use crate::catalog::Archive;
 use crate::catalog::inventory::Inventory;
+use crate::catalog::loss::Loss;
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
 use crate::names::{self, Epoch};
 use crate::plan::cover::{SegmentEntry, cover_from};
+use crate::plan::entry::BaseEntry;
 use crate::store::ListedObject;
 use rekindle_etcd::Revision;
 
@@ -18,7 +20,7 @@ pub struct Survey<'a> {
     archive: &'a Archive,
     /// The objects of all timelines, sorted by name.
     pub objects: Vec<ListedObject>,
-    /// The packs and segments that are not erased.
+    /// The packs and segments that are neither erased nor lost.
     inventory: Inventory,
 }
 
@@ -33,11 +35,12 @@ pub struct LogCursor {
 }
 
 impl Archive {
-    /// Lists all timelines once.
-    pub fn survey(&self) -> Result<Survey<'_>, Error> {
+    /// Lists all timelines once. The segments in `loss` do not count as part of the change log.
+    pub fn survey(&self, loss: Option<&Loss>) -> Result<Survey<'_>, Error> {
         let erased = ErasedObjects::read_to_compare(self)?;
         let objects = self.store().list(names::TIMELINES)?;
-        let live = objects.iter().filter(|object| !erased.contains(&object.name));
+        let is_lost = |name: &str| loss.is_some_and(|loss| loss.contains(name));
+        let live = objects.iter().filter(|it| !erased.contains(&it.name) && !is_lost(&it.name));
         let inventory = Inventory::from_listing(live.cloned());
         Ok(Survey { archive: self, objects, inventory })
     }
@@ -66,6 +69,23 @@ impl Survey<'_> {
     /// The latest time at which the range's last revision is known to have been current.
     pub fn log_end_time(&self, range: &LogRange) -> Option<Moment> {
         last_current_time(self.archive, self.inventory.log(range.timeline), range.last)
+    }
+
+    /// The highest revision that the named base backup's timeline has reached, whether or not it can
+    /// be restored.
+    pub fn highest_revision(&self, base: &str) -> Option<Revision> {
+        let timeline = names::timeline_of(base)?;
+        let own = self.objects.iter().filter(|it| names::timeline_of(&it.name) == Some(timeline));
+        let segments = own.filter_map(|object| SegmentEntry::from_name(&object.name, object.bytes));
+        segments.map(|segment| segment.last).chain(names::parse_base(base)).max()
+    }
+
+    /// The last revision that can be restored from `base` and the change log, and the latest time at
+    /// which it is known to have been current.
+    pub fn end_after(&self, base: &BaseEntry) -> (Revision, Moment) {
+        let last = self.cursor_after(&base.name).map_or(base.revision(), |cursor| cursor.last);
+        let time = last_current_time(self.archive, self.inventory.log(base.timeline()), last);
+        (last, time.map_or(base.time(), |time| time.max(base.time())))
     }
 
     /// A cursor at the end of the change log that follows the named base backup.

@@ -342,6 +342,7 @@ impl<'a> Verification<'a> {
             self.report_tail_gaps();
         }
         let mut verdict = derive_verdict(self.level, &self.observed);
+        verdict.whole_archive_level = (!self.is_partial).then_some(self.level);
         verdict.findings.extend(forks);
         let missed = if self.is_partial { Vec::new() } else { self.archive.find_lost_bases()? };
         verdict.findings.extend(missed.into_iter().map(|(object, at)| Finding {

@@ -80,10 +80,8 @@ impl LastBase {
             return Ok(Err("this host's last base backup is newer than this snapshot".to_owned()));
         }
         // Rely on the verification results, because a writer may be unable to decrypt the backup.
-        if request.archive.failed_verification(&entry.name) {
-            return Ok(Err(
-                "verification found that this host's last base backup is corrupt".to_owned()
-            ));
+        if request.archive.has_loss_since(entry) {
+            return Ok(Err("verification found missing or corrupt data in the archive".to_owned()));
         }
         if let Some(missing) = find_missing(request.archive, &table.parts)? {
             return Ok(Err(format!("{missing} is missing or incomplete in the archive")));

@@ -40,12 +40,10 @@ use pack::{PackContext, PackOutput, Packer};
 use parking_lot::Mutex;
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, ClusterId, MemberId, Revision, Status};
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
-use std::time::SystemTime;
 use timeline::TimelineChoice;
 use walk::{SnapshotWalker, WalkResult, WalkTotals};
 
@@ -452,32 +450,6 @@ const MAX_ETCD_VERSION_LEN: usize = 16;
 
 fn sanitize_version(text: &str) -> String {
     text.chars().filter(char::is_ascii_graphic).take(MAX_ETCD_VERSION_LEN).collect()
-}
-
-impl Archive {
-    /// Deletes this host's digest tables for the archive that were written before `before`. The
-    /// next base backup is then written in full, and depends on no older object that may be lost.
-    /// Returns whether any table was deleted.
-    ///
-    /// # Errors
-    /// Fails if the spool cannot be read or a table cannot be deleted.
-    pub fn remove_digest_tables(&self, tables: &Path, before: SystemTime) -> io::Result<bool> {
-        let files = match std::fs::read_dir(tables) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            files => files?,
-        };
-        let (own, mut any) = (format!("{}-", self.id()), false);
-        for file in files {
-            let file = file?;
-            let name = file.file_name();
-            let is_own = |name: &str| name.starts_with(&own) && name.ends_with(".table");
-            if name.to_str().is_some_and(is_own) && file.metadata()?.modified()? < before {
-                std::fs::remove_file(file.path())?;
-                any = true;
-            }
-        }
-        Ok(any)
-    }
 }
 
 /// The context for writing one base backup from a snapshot.

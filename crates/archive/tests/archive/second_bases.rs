@@ -9,7 +9,6 @@ use rekindle_archive::{
 use rekindle_etcd::{ClusterId, MemberId};
 use rekindle_testkit::content::noise;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{Duration, SystemTime};
 
 fn a_keyspace(records: usize) -> Keyspace {
     let mut keyspace = Keyspace::new();
@@ -61,12 +60,12 @@ fn later_bases_do_not_depend_on_lost_objects() {
     saving.save_agrees(&keyspace);
     assert_eq!(good(), [false, false]);
 
-    let (made, hour) = (SystemTime::now(), Duration::from_secs(3600));
-    let share_nothing =
-        |before| saving.archive.remove_digest_tables(saving.spool.path(), before).unwrap();
-    assert!(!share_nothing(made - hour), "that base came after the loss was found");
-    saving.save_agrees(&keyspace);
-    assert!(share_nothing(made + hour));
+    // A base backup that is taken during a verification is not in its result.
+    let result = verdict(&saving.archive, now()).unwrap();
+    let during = saving.save(&keyspace);
+    saving.archive.save_verdict(&result, during.facts.ended_at).unwrap();
+    let loss = saving.archive.verification_history().unwrap().loss.unwrap();
+    assert!(loss.contains(pack) && loss.affects_base(&during.name, during.facts.state_at));
     saving.save(&keyspace);
     assert_eq!(good(), [false, false, false, true]);
 }

@@ -112,6 +112,7 @@ impl ArchiveHandle {
     fn on_opened(&mut self, log: Option<LogEnd>, now: Moment) -> Duration {
         self.timeline = log.map(|log| log.timeline);
         self.status.is_standby = false;
+        self.status.seen = None;
         self.status.base = log.map(|log| (log.base, log.base_at));
         self.log_since_base =
             log.map(|log| LogSinceBase::existing(log.base, log.last)).unwrap_or_default();

@@ -73,6 +73,12 @@ impl Driver {
                 }
                 Ok(Some(Event::LogCompared { archive, is_continued }))
             }
+            WorkerReport::Seen { archive, last } => {
+                if let Some(destination) = self.destinations.get_mut(archive) {
+                    destination.status.seen = last;
+                }
+                Ok(None)
+            }
             WorkerReport::Refused(error) => Err(error.into()),
             WorkerReport::ClaimReleased { archive } => self.link_as_standby(archive).map(|()| None),
             WorkerReport::Opened { archive, log, claim } => {

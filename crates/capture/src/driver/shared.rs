@@ -45,6 +45,8 @@ pub(super) enum WorkerReport {
     Refused(rekindle_archive::Error),
     /// Another host wrote to an archive last, and has released its claim.
     ClaimReleased { archive: usize },
+    /// A standby has read how far the change log of the cluster's timeline reaches.
+    Seen { archive: usize, last: Option<Revision> },
     /// Result of checking whether the journal continues an archive's change log, which another host
     /// may have written.
     LogCompared { archive: usize, is_continued: bool },

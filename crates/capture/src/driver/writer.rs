@@ -281,6 +281,7 @@ impl WriterThread {
         let now = || EventTime { wall: (self.now)(), elapsed: started.elapsed() };
         let (first_seen, mut checked_at) = (activity.clone(), started);
         let (mut standby, mut reported) = (Standby::new(self.settings, activity, end.last), None);
+        let mut seen = None;
         loop {
             if let Some(claim) = standby.claim().filter(|claim| reported != Some(claim.writer)) {
                 reported = Some(claim.writer);
@@ -308,6 +309,10 @@ impl WriterThread {
                 current != Some(end.timeline) || prior.is_some_and(|prior| prior.until.is_none());
             if let Some(epoch) = standby.poll(archive, observed, has_ended, now())? {
                 return Ok(ControlFlow::Continue(epoch));
+            }
+            let last = standby.archived();
+            if seen.replace(last) != Some(last) {
+                let _ = self.reports.send(WorkerReport::Seen { archive: self.index, last });
             }
         }
     }

@@ -124,7 +124,12 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
         });
         match asked {
             Ok(Ok(found)) => (clusters, lost) = (found, None),
-            Ok(Err(failure)) => lost = Some((lost.map_or(now, |(since, _)| since), failure)),
+            Ok(Err(failure)) => {
+                lost = Some((lost.map_or(now, |(since, _)| since), failure));
+                for cluster in &mut clusters {
+                    cluster.standing = cluster.standing.min(Standing::Begins);
+                }
+            }
             // The user quit.
             Err(_) => return Ok(()),
         }
@@ -317,7 +322,7 @@ impl ClusterSummary {
         let failure = || self.destinations.iter().find_map(|it| it.failure.as_deref());
         let first = match self.alarms.first() {
             Some(alarm) => &alarm.summary,
-            None if self.newest.is_none() => failure().unwrap_or_default(),
+            None if self.standing <= Standing::Begins => failure().unwrap_or(&self.verdict),
             None => "",
         };
         let text = escape_controls(&first.replace('\n', " ")).into_owned();

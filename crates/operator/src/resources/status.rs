@@ -29,6 +29,10 @@ pub struct ConfigurationStatus {
     /// Time range of the available restore points.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_points: Option<RestorePoints>,
+    /// URLs of the archives in object storage that have had a backup. If one of them goes missing,
+    /// the agents do not create it again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archives: Vec<String>,
     /// Estimated restore time in seconds, as measured by the last drill.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub estimated_restore_seconds: Option<i64>,

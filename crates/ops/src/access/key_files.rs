@@ -92,7 +92,7 @@ fn unlock_with(
 }
 
 /// The private keys that were given for the archive in `store`. There may be none.
-pub(crate) fn optional_identities(
+pub fn optional_identities(
     context: &Context,
     store: &Store,
     keys: &ReadKeyOptions,

@@ -95,7 +95,7 @@ impl KeyPin {
     /// Refuses `location`, which currently holds no archive, if this host has saved to an archive
     /// there before. A mount may be missing, or an attacker may want the next backups unencrypted,
     /// so neither a plain snapshot nor a new archive may be written.
-    pub(crate) fn ensure_not_pinned(directory: &Path, location: &str) -> Result<(), Failure> {
+    pub fn ensure_not_pinned(directory: &Path, location: &str) -> Result<(), Failure> {
         let Some(pin) = Self::find_file(directory, location)? else { return Ok(()) };
         let message = format!(
             "archive not found at {location}, although this host has saved backups to an archive \

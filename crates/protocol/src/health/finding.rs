@@ -64,6 +64,8 @@ findings! {
     AuthorityExpired: Urgent,
     /// The CA of a member's certificate is not valid yet.
     AuthorityNotYetValid: Urgent,
+    /// A verification has found missing or corrupt data in an archive.
+    BackupLost: Urgent,
     /// A member is far behind the other members.
     Behind: Urgent,
     /// The certificate that a member presents has expired, or expires soon.

@@ -8,19 +8,26 @@ use jiff::Timestamp;
 use rekindle_archive::format::ObjectFacts;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, Position, Selector};
-use rekindle_archive::{Archive, BaseEntry, VerificationLevel};
+use rekindle_archive::{Archive, BaseEntry, IDLE_HEARTBEAT_INTERVAL, VerificationLevel};
+use rekindle_config::Cluster;
 use rekindle_config::risks::{HostInfo, RiskKind, SetupRisk, find_risks, other_recipients};
+use rekindle_config::schedule::Schedule;
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_ops::access::archive::open_configured;
-use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::access::key_files::{optional_identities, unlock};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::ReadKeyOptions;
 use rekindle_ops::source::{ArchivePoint, AuthPolicy, ambiguity_failure};
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::protection::{
+    CheckResult, ClusterPoint, Contents, DestinationEvidence, Evidence, Objective, Protection,
+    SCHEDULED_BACKUP_DELAY, assess,
+};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 /// Number of most recent member hashes to compare.
 const WITNESSES_READ_MAX: usize = 50;
@@ -37,6 +44,60 @@ fn live_cluster(observed: &ObservedCluster, at: Timestamp) -> Option<LiveCluster
     })
 }
 
+/// What the checks of the backups have found.
+#[derive(Debug, Default)]
+pub(super) struct BackupReport {
+    pub findings: Vec<Finding>,
+    /// The archives for which this host has no private key. That is no problem, but advice must know it.
+    pub locked: Vec<Finding>,
+    /// What was not checked, and why.
+    pub notes: Vec<String>,
+    /// What could be restored from the archives. `None` if none is configured.
+    pub protection: Option<Protection>,
+}
+
+/// How recent the configuration requires an archive's restore points to be.
+fn objective(context: &Context, cluster: &Cluster, newest: Option<ClusterPoint>) -> Objective {
+    let alerts = context.config().map(|(config, _)| config.alarms.clone()).unwrap_or_default();
+    if cluster.has_capture() {
+        // The archive records only at this interval that an idle cluster is unchanged, so the next
+        // revision may be that much younger than the last restore point.
+        let max_lag = alerts.behind.0.saturating_add(IDLE_HEARTBEAT_INTERVAL);
+        return Objective::Continuous { max_lag };
+    }
+    let schedule = Schedule::parse(cluster.base_schedule(), cluster.capture.time_zone.as_deref());
+    let due = schedule
+        .ok()
+        .zip(newest)
+        .and_then(|(it, newest)| it.overdue_at(newest.at, alerts.missed_runs));
+    Objective::Scheduled {
+        deadline: due.and_then(|due| due.checked_add(SCHEDULED_BACKUP_DELAY).ok()),
+    }
+}
+
+fn evidence_of(
+    context: &Context,
+    cluster: &Cluster,
+    facts: &ArchiveFacts,
+    now: Timestamp,
+) -> DestinationEvidence {
+    let newest = facts.newest.map(|(revision, at)| {
+        // The revisions of another cluster say nothing about this one.
+        ClusterPoint { at, revision: facts.other_cluster.is_none().then_some(revision) }
+    });
+    let contents = if facts.access_error.is_some() && !facts.is_missing {
+        Contents::Unread { since: now }
+    } else {
+        Contents::Read { at: now, valid_for: Duration::MAX, newest }
+    };
+    let verification = match (facts.lost_since, facts.verified_at) {
+        (Some(_), _) => CheckResult::Failed,
+        (None, Some(_)) => CheckResult::Passed,
+        (None, None) => CheckResult::NotChecked,
+    };
+    DestinationEvidence { contents, objective: objective(context, cluster, newest), verification }
+}
+
 /// Checks the configured archives and the risks in the backup configuration.
 pub(super) fn check_backups(
     context: &Context,
@@ -45,10 +106,12 @@ pub(super) fn check_backups(
     keys: &ReadKeyOptions,
     last_verified: LastVerified<'_>,
     present_revision: &dyn Fn() -> Option<i64>,
-) -> Vec<Finding> {
-    let Some(cluster) = context.cluster() else { return Vec::new() };
+) -> BackupReport {
+    let Some(cluster) = context.cluster() else { return BackupReport::default() };
     let live = live_cluster(observed, now);
-    let mut findings = Vec::new();
+    let point = live.map(|live| ClusterPoint { at: now, revision: Some(live.revision) });
+    let (mut findings, mut notes, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
+    let mut locked = Vec::new();
     for archive in &cluster.archives {
         let inspected = inspect_archive(context, archive, observed, live, keys, last_verified);
         let lacks_objects = match &inspected {
@@ -57,6 +120,7 @@ pub(super) fn check_backups(
         };
         let mut facts = inspected.unwrap_or_else(|failure| ArchiveFacts {
             location: archive.place.clone(),
+            is_missing: failure.code == Code::NotFound,
             access_error: Some(failure.message),
             ..ArchiveFacts::default()
         });
@@ -66,7 +130,22 @@ pub(super) fn check_backups(
             // The archive was read after the members, and may have writes that they accepted since.
             revision = revision.max(present_revision());
         }
-        findings.extend(check_archive(&facts, revision, now));
+        let evidence = evidence_of(context, cluster, &facts, now);
+        let mut found = check_archive(&facts, &evidence.assess(point, now), revision, now);
+        locked.extend(
+            found.extract_if(.., |it| facts.lacks_key && it.kind == FindingKind::Encrypted),
+        );
+        findings.extend(found);
+        if facts.newest.is_some()
+            && archive.verify.is_none()
+            && evidence.verification == CheckResult::NotChecked
+        {
+            notes.push(format!(
+                "the data in archive {} was not checked, because `verify` is not configured",
+                archive.place
+            ));
+        }
+        destinations.push(evidence);
     }
     let device = |path: &Path| {
         path.ancestors()
@@ -78,7 +157,9 @@ pub(super) fn check_backups(
     let host =
         HostInfo { at_rest: at_rest.as_deref(), other_recipients: &others, device_id: &device };
     findings.extend(find_risks(cluster, host).into_iter().map(risk_finding));
-    findings
+    let evidence = Evidence { destinations, cluster: point, host_files: CheckResult::NotChecked };
+    let protection = (!cluster.archives.is_empty()).then(|| assess(&evidence, now));
+    BackupReport { findings, locked, notes, protection }
 }
 
 fn risk_finding(risk: SetupRisk) -> Finding {
@@ -117,6 +198,8 @@ fn inspect_archive(
     let opened = match opened.is_encrypted().then(|| unlock(context, opened.clone(), keys)) {
         Some(Err(failure)) => {
             facts.decrypt_error = Some(failure.message);
+            facts.lacks_key =
+                optional_identities(context, opened.store(), keys).is_ok_and(|it| it.is_empty());
             opened
         }
         Some(Ok(unlocked)) => unlocked,
@@ -138,7 +221,20 @@ fn inspect_archive(
     let without_backup = live.filter(|live| live.id != current.cluster);
     facts.other_cluster = without_backup.map(|live| (live.id, current.cluster));
     let by_job = context.cluster().and_then(|cluster| last_verified(opened.store(), &cluster.name));
-    facts.verified_at = by_job.max(last_stored_proof(&opened));
+    let history = opened.verification_history().unwrap_or_default();
+    let time = |at: Moment| Timestamp::from_millisecond(at.0).ok();
+    let proven = history.last_point_passed(VerificationLevel::HashVerified);
+    facts.verified_at = by_job.max(proven.and_then(time));
+    facts.is_verification_due = archive.verify.is_some() && !facts.lacks_key;
+    if let Some(loss) = &history.loss {
+        facts.lost_since = time(loss.since());
+        let bases = catalog.bases().iter().filter(|base| base.cluster() == current.cluster);
+        let usable = bases.filter(|base| !loss.affects_base(&base.name, base.time()));
+        let survey = opened.survey(Some(loss))?;
+        let end = usable.max_by_key(|base| base.time()).map(|base| survey.end_after(base));
+        facts.newest = end.and_then(|(revision, time)| dated(revision, time));
+        return Ok(facts);
+    }
     if facts.decrypt_error.is_some() {
         return Ok(facts);
     }
@@ -167,14 +263,6 @@ fn inspect_archive(
     };
     facts.hash_mismatch = find_hash_mismatch(&opened, is_replaced)?;
     Ok(facts)
-}
-
-/// When a verification last passed at the level `proven`, according to the results that it stores
-/// in the archive.
-fn last_stored_proof(archive: &Archive) -> Option<Timestamp> {
-    let history = archive.verification_history().ok()?;
-    let proven = history.last_point_passed(VerificationLevel::HashVerified)?;
-    Timestamp::from_millisecond(proven.0).ok()
 }
 
 /// Finds two members whose recent hashes of one revision differ. Returns their IDs and the

@@ -39,6 +39,7 @@ use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
+use rekindle_protocol::protection::Protection;
 pub use report::Diagnosis;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -97,6 +98,10 @@ struct Examination {
     moved_manifest: Option<PathBuf>,
     /// What was not checked, and why.
     notes: Vec<String>,
+    /// See [`backups::BackupReport::locked`].
+    locked: Vec<Finding>,
+    /// What could be restored from the archives.
+    protection: Option<Protection>,
 }
 
 /// Looks for problems with the cluster, this host's member, its certificates and the backups.
@@ -141,14 +146,18 @@ pub fn diagnose(
     let disk = examination.local.as_ref().and_then(|LocalMember { paths, .. }| {
         evidence::of_data_dir(&paths.data_dir, Some(&data_dir::wal_directory(paths)))
     });
-    findings.extend(backups::check_backups(
+    let backups = backups::check_backups(
         &context.with_evidence(evidence::with_running(disk, &ClusterView::of(&observed))),
         &observed,
         now,
         &options.keys,
         last_verified,
         &present_revision,
-    ));
+    );
+    findings.extend(backups.findings);
+    examination.notes.extend(backups.notes);
+    examination.locked = backups.locked;
+    examination.protection = backups.protection;
     if let Some(((file, saved), revision)) = options.last_snapshot.as_ref().zip(observed.revision())
     {
         findings.extend(checks::check_snapshot(file, *saved, revision));
@@ -362,6 +371,8 @@ impl Examination {
     ) -> Diagnosis {
         let is_only_member = observed.is_unreachable() && self.is_only_member();
         let Verdict { summary, cause } = conclude(&mut self.findings, observed, is_only_member);
+        let problems = self.findings.len();
+        self.findings.append(&mut self.locked);
         let snapshot = options.last_snapshot.as_ref().map(|(file, _)| &**file);
         let advisor = Advisor {
             context,
@@ -386,10 +397,15 @@ impl Examination {
         {
             self.notes.push(failure_note("the suggested command is incomplete", &failure));
         }
+        let mut findings = advisor.report(&self.findings, is_owned);
+        let locked = findings.split_off(problems.min(findings.len()));
+        let notes = locked.iter().map(|it| format!("{}. To check them, {}", it.what, it.remedy));
+        self.notes.extend(notes);
         Diagnosis {
             verdict: summary,
+            protection: self.protection,
             next_step: cause.map(|cause| self.next_step(&advisor, &cause, is_owned)),
-            findings: advisor.report(&self.findings, is_owned),
+            findings,
             procedure: procedure.map(|procedure| self.procedure_text(&advisor, procedure)),
             etcd: self.etcd,
             notes: self.notes,

@@ -9,6 +9,7 @@ use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::Finding;
+use rekindle_protocol::protection::Protection;
 use rekindle_protocol::suggestion::Suggestion;
 use serde::Serialize;
 
@@ -17,6 +18,8 @@ use serde::Serialize;
 pub struct Diagnosis {
     /// The state of the cluster, in one line.
     pub(super) verdict: String,
+    /// What could be restored from the configured archives.
+    pub(super) protection: Option<Protection>,
     /// What to do first. `None` if no finding is critical.
     pub(super) next_step: Option<Advice>,
     /// The problems, most severe first.
@@ -33,6 +36,7 @@ pub struct Diagnosis {
 #[serde(rename_all = "camelCase")]
 struct DiagnosisJson<'a> {
     verdict: &'a str,
+    protection: Option<Protection>,
     remedy: Option<String>,
     suggestions: Vec<&'a Suggestion>,
     urgent: usize,
@@ -48,6 +52,7 @@ impl Report for Diagnosis {
     fn json(&self) -> impl Serialize {
         DiagnosisJson {
             verdict: &self.verdict,
+            protection: self.protection,
             remedy: self.next_step.as_ref().map(Advice::to_string),
             suggestions: self.next_step.iter().flat_map(Advice::suggestions).collect(),
             urgent: self.urgent_count(),
@@ -62,6 +67,7 @@ impl Report for Diagnosis {
         let next_step = self.next_step.as_ref().map(Advice::to_string);
         let mut lead = format!("{}\n", escape_controls(&self.verdict));
         lead.extend(next_step.iter().map(|step| format!("What to do: {step}\n")));
+        lead.extend(self.protection.map(|it| format!("Backups: {}.\n", it.summary())));
         let mut details = String::new();
         for finding in &self.findings {
             let Finding { name, remedy, .. } = finding;

@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use maud::{Markup, html};
 use rekindle_config::Role;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
 use std::sync::Arc;
 
 /// Names of the alerts that the Members page shows.
@@ -55,12 +56,13 @@ fn verdict(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     html! {
         section .verdict .(status_class(view.standing)) {
             h1 { (view.verdict) }
-            @if view.newest.is_none() {
-                // Without a restore point, past verifications and restore times are irrelevant.
+            @if view.protection.state <= Restorable::Unknown {
                 @for it in &view.destinations { @if let Some(why) = &it.failure {
                     p { code { (it.place) } ": " (why) }
                 } }
-            } @else {
+            }
+            // Without a restore point, past verifications and restore times are irrelevant.
+            @if view.newest.is_some() {
                 (facts(view, rendered_at))
                 p { a .button href=(points) { "Choose a restore point" } }
             }
@@ -80,9 +82,11 @@ fn facts(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     });
     let proven = match view.proofs.first() {
         Some(proof) => fact("Last verified", age(proof.at, rendered_at), html! { (proof.words) }),
-        None => {
-            fact("Last verified", html! { "never" }, html! { "run a drill to verify the backup" })
-        }
+        None => fact(
+            "Last verified",
+            html! { "not checked" },
+            html! { "run a drill to verify the backup" },
+        ),
     };
     let takes = match view.restore_seconds {
         Some(time) => (format!("{time:.1} s"), "measured by the last drill"),
@@ -96,6 +100,7 @@ fn facts(view: &ClusterView, rendered_at: Timestamp) -> Markup {
         dl .facts {
             @if let Some(newest) = newest { (newest) }
             (proven)
+            (fact("Host files", html! { (view.protection.host_files.label()) }, html! { "needed to rebuild a host" }))
             (fact("Estimated restore time", html! { (takes.0) }, html! { (takes.1) }))
             @if let Some(members) = members { (members) }
         }
@@ -104,16 +109,21 @@ fn facts(view: &ClusterView, rendered_at: Timestamp) -> Markup {
 
 fn destinations(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     let head = ["Location", "Newest restore point", "Revision", "Size", "Status"];
-    let state = |it: &Destination| match (&it.failure, it.stands_by, &it.newest) {
-        (Some(why), ..) => html! { span .state .bad { "Unreachable" } " " (why) },
-        (None, ..) if it.is_outdated => {
-            html! { span .state .warn { "Outdated" } " A newer backup was expected." }
+    let state = |it: &Destination| match (&it.failure, it.protection) {
+        (Some(why), _) => html! { span .state .bad { "Unreachable" } " " (why) },
+        (None, Protection { verification: CheckResult::Failed, .. }) => {
+            html! { span .state .bad { "Corrupt" } " " (it.protection.summary()) "." }
         }
-        (None, true, Some(_)) => {
-            html! { span .state .well { "Healthy" } " (written by another host)" }
+        (None, Protection { is_protected: true, .. }) => html! {
+            span .state .well { "Healthy" } @if it.stands_by { " (written by another host)" }
+        },
+        (None, Protection { state: Restorable::Nothing, .. }) => {
+            html! { span .state .unknown { "No backup" } }
         }
-        (None, false, Some(_)) => html! { span .state .well { "Healthy" } },
-        (None, _, None) => html! { span .state .unknown { "No backup yet" } },
+        (None, Protection { state: Restorable::Unknown, .. }) => {
+            html! { span .state .unknown { "Unknown" } }
+        }
+        (None, _) => html! { span .state .warn { "Outdated" } " A newer backup was expected." },
     };
     let row = |it: &Destination| {
         vec![

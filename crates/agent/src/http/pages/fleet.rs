@@ -72,11 +72,11 @@ fn clusters(views: &[ClusterView], request: &ApiRequest) -> Markup {
             html! { a .name href={ "/clusters/" (view.name) } { (view.name) } },
             html! { span .state .(status_class(view.standing)) { (view.standing.label()) } },
             html! { @match &view.newest { Some(newest) => (age(newest.at, drawn)), None => strong { "none" } } },
-            html! { @match proof { Some(proof) => (age(proof.at, drawn)), None => "never" } },
+            html! { @match proof { Some(proof) => (age(proof.at, drawn)), None => "not checked" } },
             html! { @match view.restore_seconds { Some(time) => { (format!("{time:.1} s")) }, None => "–" } },
             html! {
                 @match &*group_by_cause(&view.alarms) {
-                    [] if view.standing == Standing::Lost => (truncate(no_backup_reason(view))),
+                    [] if !view.protection.is_protected => (truncate(no_backup_reason(view))),
                     [] => span .quiet { "none" },
                     [first, others @ ..] => {
                         (capitalize(&truncate(&first.summary())))
@@ -89,10 +89,10 @@ fn clusters(views: &[ClusterView], request: &ApiRequest) -> Markup {
     table("Clusters, most critical first", &head, views.iter().map(row).collect())
 }
 
-/// Returns the reason why the cluster has no restore point.
+/// Returns the reason why the cluster is not protected.
 fn no_backup_reason(view: &ClusterView) -> &str {
     let failure = view.destinations.iter().find_map(|it| it.failure.as_deref());
-    failure.unwrap_or("no backup exists yet")
+    failure.unwrap_or(&view.verdict)
 }
 
 /// Truncates a message for the table. The cluster's own page shows it in full.

@@ -1,4 +1,5 @@
-//! Sends alerts to webhooks, and a heartbeat while no critical alert is firing.
+//! Sends alerts to webhooks, and a heartbeat while every cluster is protected and no critical alert
+//! is firing.
 
 mod format;
 mod outbox;
@@ -16,8 +17,9 @@ mod warm_up;
 pub use test_alert::send_test_alert;
 
 use crate::log::{Level, Log, LogLine};
-use crate::state::SharedState;
+use crate::monitor::destinations::Backups;
 use crate::state::alert::{Alarm, Severity};
+use crate::state::{AgentState, ClusterState, SharedState};
 use jiff::{SignedDuration, Timestamp};
 use outbox::{AlertId, Attempt};
 use rekindle_config::{Config, Secret, Webhook, WebhookFormat};
@@ -202,7 +204,7 @@ impl Notifier {
             }
         }
         self.receivers.retain(|it| !it.is_removed || it.tracker.open_alerts().next().is_some());
-        self.send_heartbeat(found, now);
+        self.send_heartbeat(found, &shared.lock(), now);
         let configured = || self.receivers.iter().filter(|receiver| !receiver.is_removed);
         let heartbeat = self.heartbeat.iter().map(|_| ("heartbeat.url", self.heartbeat_failures));
         let failures = configured().map(|it| (&*it.name, it.failures)).chain(heartbeat);
@@ -234,7 +236,7 @@ impl Notifier {
         }
     }
 
-    fn send_heartbeat(&mut self, found: &[Alarm], now: Timestamp) {
+    fn send_heartbeat(&mut self, found: &[Alarm], agent: &AgentState, now: Timestamp) {
         let Some(heartbeat) = &self.heartbeat else { return };
         for failure in heartbeat.failures.try_iter() {
             self.heartbeat_failures += 1;
@@ -243,11 +245,18 @@ impl Notifier {
         let interval = signed(heartbeat.config.every.0);
         if found.iter().all(|alarm| alarm.severity != Severity::Critical)
             && self.last_heartbeat.is_none_or(|at| at > now || now.duration_since(at) >= interval)
+            && agent.clusters.values().all(|state| is_protected(state, agent, now))
             && heartbeat.requests.try_send(()).is_ok()
         {
             self.last_heartbeat = Some(now);
         }
     }
+}
+
+/// A cluster without a destination is only monitored.
+fn is_protected(state: &ClusterState, agent: &AgentState, now: Timestamp) -> bool {
+    let Backups { protection, destinations } = Backups::of(state, agent, now);
+    protection.is_protected || destinations.is_empty()
 }
 
 /// Whether receivers of this format keep a list of open alerts, rather than only show messages.

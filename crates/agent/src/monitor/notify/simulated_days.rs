@@ -10,7 +10,6 @@ use crate::monitor::alerts::{ConfigFiles, firing_alerts};
 use crate::monitor::causes::group_by_cause;
 use crate::monitor::overview::{Standing, view};
 
-use crate::state::restore_points::{ArchivePoints, BasePoint};
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::Store;
@@ -71,7 +70,13 @@ impl Agent {
     fn work(&mut self, store: &Store, is_writer: bool, now: Timestamp) {
         let state = self.state.clusters.get_mut("prod").unwrap();
         let (archive, written) = (ARCHIVE.to_owned(), is_writer.then_some(7));
-        let line = ArchiveLine { archive, written, stands_by: !is_writer, ..Default::default() };
+        let line = ArchiveLine {
+            archive,
+            written,
+            seen: Some(7),
+            stands_by: !is_writer,
+            ..Default::default()
+        };
         let status = CaptureLine::Status {
             head: Some(7),
             behind: 0,
@@ -82,19 +87,8 @@ impl Agent {
         };
         state.apply_line(status, now);
         state.archives.get_mut(ARCHIVE).unwrap().failure = None;
-        state.checks.entry(ARCHIVE.to_owned()).or_default().failure = None;
         // The cluster is idle, so its only restore point grows old.
-        let base = BasePoint {
-            id: 1,
-            at: self.state.started_at,
-            revision: 7,
-            size: 1,
-            new_bytes: 1,
-            erased: false,
-        };
-        let points = ArchivePoints { bases: Arc::new(vec![base]), ..ArchivePoints::default() };
-        state.listings.entry(ARCHIVE.to_owned()).or_default().points =
-            Some((now, Arc::new(points)));
+        state.observe_base(ARCHIVE, 7, self.state.started_at, now);
         for job in &self.jobs {
             let own = state.jobs.get_mut(&job.name).unwrap();
             let Some(slot) = job.due_slot(own.slot.unwrap(), now) else { continue };
@@ -130,12 +124,12 @@ impl Agent {
     fn fail(&mut self, is_writer: bool, now: Timestamp) {
         let (state, why) = (self.state.clusters.get_mut("prod").unwrap(), "connection refused");
         state.capture.as_mut().unwrap().last_contact = Some(now);
-        state.checks.entry(ARCHIVE.to_owned()).or_default().failure = Some(why.to_owned());
+        let checks = state.checks.entry(ARCHIVE.to_owned()).or_default();
+        checks.failure = Some(why.to_owned());
+        checks.failing_since.get_or_insert(now);
         let archive = state.archives.get_mut(ARCHIVE).unwrap();
         if is_writer {
             archive.failure = Some((now, why.to_owned()));
-        } else {
-            archive.complete_at = Some(now);
         }
         for job in self.jobs.iter().filter(|job| job.work != JobWork::Base) {
             let own = state.jobs.get_mut(&job.name).unwrap();
@@ -170,7 +164,7 @@ impl Agent {
             );
         }
         self.state.alerts.clone_from(&alerts);
-        self.notifier.send_heartbeat(&alerts, now);
+        self.notifier.send_heartbeat(&alerts, &self.state, now);
         let names = alerts.iter().map(|alert| format!("{} {}", alert.name, alert.subject));
         (names.collect(), self.heartbeats.try_recv().is_ok())
     }

@@ -106,7 +106,7 @@ fn a_critical_alert_stops_the_heartbeat() {
     notifier.heartbeat.as_mut().unwrap().requests = requests;
     let warning = Alarm { severity: Severity::Warning, ..alarm("a") };
     let mut count = |found: &[Alarm], now| {
-        notifier.send_heartbeat(found, at(now));
+        notifier.send_heartbeat(found, &AgentState::new(at(0)), at(now));
         sent.try_iter().count()
     };
     assert_eq!(count(&[alarm("a")], 0), 0);
@@ -130,11 +130,11 @@ fn a_heartbeat_is_not_queued_behind_a_hanging_request() {
     let mut notifier = Agent::start(&config(state.path(), &heartbeat)).notifier;
     // The sender thread may not be receiving yet.
     while notifier.last_heartbeat.is_none() {
-        notifier.send_heartbeat(&[], at(0));
+        notifier.send_heartbeat(&[], &AgentState::new(at(0)), at(0));
         std::thread::yield_now();
     }
     let _connection = hung.accept().unwrap();
-    notifier.send_heartbeat(&[], at(1));
+    notifier.send_heartbeat(&[], &AgentState::new(at(0)), at(1));
     assert_eq!(notifier.last_heartbeat, Some(at(0)));
 }
 

@@ -2,6 +2,7 @@
 //! absence of an alert does not mean that it is resolved.
 
 use crate::jobs::records::Outcome;
+use crate::monitor::destinations::Backups;
 use crate::state::alert::{Alarm, AlertName};
 use crate::state::{AgentState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
@@ -24,9 +25,14 @@ pub(super) fn is_undecided(alarm: &Alarm, agent: &AgentState, now: Timestamp) ->
     if is_job_unresolved && state.paused.is_some() {
         return true;
     }
-    let started = state.jobs.values().filter_map(|job| job.since).min();
-    let age = now.duration_since(started.unwrap_or(agent.started_at)).abs();
-    let lacks_evidence = || lacks_evidence(alarm, state).unwrap_or(age < WARM_UP_DEFAULT);
+    let age = now.duration_since(state.started_at(agent)).abs();
+    let lacks_evidence = || match alarm.name {
+        AlertName::ArchiveBehind | AlertName::BackupUnavailable => {
+            let destinations = Backups::of(state, agent, now).destinations;
+            destinations.iter().any(|it| it.place == alarm.subject && !it.protection.is_protected)
+        }
+        _ => lacks_evidence(alarm, state).unwrap_or(age < WARM_UP_DEFAULT),
+    };
     age < WARM_UP_MAX && (is_job_unresolved || lacks_evidence())
 }
 
@@ -54,8 +60,9 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
         AlertName::MembersDiffer if alarm.subject.is_empty() => {
             capture.is_some_and(|it| it.last_hash_check.is_none())
         }
-        AlertName::ArchiveBehind => {
-            archive.is_some_and(|it| it.complete_at.is_none() && !it.status.stands_by)
+        AlertName::BackupLost => {
+            let is_configured = config.is_some_and(|it| it.archive(&alarm.subject).is_some());
+            is_configured && state.checks.get(&alarm.subject).is_none_or(|it| it.read_at.is_none())
         }
         AlertName::BaseFailed | AlertName::BaseContradicts | AlertName::MembersDiffer => {
             archive.is_some_and(|it| it.bases == 0)

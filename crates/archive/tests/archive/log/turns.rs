@@ -157,13 +157,13 @@ fn a_cursor_follows_the_log_across_writers_up_to_a_gap() {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
     let base = archive.list().unwrap().bases.remove(0);
-    let mut cursor = archive.survey().unwrap().cursor_after(&base.name).unwrap();
+    let mut cursor = archive.survey(None).unwrap().cursor_after(&base.name).unwrap();
     for _ in 0..2 {
         assert_eq!(archive.advance(&mut cursor).unwrap(), None);
         following.write(3);
         following.follow();
         let (last, at) = archive.advance(&mut cursor).unwrap().unwrap();
-        let survey = archive.survey().unwrap();
+        let survey = archive.survey(None).unwrap();
         let ranges = survey.log_ranges();
         assert_eq!((last.get(), &ranges), (following.end, &archive.log_ranges().unwrap()));
         assert_eq!(survey.log_end_time(&ranges[0]), Some(at));

@@ -93,6 +93,11 @@ impl Standby {
         self.activity.claim.as_ref()
     }
 
+    /// The highest revision that was seen in the timeline, unless the cluster appears to have left it.
+    pub(super) fn archived(&self) -> Option<Revision> {
+        self.diverged_since.is_none().then_some(self.archived)
+    }
+
     /// Makes the requests that are due. Returns the epoch of the newest claim if this host should
     /// take over from it. `has_ended` means that the cluster is known to have left the timeline.
     pub(super) fn poll(

@@ -14,7 +14,8 @@ use rekindle_agent::jobs::records::{Outcome, Record};
 use rekindle_agent::log::{Level, Log, LogLine};
 use rekindle_agent::state::SharedState;
 use rekindle_agent::supervisor::{
-    self, AgentOptions, AgentSignals, Error, JobRequest, OpenArchive, PointName, Supervisor,
+    self, AgentOptions, AgentSignals, Error, JobRequest, OpenArchive, OpenFailure, PointName,
+    Supervisor,
 };
 use rekindle_archive::Archive;
 use rekindle_config::{Config, parse_duration};
@@ -378,6 +379,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
         load_config: load,
         config_path: file.clone(),
         open_archive: open,
+        find_snapshot,
         parse_certificates: rekindle_ops::backup::host_files::certificates_in_file,
         program,
         host: host.clone(),
@@ -448,12 +450,20 @@ fn start_http_server(settings: http::ServerSettings, shared: SharedState) -> Res
 
 /// Opens an archive for the job history. Refuses one that differs from the archive that this host
 /// has pinned at the location.
-fn open_pinned(archive: &rekindle_config::Archive, spool: &Path) -> Result<Archive, String> {
+fn open_pinned(archive: &rekindle_config::Archive, spool: &Path) -> Result<Archive, OpenFailure> {
     let opened = open_configured(archive).and_then(|opened| {
         KeyPin::check(spool, &opened, archive.fingerprint)?;
         Ok(opened)
     });
-    opened.map_err(|failure| failure.message.replace('\n', "; "))
+    opened.map_err(|failure| OpenFailure {
+        is_missing: failure.code == Code::NotFound,
+        message: failure.message.replace('\n', "; "),
+    })
+}
+
+fn find_snapshot(store: &rekindle_config::Store, file: &str) -> Result<(), String> {
+    rekindle_ops::access::store::find_configured_object(store, file)
+        .map_err(|failure| format!("cannot find the last snapshot: {}", failure.message))
 }
 
 fn info_line(text: String) -> LogLine {

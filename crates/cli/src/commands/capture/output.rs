@@ -209,6 +209,7 @@ impl CaptureReporter {
         let archive = |(index, (location, it)): (usize, (&String, &ArchiveStatus))| ArchiveLine {
             archive: location.clone(),
             written: it.written.map(Revision::get),
+            seen: it.seen.map(Revision::get),
             stands_by: it.is_standby,
             record_bytes: it.record_bytes,
             stored_bytes: it.stored_bytes,

@@ -12,6 +12,7 @@ use rekindle_operator::agent_config::{Archive, CONFIG_DIR, STATE_DIR};
 use rekindle_operator::desired::{ARCHIVES_KEY, CONFIG_KEY};
 use rekindle_operator::workloads::SECRET_MOUNT_PATH;
 use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::key_pin::KeyPin;
 use rekindle_ops::local_etcd::{EXPORT_FILE, EXPORT_VAR};
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::context::Context;
@@ -160,8 +161,8 @@ fn install_binary(folder: &Path) -> io::Result<()> {
     copied
 }
 
-/// Creates missing archives as soon as their storage is reachable. Concurrent agents do not
-/// conflict, because an archive can be created only once.
+/// Creates new archives as soon as their storage is reachable. Concurrent agents do not conflict,
+/// because an archive can be created only once. An archive that has had backups is never created again.
 fn create_archives(config_dir: &Path) {
     let (mut there, mut mounted) = (BTreeSet::new(), BTreeMap::new());
     loop {
@@ -197,6 +198,8 @@ fn create_archive(config_dir: &Path, archive: &Archive) -> Result<(), String> {
     if open_configured(found).is_ok() {
         return Ok(());
     }
+    let spool = cluster.map(|cluster| config.spool_dir_of(cluster)).unwrap_or_default();
+    KeyPin::ensure_not_pinned(&spool, &archive.place).map_err(|failure| failure.message)?;
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut init = Command::new(program);
     init.args([

@@ -20,6 +20,7 @@ mod init;
 mod inside;
 mod logging;
 mod one_cause;
+mod protection;
 mod repair;
 mod requests;
 mod rotation;

@@ -266,7 +266,8 @@ fn reports_backup_problems() {
     }
     advice_clears(&own, "NoBackup", "");
     let (code, found) = doctor(&own);
-    assert_eq!((code, found), (0, vec!["Unproven".to_owned(), "OneDestination".to_owned()]));
+    assert_eq!((code, found), (0, vec!["OneDestination".to_owned()]));
+    fs::write(&config, text.replace("}]", ", verify: {}}]")).unwrap();
     advice_clears(&own, "Unproven", "");
     // etcd restarts on an empty directory unnoticed.
     let host = hosts.host(0);
@@ -369,11 +370,11 @@ fn reports_mismatched_recorded_hashes() {
         opened.add_witness(facts.timeline, &printed, facts.state_at).unwrap();
     }
     finds(&own, "WitnessesDiffer");
-    // Without a private key, the archive is reported as encrypted, not as inaccessible.
+    // Without a private key, the contents are not checked, and that is no problem.
     let closed = path("closed.yaml");
     fs::write(&closed, text.replace(&format!(", identities: [{identity}]"), "")).unwrap();
     let closed = [format!("--config={closed}"), format!("--identity={identity}")];
-    assert_eq!(doctor(&closed[..1]).1, ["Encrypted", "Unproven", "OneDestination"]);
+    assert_eq!(doctor(&closed[..1]).1, ["OneDestination"]);
     finds(&closed, "WitnessesDiffer");
     // Both members have left the cluster, so a new base backup settles the mismatch.
     done(rekindle(["save", &archive, "--endpoints", &hosts.endpoints()]));

@@ -1,10 +1,11 @@
 //! Checks that backups exist, are recent and have been verified.
 
-use crate::health::{Finding, FindingKind, inconsistency_remedy};
+use crate::health::{Finding, FindingKind, Severity, inconsistency_remedy};
 use crate::remedy::{Action, Remedy};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
+use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
 
 /// The facts about one archive.
 #[derive(Clone, Debug, Default)]
@@ -16,8 +17,16 @@ pub(crate) struct ArchiveFacts {
     /// Why the archive cannot be decrypted on this host. Only its unencrypted metadata was then
     /// read.
     pub decrypt_error: Option<String>,
-    /// Revision and time of the newest restore point.
+    /// Whether that is because no private key was given.
+    pub lacks_key: bool,
+    /// Revision and time of the newest usable restore point.
     pub newest: Option<(i64, Timestamp)>,
+    /// Whether the storage has answered that the archive does not exist.
+    pub is_missing: bool,
+    /// Time when a verification first found missing or corrupt data.
+    pub lost_since: Option<Timestamp>,
+    /// Whether the configuration has the agent verify the archive.
+    pub is_verification_due: bool,
     /// The revision that the running cluster must have reached according to the archive.
     pub expected_revision: Option<i64>,
     /// Why a restore of `latest` would be refused, with the candidates.
@@ -32,18 +41,18 @@ pub(crate) struct ArchiveFacts {
     pub hash_mismatch: Option<(String, String, i64)>,
 }
 
-/// Age above which the newest restore point is reported as out of date.
-const STALE_AFTER: SignedDuration = SignedDuration::from_hours(25);
 /// Age above which a verification is overdue: the weekly schedule plus one day of slack.
 const VERIFY_OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(8 * 24);
 
-/// Returns the findings for one archive. `revision` is the cluster's current revision.
+/// Returns the findings for one archive, from which `protection` could be restored. `revision` is the
+/// cluster's current revision.
 pub(crate) fn check_archive(
     archive: &ArchiveFacts,
+    protection: &Protection,
     revision: Option<i64>,
     now: Timestamp,
 ) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(check_loss(archive, protection));
     let place = &archive.location;
     let mut add = |kind, message: String, remedy: Remedy| {
         found.push(Finding::new(kind, message, remedy).about(place));
@@ -80,7 +89,7 @@ pub(crate) fn check_archive(
         );
     }
     let Some((_, time)) = archive.newest else {
-        let message = format!("archive {place} has no restore point{versions}");
+        let message = format!("archive {place} has no usable restore point{versions}");
         add(
             FindingKind::NoBackup,
             message,
@@ -88,11 +97,11 @@ pub(crate) fn check_archive(
         );
         return found;
     };
-    let age = now.duration_since(time);
-    if age > STALE_AFTER {
+    // No backup can be taken of a cluster that is down.
+    if protection.state == Restorable::Until && !protection.is_protected && revision.is_some() {
         let message = format!(
-            "the newest restore point in {place} is from {time} ({} h ago)",
-            age.as_hours()
+            "the newest usable restore point in {place} is from {time} ({} min ago)",
+            now.duration_since(time).as_mins()
         );
         add(
             FindingKind::Stale,
@@ -107,7 +116,11 @@ pub(crate) fn check_archive(
             ],
         );
     }
-    if archive.verified_at.is_none_or(|proven| now.duration_since(proven) > VERIFY_OVERDUE_AFTER) {
+    let is_old = |proven| now.duration_since(proven) > VERIFY_OVERDUE_AFTER;
+    if archive.is_verification_due
+        && archive.lost_since.is_none()
+        && archive.verified_at.is_none_or(is_old)
+    {
         let message = match archive.verified_at {
             Some(proven) => format!("archive {place} has not been fully verified since {proven}"),
             None => format!("archive {place} has never been fully verified"),
@@ -115,16 +128,32 @@ pub(crate) fn check_archive(
         add(
             FindingKind::Unproven,
             message,
-            remedy![
-                "run ",
-                Action::ArchiveVerify,
-                ". The agent does this weekly if `verify` is configured"
-            ],
+            remedy!["run ", Action::ArchiveVerify, ", and check that the agent is running"],
         );
     }
     found.extend(revision.and_then(|revision| check_revision(archive, revision)));
     found.extend(inconsistencies(archive));
     found
+}
+
+/// Reports the loss that a verification has found. It is a warning once a new backup protects the cluster.
+fn check_loss(archive: &ArchiveFacts, protection: &Protection) -> Option<Finding> {
+    let since = archive.lost_since.filter(|_| protection.verification == CheckResult::Failed)?;
+    let place = &archive.location;
+    let message = format!("the verification at {since} found missing or corrupt data in {place}");
+    let (severity, remedy) = if protection.is_protected {
+        (Severity::Warning, remedy!["run ", Action::ArchiveVerify, " to list what is lost"])
+    } else {
+        let verify = Action::ArchiveVerify;
+        (
+            Severity::Urgent,
+            remedy!["run ", Action::Save, " now. Then ", verify, " lists what is lost"],
+        )
+    };
+    Some(Finding {
+        severity,
+        ..Finding::new(FindingKind::BackupLost, message, remedy).about(place)
+    })
 }
 
 /// Reports a cluster whose `revision` is below the one that it has reached according to the archive.
@@ -250,10 +279,14 @@ mod tests {
             newest: Some((50, ago(1))),
             expected_revision: Some(50),
             verified_at: Some(ago(24)),
+            is_verification_due: true,
             ..ArchiveFacts::default()
         };
         let names = |archive: &ArchiveFacts, revision| {
-            check_archive(archive, revision, now)
+            let is_protected = archive.newest.is_some_and(|(_, time)| time >= ago(1));
+            let protection =
+                Protection { state: Restorable::Until, is_protected, ..Protection::default() };
+            check_archive(archive, &protection, revision, now)
                 .iter()
                 .map(|found| found.kind.to_string())
                 .collect::<Vec<_>>()
@@ -276,7 +309,7 @@ mod tests {
             ["WitnessesDiffer"]
         );
         assert_eq!(
-            names(&ArchiveFacts { newest: Some((50, ago(26))), ..good.clone() }, None),
+            names(&ArchiveFacts { newest: Some((50, ago(2))), ..good.clone() }, Some(60)),
             ["Stale"]
         );
         assert_eq!(names(&ArchiveFacts { verified_at: None, ..good.clone() }, None), ["Unproven"]);

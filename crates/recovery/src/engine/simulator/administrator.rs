@@ -248,9 +248,14 @@ impl<'a> Administrator<'a> {
         let mut findings = evaluate(&observed).findings;
         findings.extend(check_data_dir(&data_dir, observed.cluster.map(|id| (id, &*ids))));
         findings.extend(
-            check_archive(&archive, observed.revision(), now)
-                .into_iter()
-                .filter(|it| it.kind == FindingKind::WentBack),
+            check_archive(
+                &archive,
+                &rekindle_protocol::protection::Protection::default(),
+                observed.revision(),
+                now,
+            )
+            .into_iter()
+            .filter(|it| it.kind == FindingKind::WentBack),
         );
         findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
         let verdict = conclude(&mut findings, &observed, false);

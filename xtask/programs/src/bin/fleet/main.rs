@@ -130,6 +130,7 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
         let mut archive = ArchiveState::default();
         archive.complete_at = Some(ago(0));
         let head = 1000 + 120 * MINUTES;
+        archive.stored_revision = Some(head);
         (archive.status.written, archive.status.base) = (Some(head), Some(head - 60));
         (archive.status.proven, archive.status.base_time) = (Some(head - 60), Some(ago(1)));
         state.archives.insert(url.clone(), archive);
@@ -137,8 +138,12 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
             (ago(1440 * (29 - day)).strftime("%Y-%m-%d").to_string(), daily_usage_on(day))
         });
         let points = Some((ago(1), Arc::clone(points)));
-        let listing =
-            ArchiveListing { points, failure: None, daily_usage: Arc::new(days.collect()) };
+        let listing = ArchiveListing {
+            points,
+            daily_usage: Arc::new(days.collect()),
+            ..ArchiveListing::default()
+        };
+        state.checks.entry(url.clone()).or_default().read_at = Some(ago(0));
         state.listings.insert(url, listing);
     }
     let drilled = json!({ "booted": true, "revision": 5_180_000, "seconds": 6.3 });
@@ -193,6 +198,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let listen = args.next().as_deref().unwrap_or("127.0.0.1:8379").parse()?;
     let points = Arc::new(points());
     let mut agent_state = AgentState::new(ago(MINUTES));
+    // Nothing renews the evidence of these clusters.
+    agent_state.max_lag = std::time::Duration::from_hours(24);
     if !std::env::args().any(|arg| arg == NO_USERS) {
         agent_state.http = Arc::new(serde_saphyr::from_str(ACCESS)?);
     }

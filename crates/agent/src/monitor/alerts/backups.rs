@@ -1,0 +1,141 @@
+//! Raises the alerts that follow from what could be restored from each destination.
+
+use super::AlertEvaluator;
+use crate::monitor::destinations::{Backups, Destination};
+use crate::state::alert::AlertName;
+use crate::state::cause::{Cause, Component};
+use crate::state::{AgentState, ClusterState};
+use jiff::Timestamp;
+use rekindle_archive::Loss;
+use rekindle_os::command::Input;
+use rekindle_protocol::diagnostics::split_remedy;
+use rekindle_protocol::failure_kind::FailureKind;
+use rekindle_protocol::protection::{CheckResult, Restorable};
+
+impl AlertEvaluator<'_> {
+    pub(super) fn check_backups(&mut self, state: &ClusterState, agent: &AgentState) {
+        let max_lag = self.config.alarms.behind.0;
+        // After a start, continuous backup gets the usual time to catch up.
+        let has_started = self.elapsed_since(state.started_at(agent)) >= max_lag;
+        for destination in Backups::of(state, agent, self.now).destinations {
+            let since = destination.complete_at(state, agent);
+            if destination.is_archive && state.capture.is_some() {
+                if has_started && self.elapsed_since(since) >= max_lag {
+                    self.raise_for(AlertName::ArchiveBehind, &destination, state, since);
+                }
+            } else if let Some(since) = unavailable_since(&destination, state, since)
+                && self.elapsed_since(since) >= max_lag
+            {
+                self.raise_for(AlertName::BackupUnavailable, &destination, state, since);
+            }
+            if destination.protection.verification == CheckResult::Failed {
+                self.raise_loss(&destination.place, state);
+            }
+        }
+    }
+
+    /// Raises an alert for a destination that has not protected the cluster since `since`.
+    fn raise_for(
+        &mut self,
+        name: AlertName,
+        destination: &Destination,
+        state: &ClusterState,
+        since: Timestamp,
+    ) {
+        let Destination { place, failure, protection, .. } = destination;
+        let capture = state.capture.as_ref().filter(|_| destination.is_archive);
+        let is_incomplete =
+            state.listings.get(place).is_some_and(|it| it.incomplete_since.is_some());
+        let is_corrupt =
+            state.cluster.as_ref().and_then(|it| it.archive(place)).is_some_and(|it| {
+                protection.state == Restorable::Unknown && state.corruption_found_at(it).is_some()
+            });
+        let has_lost_data = failure.is_none() && (is_incomplete || is_corrupt);
+        let of_capture = capture.and_then(|it| it.failure.as_ref()).filter(|(at, _)| *at >= since);
+        let why = match (failure.as_ref().or(of_capture.map(|(_, why)| why)), capture) {
+            _ if has_lost_data => "some of its data is missing or corrupt",
+            (Some(why), _) => split_remedy(why).0,
+            (None, _) if protection.state == Restorable::Unknown => "the storage does not respond",
+            (None, None) => "its base backups are missing",
+            (None, Some(capture)) if !capture.is_running => "the capture process is not running",
+            (None, Some(_)) if destination.stands_by => {
+                "the host that writes to it has not caught up"
+            }
+            (None, Some(_)) => "continuous backup is running, but has not caught up",
+        };
+        let summary = match protection.state {
+            Restorable::Nothing => format!("archive {place} has no usable backup: {why}"),
+            Restorable::Unknown => format!("the backups in {place} cannot be confirmed: {why}"),
+            Restorable::Until | Restorable::Current => {
+                format!("archive {place} is missing recent changes of the cluster: {why}")
+            }
+        };
+        let (remedy, cause) = if has_lost_data {
+            let backup = self.command("agent backup-now --wait");
+            let verify = self.command("archive verify").location(place);
+            let remedy = format!("run `{backup}`, then `{verify}` to find out what is lost");
+            (remedy, lost_data(place))
+        } else if capture.is_some() {
+            let check = self.agent_command("agent --check");
+            let remedy = format!("run `{check}` to test the connections to etcd and the storage");
+            (remedy, state.cause_of_lag(place, since, self.now))
+        } else {
+            let check = self.agent_command("agent --check");
+            let remedy = format!("run `{check}` to test the storage, and then take a new backup");
+            (remedy, state.with_outage(Cause::storage(place, FailureKind::Unknown)))
+        };
+        self.raise(name, place, &summary, &remedy, since).cause = Some(cause);
+    }
+
+    fn raise_loss(&mut self, place: &str, state: &ClusterState) {
+        let archive = state.cluster.as_ref().and_then(|cluster| cluster.archive(place));
+        let Some(since) = archive.and_then(|archive| state.data_loss_since(archive)) else {
+            return;
+        };
+        let loss = state.checks.get(place).and_then(|checks| checks.loss.as_deref());
+        let period = loss.map(|loss| describe_period(loss, place, state)).unwrap_or_default();
+        let summary = format!("archive {place} has missing or corrupt data{period}");
+        let verify = self.command("archive verify").location(place).flag("--level", "proven");
+        let repair =
+            self.command("archive repair").location(place).input_flag("--from", Input::COPY);
+        let remedy = format!(
+            "run `{verify}` to list what is lost. If you have a copy of the archive, run `{repair}`, \
+             and verify again"
+        );
+        self.raise(AlertName::BackupLost, place, &summary, &remedy, since).cause =
+            Some(lost_data(place));
+    }
+}
+
+fn lost_data(place: &str) -> Cause {
+    Cause::new(Component::ArchiveData, place, FailureKind::CorruptArchive)
+}
+
+/// The time since which the scheduled backups in `destination` cannot be found. A job that has not
+/// succeeded yet has its own alerts.
+fn unavailable_since(
+    destination: &Destination,
+    state: &ClusterState,
+    complete_at: Timestamp,
+) -> Option<Timestamp> {
+    let has_succeeded = || {
+        let job = state.jobs.get(&format!("base-{}", destination.name));
+        destination.is_archive && job.is_some_and(|job| job.last_success.is_some())
+    };
+    match destination.protection.state {
+        Restorable::Unknown => destination.protection.time,
+        Restorable::Nothing if has_succeeded() => Some(complete_at),
+        _ => None,
+    }
+}
+
+/// The period of the lost restore points, as an addition to a sentence.
+fn describe_period(loss: &Loss, place: &str, state: &ClusterState) -> String {
+    let Some((first, last)) = loss.revisions() else { return String::new() };
+    let points = state.listings.get(place).and_then(|listing| listing.points.as_ref());
+    let (from, to) = points.map_or((None, None), |(_, points)| points.around(first, last));
+    let time = |at: Timestamp| at.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
+    let from = from.map_or_else(|| "the first backup".to_owned(), time);
+    let to = to.map_or_else(|| "now".to_owned(), time);
+    format!(". Restore points between {from} and {to} are lost (from revision {first})")
+}
