@@ -127,12 +127,10 @@ impl Config {
             _ => webhook.routing_key.as_ref(),
         });
         let passwords = self.clusters.iter().filter_map(|cluster| cluster.password.as_ref());
-        let archives = self.clusters.iter().flat_map(|it| &it.archives).map(|it| &it.store);
-        let snapshots = self.clusters.iter().flat_map(|it| &it.snapshots).map(|it| &it.store);
         let is_secret = |name: &str| {
             VariableKind::of(name) == VariableKind::Credential && !name.ends_with("_ID")
         };
-        let variables = archives.chain(snapshots).flat_map(|store| &store.variables);
+        let variables = self.stores().flat_map(|store| &store.variables);
         let variables = variables.filter_map(|(name, value)| is_secret(name).then_some(value));
         let tokens = self.http.access.iter().filter_map(|access| access.token.as_ref());
         headers
@@ -146,23 +144,30 @@ impl Config {
     /// The keys, certificates and other files that the agent must be able to read.
     pub fn input_files(&self) -> Vec<&Path> {
         let mut files: Vec<&PathBuf> = Vec::new();
-        let mut secrets: Vec<&Secret> = Vec::new();
         for cluster in &self.clusters {
             let tls = [&cluster.manifest, &cluster.cacert, &cluster.cert, &cluster.key];
             files.extend(tls.into_iter().flatten());
+        }
+        files.extend(self.stores().flat_map(|store| &store.ca));
+        if let Some(tls) = &self.http.tls {
+            files.extend(std::iter::once(&tls.cert).chain(&tls.client_ca));
+        }
+        files.into_iter().map(PathBuf::as_path).chain(self.secret_files()).collect()
+    }
+
+    /// The files with the agent's own private keys and credentials. etcd's client key is not among
+    /// them, because it belongs to the cluster.
+    pub fn secret_files(&self) -> Vec<&Path> {
+        let mut files: Vec<&PathBuf> = Vec::new();
+        let mut secrets: Vec<&Secret> = Vec::new();
+        for cluster in &self.clusters {
             secrets.extend(&cluster.password);
             for archive in &cluster.archives {
                 files.extend(archive.identities.iter().chain(&archive.signing_key));
             }
-            let of_archives = cluster.archives.iter().map(|archive| &archive.store);
-            for store in of_archives.chain(cluster.snapshots.iter().map(|job| &job.store)) {
-                files.extend(&store.ca);
-                secrets.extend(store.variables.values());
-            }
         }
-        if let Some(tls) = &self.http.tls {
-            files.extend([&tls.cert, &tls.key].into_iter().chain(&tls.client_ca));
-        }
+        secrets.extend(self.stores().flat_map(|store| store.variables.values()));
+        files.extend(self.http.tls.iter().map(|tls| &tls.key));
         secrets.extend(self.http.access.iter().flat_map(|access| &access.token));
         for webhook in &self.webhooks {
             secrets.extend(webhook.headers.values().chain(&webhook.routing_key));
@@ -171,6 +176,14 @@ impl Config {
         secrets.extend(self.heartbeat.iter().map(|heartbeat| &heartbeat.url));
         let files = files.into_iter().map(PathBuf::as_path);
         files.chain(secrets.into_iter().filter_map(Secret::file)).collect()
+    }
+
+    /// The storage settings of all archives and snapshot jobs.
+    pub fn stores(&self) -> impl Iterator<Item = &Store> {
+        self.clusters.iter().flat_map(|cluster| {
+            let of_archives = cluster.archives.iter().map(|archive| &archive.store);
+            of_archives.chain(cluster.snapshots.iter().map(|job| &job.store))
+        })
     }
 
     /// The cluster's spool directory, which holds snapshots in transit, the journal and pinned

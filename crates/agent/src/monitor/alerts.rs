@@ -248,6 +248,9 @@ impl AlertEvaluator<'_> {
         self.check_health(&state.health, is_auto_recovering);
         self.check_gaps(state);
         self.check_certificates(state);
+        for it in super::host_files::gap_alerts(state, |name| self.command(name)) {
+            self.raise(AlertName::HostFilesIncomplete, it.place, &it.summary, &it.remedy, it.since);
+        }
         self.check_snapshot_timelines(state);
         self.is_muted = state.paused.is_some();
         for (name, job) in &state.jobs {

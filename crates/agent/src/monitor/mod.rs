@@ -3,6 +3,7 @@
 pub mod alerts;
 pub mod causes;
 pub(crate) mod destinations;
+mod host_files;
 mod metric;
 pub mod metrics;
 pub mod notify;

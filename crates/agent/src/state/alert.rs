@@ -180,6 +180,11 @@ alerts! {
          that host is lost, the archive cannot be decrypted.";
     AtRestKeysUnsaved: State, [Warning], "Encryption-at-rest keys are not backed up",
         "The Kubernetes encryption-at-rest keys are not backed up by any `hostFiles` setting.";
+    HostFilesIncomplete: FailedJob, [Warning], "Saved host files are incomplete",
+        "The host files in an archive are not enough to rebuild the hosts: a member's host has \
+         saved none, a needed file is missing, a key does not match its certificate, or \
+         Kubernetes's CA is not the one in the data. Resolves when that host has saved complete \
+         files.";
     Paused: State, [Warning], "Scheduled jobs are paused",
         "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.";
 }

@@ -8,6 +8,7 @@ pub mod disk;
 pub mod evidence;
 pub mod gaps;
 pub mod health;
+pub mod host_files;
 pub mod known_members;
 pub mod mass_deletion;
 pub mod restore_points;
@@ -116,6 +117,8 @@ pub struct ArchiveChecks {
     pub loss: Option<Arc<Loss>>,
     /// Time when the storage last answered, once the verification results have been read.
     pub read_at: Option<Timestamp>,
+    /// The last check of the saved host files.
+    pub host_files: Option<host_files::CheckedHostFiles>,
     /// Error message, while these cannot be read.
     pub failure: Option<String>,
     /// Start time of that failure.

@@ -9,6 +9,7 @@ mod disk;
 mod early_base;
 mod gaps;
 mod health;
+mod host_files;
 mod inventory;
 mod job_worker;
 mod naming;
@@ -474,6 +475,9 @@ fn start_backup_threads(
     for archive in cluster.archives.clone() {
         // Not joined, so that a request to an archive that hangs does not delay a reload.
         thread("archive-recheck", context, move |it| recheck::watch_archive(it, &archive))?;
+    }
+    for archive in cluster.archives.iter().filter(|it| it.host_files.is_some()).cloned() {
+        thread("host-files", context, move |it| host_files::watch(it, &archive))?;
     }
     if cluster.has_capture() {
         threads.push(thread("capture", context, capture::run)?);

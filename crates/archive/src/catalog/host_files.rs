@@ -83,20 +83,9 @@ impl Archive {
         let mut listed = self.store().list(names::HOSTS)?;
         listed.retain(|found| names::parse_files(&found.name).is_some());
         let starts = self.store().read_starts(listed.clone(), MAX_HEADER_LEN as u64);
-        let entry = |ListedObject { name, bytes }: &ListedObject,
-                     start: Result<bytes::Bytes, _>| {
-            let full_name = self.store().full_name(name);
-            let header = object::parse(self, &full_name, ObjectKind::Files, &start.ok()?).ok()?;
-            let whole = (header.size() as u64).saturating_add(header.body_bytes);
-            let ObjectFacts { ended_at: at, records: count, logical_bytes, .. } = header.facts;
-            let (host, name) = (names::parse_files(name)?.to_owned(), name.clone());
-            let entry =
-                HostFilesEntry { name, bytes: *bytes, host, saved_at: at, count, logical_bytes };
-            (whole == *bytes).then_some(entry)
-        };
         let (mut found, mut unreadable) = (Vec::new(), Vec::new());
         for (listed, start) in listed.into_iter().zip(starts) {
-            match entry(&listed, start) {
+            match start.ok().and_then(|start| self.host_files_entry(&listed, &start)) {
                 Some(entry) => found.push(entry),
                 None => unreadable.push(listed.name),
             }
@@ -105,15 +94,51 @@ impl Archive {
         Ok((found, unreadable))
     }
 
-    /// The name and time of a host's newest backup that is not known to be corrupt. A host that
-    /// only saves may list these objects, but not read them.
-    pub fn newest_host_files(&self, host: &str) -> Result<Option<(String, Moment)>, Error> {
-        let (found, unreadable) = self.list_host_files()?;
-        let is_own = |name: &&String| names::parse_files(name) == Some(host);
-        let newest_unreadable = unreadable.iter().filter(is_own).max();
-        let refused = newest_unreadable.filter(|name| self.store().read_refusal(name).is_some());
-        let newest = found.iter().map(|entry| &entry.name).filter(is_own).chain(refused).max();
-        Ok(newest.and_then(|name| Some((name.clone(), names::parse_files_time(name)?))))
+    /// The newest backup of each host, by host name. No object is read.
+    pub fn newest_host_files(&self) -> Result<BTreeMap<String, ListedObject>, Error> {
+        let mut listed = self.store().list(names::HOSTS)?;
+        listed.sort_by(|a, b| a.name.cmp(&b.name));
+        let with_host =
+            |found: ListedObject| Some((names::parse_files(&found.name)?.to_owned(), found));
+        Ok(listed.into_iter().filter_map(with_host).collect())
+    }
+
+    /// The time of a listed backup, unless its header shows that it is corrupt. A host that only
+    /// saves may list these objects, but not read them.
+    pub fn host_files_time(&self, listed: &ListedObject) -> Option<Moment> {
+        let start = self.store().read_starts(vec![listed.clone()], MAX_HEADER_LEN as u64);
+        let start = start.into_iter().next()?.ok();
+        let is_usable = start.and_then(|start| self.host_files_entry(listed, &start)).is_some()
+            || self.store().read_refusal(&listed.name).is_some();
+        names::parse_files_time(&listed.name).filter(|_| is_usable)
+    }
+
+    /// Describes a listed backup. `None` if the header in `start` is corrupt.
+    fn host_files_entry(&self, listed: &ListedObject, start: &[u8]) -> Option<HostFilesEntry> {
+        let ListedObject { name, bytes } = listed;
+        let full_name = self.store().full_name(name);
+        let header = object::parse(self, &full_name, ObjectKind::Files, start).ok()?;
+        let whole = (header.size() as u64).saturating_add(header.body_bytes);
+        let ObjectFacts { ended_at: saved_at, records: count, logical_bytes, .. } = header.facts;
+        let host = names::parse_files(name)?.to_owned();
+        let name = name.clone();
+        let entry = HostFilesEntry { name, bytes: *bytes, host, saved_at, count, logical_bytes };
+        (whole == *bytes).then_some(entry)
+    }
+
+    /// Reads a listed backup. Returns `None` if it is corrupt.
+    ///
+    /// # Errors
+    /// [`Error::Store`]; [`Error::KeyUnavailable`] if no private key for it was given.
+    pub fn read_listed_host_files(
+        &self,
+        listed: &ListedObject,
+    ) -> Result<Option<HostFilesBackup>, Error> {
+        let bytes = self.store().read(&listed.name, listed.bytes)?;
+        match check(self, &listed.name, bytes) {
+            Err(error) if error.is_corrupt_or_missing() => Ok(None),
+            read => read.map(Some),
+        }
     }
 
     /// Reads a host file backup. Requires a private key.

@@ -4,8 +4,8 @@
 //! ```text
 //! files
 //!    sized   host name
-//!    varint  number of requested paths
-//!    sized   each requested path
+//!    varint  number of requested paths and notes
+//!    sized   each requested path or [`Note`]
 //!    varint  number of missing or unreadable paths
 //!    sized   each missing or unreadable path
 //!    varint  number of entries
@@ -38,12 +38,54 @@ const MAX_HOST_LEN: usize = 253;
 pub struct HostFilesBackup {
     /// Name of the host that the files were read from.
     pub host: String,
-    /// The paths that were requested. Directories are included recursively.
+    /// The paths that were requested, and the encoded notes. Directories are included recursively.
     pub requested: Vec<String>,
-    /// Paths that were skipped because they were missing or unreadable.
+    /// Paths that were skipped because they were missing or unreadable, or exceeded the limit.
     pub skipped: Vec<String>,
     /// The saved files, directories and links, sorted by path.
     pub entries: Vec<FileEntry>,
+}
+
+/// A fact that a host recorded with its files. It is stored among the requested paths, where a
+/// reader that does not know it sees a relative path that does not exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Note<'a> {
+    /// The host runs this etcd member.
+    Member {
+        /// The member's name. Empty if it is unknown.
+        name: &'a str,
+        /// The member's peer URLs, separated by commas. Empty if they are unknown.
+        peer_urls: &'a str,
+    },
+    /// The host runs no member of the cluster.
+    NoMember,
+    /// The host needs this path, which was not requested.
+    Needed(&'a str),
+    /// This path was left out on purpose.
+    Excluded(&'a str),
+}
+
+impl<'a> Note<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("member", "") => Some(Self::NoMember),
+            ("member", member) => {
+                member.rsplit_once('=').map(|(name, peer_urls)| Self::Member { name, peer_urls })
+            }
+            ("needed", path) => Some(Self::Needed(path)),
+            ("excluded", path) => Some(Self::Excluded(path)),
+            _ => None,
+        }
+    }
+
+    fn encode(self) -> String {
+        match self {
+            Self::Member { name, peer_urls } => format!("member:{name}={peer_urls}"),
+            Self::NoMember => "member:".to_owned(),
+            Self::Needed(path) => format!("needed:{path}"),
+            Self::Excluded(path) => format!("excluded:{path}"),
+        }
+    }
 }
 
 /// A saved file, directory or symbolic link.
@@ -82,6 +124,21 @@ pub fn is_valid_host(text: &str) -> bool {
 }
 
 impl HostFilesBackup {
+    /// The paths that were requested.
+    pub fn requested_paths(&self) -> impl Iterator<Item = &str> {
+        self.requested.iter().map(String::as_str).filter(|text| text.starts_with('/'))
+    }
+
+    /// The notes that this version knows.
+    pub fn notes(&self) -> impl Iterator<Item = Note<'_>> {
+        self.requested.iter().filter_map(|text| Note::parse(text))
+    }
+
+    /// Records a note.
+    pub fn add_note(&mut self, note: Note<'_>) {
+        self.requested.push(note.encode());
+    }
+
     /// Serializes the backup, without compression. `entries` must be sorted by path.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -218,6 +275,18 @@ mod tests {
             HostFilesBackup::parse(&bytes[..length]).unwrap_err();
         }
         HostFilesBackup::parse(&[&bytes[..], &[0]].concat()).unwrap_err();
+    }
+
+    #[test]
+    fn notes_round_trip_beside_the_requested_paths() {
+        let member = Note::Member { name: "a=b", peer_urls: "https://a:1,https://b:1" };
+        let notes = [member, Note::NoMember, Note::Needed("/a:b"), Note::Excluded("/c")];
+        let mut files = sample_files();
+        notes.into_iter().for_each(|note| files.add_note(note));
+        files.requested.push("later:note".to_owned());
+        let read = HostFilesBackup::parse(&files.encode()).unwrap();
+        assert_eq!(read.notes().collect::<Vec<_>>(), notes);
+        assert_eq!(read.requested_paths().collect::<Vec<_>>(), ["/etc/a"]);
     }
 
     #[test]

@@ -22,6 +22,11 @@ pub(super) fn load(der: &[u8]) -> Option<Arc<dyn SigningKey>> {
     with_ring.or_else(|| with_public_key(der)).or_else(|| load_p521(der)).or_else(|| load_rsa(der))
 }
 
+/// The SubjectPublicKeyInfo of a private key in DER. `None` if the key is invalid or unsupported.
+pub fn public_key_of(der: &[u8]) -> Option<Vec<u8>> {
+    Some(load(der)?.public_key()?.to_vec())
+}
+
 /// ring needs the public half of an ECDSA key, which is optional in the file.
 fn with_public_key(der: &[u8]) -> Option<Arc<dyn SigningKey>> {
     let p256 = p256::SecretKey::from_sec1_der(der).ok();

@@ -21,6 +21,7 @@ use crate::Error;
 use crate::error::{FileFault, FileRole};
 
 pub(crate) use explain::{handshake_fault, session_fault};
+pub use key::public_key_of;
 
 /// The files and options of a TLS connection. All of them are optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -46,7 +46,8 @@ pub(super) fn read(host: &Host, path: &Path) -> Result<Settings, Failure> {
     Ok(settings)
 }
 
-fn parse(text: &str) -> Vec<(String, String)> {
+/// The assignments in the text of an environment file.
+pub(crate) fn parse(text: &str) -> Vec<(String, String)> {
     let (mut assignments, mut chars) = (Vec::new(), text.chars().peekable());
     loop {
         while chars.next_if(|c| c.is_whitespace()).is_some() {}

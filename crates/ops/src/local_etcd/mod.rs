@@ -34,6 +34,7 @@ pub use choice::Purpose;
 pub(crate) use container::static_pod_binary;
 pub(crate) use distribution::DISTRIBUTIONS;
 pub use distribution::{Distribution, distributions_on_host, ensure_directory_not_owned};
+pub(crate) use env_file::parse as parse_env_file;
 pub use export::{EXPORT_FILE, EXPORT_VAR, export, exports_are_equal};
 pub(crate) use host::unit_properties;
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
@@ -43,3 +44,4 @@ pub(crate) use select::{
     NO_SEARCH, from_manifest, member_unit, read_named, search_host, unit_names,
 };
 pub use settings::{Mismatch, SettingSource};
+pub(crate) use unit::split_words;

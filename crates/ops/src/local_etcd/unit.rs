@@ -170,7 +170,7 @@ fn expand(command: &[&str], variables: &Variables) -> Vec<String> {
 
 /// Splits a list at the white space that is neither quoted nor escaped. systemd gives no other
 /// character a meaning here, so this is not the syntax of a shell.
-fn split_words(text: &str) -> Vec<String> {
+pub(crate) fn split_words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut open_quote = None;

@@ -5,7 +5,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::time::format_time;
 use crate::source::{ArchivePoint, Source, SourceKind};
 use rekindle_archive::HostFilesEntry;
-use rekindle_archive::format::files::FileKind;
+use rekindle_archive::format::files::{FileKind, HostFilesBackup};
 use rekindle_config::risks::at_rest_config;
 use rekindle_etcd::read_record;
 use rekindle_k8s::{Decoder, Fault, Keys, encryption_key_of};
@@ -47,13 +47,17 @@ pub(crate) fn archived_keys(point: &ArchivePoint) -> impl Iterator<Item = (HostF
         (current.get(&backup.host) != Some(&backup.saved_at), backup.saved_at.0.abs_diff(at.0))
     });
     backups.into_iter().take(BACKUPS_READ_MAX).flat_map(|backup| {
-        let files = point.archive.read_host_files(&backup).map(|files| files.entries);
-        files.unwrap_or_default().into_iter().filter_map(move |file| {
-            let FileKind::File(bytes) = &file.kind else { return None };
-            let text = std::str::from_utf8(bytes).ok();
-            let text = text.filter(|text| text.contains("EncryptionConfiguration"))?;
-            Some((backup.clone(), parse(text).ok()?))
-        })
+        let files = point.archive.read_host_files(&backup).unwrap_or_default();
+        keys_in_backup(&files).map(|keys| (backup.clone(), keys)).collect::<Vec<_>>()
+    })
+}
+
+/// The keys of each EncryptionConfiguration among a host's saved files.
+pub(crate) fn keys_in_backup(files: &HostFilesBackup) -> impl Iterator<Item = Keys> {
+    files.entries.iter().filter_map(|file| {
+        let FileKind::File(bytes) = &file.kind else { return None };
+        let text = std::str::from_utf8(bytes).ok();
+        parse(text.filter(|text| text.contains("EncryptionConfiguration"))?).ok()
     })
 }
 

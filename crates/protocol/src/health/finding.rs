@@ -110,6 +110,8 @@ findings! {
     Hashes: Urgent,
     /// Static pod manifests were moved out of the kubelet's directory.
     Held: Urgent,
+    /// The saved host files are not enough to rebuild the hosts.
+    HostFilesIncomplete: Warning,
     /// A member's certificate is not valid for its URLs.
     HostName: Urgent,
     /// A recovery from this host could not use a member's host.

@@ -120,9 +120,14 @@ pub fn append_output(output: &mut Option<Value>, printed: Option<Value>) {
     }
 }
 
-/// Removes [`HostFilesOutput::certificates`] from a job's output, and returns them.
+/// Removes the fields of [`HostFilesOutput`] that name files from a job's output, and returns the
+/// certificates.
 pub fn take_certificates(output: &mut Value) -> Option<Vec<Certificate>> {
-    serde_json::from_value(output.as_object_mut()?.remove("certificates")?).ok()
+    let fields = output.as_object_mut()?;
+    let certificates = fields.remove("certificates")?;
+    fields.remove("leftOut");
+    fields.remove("check");
+    serde_json::from_value(certificates).ok()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Output of `save` and `save-files`, and of a base backup that `capture` takes for a job.
 
-use crate::host_files::Certificate;
+use crate::host_files::{Certificate, HostFilesCheck};
 use serde::{Deserialize, Serialize};
 
 /// Output of `save` to a snapshot file or object.
@@ -135,4 +135,10 @@ pub struct HostFilesOutput {
     pub entries: usize,
     /// Certificates found in the files. Job records omit them.
     pub certificates: Vec<Certificate>,
+    /// Paths that were not saved. Job records omit them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
+    /// The check of all hosts' saved files, unless the storage failed. Job records omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<HostFilesCheck>,
 }

@@ -3,6 +3,7 @@
 mod backups;
 pub(crate) mod checks;
 mod histories;
+mod host_files;
 mod local_member;
 mod other_hosts;
 mod report;
@@ -174,6 +175,8 @@ pub fn diagnose(
     if procedure.is_none() {
         findings.extend(other_hosts::check_other_hosts(context, options, &observed));
     }
+    examination.check_host_files(context, &options.keys);
+    let findings = &mut examination.findings;
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
     examination.check_agent_files(context);

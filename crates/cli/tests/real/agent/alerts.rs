@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// Time within which an alert about a present state must end.
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn get(address: &str, path: &str) -> String {
+pub(super) fn get(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
     let mut response = String::new();

@@ -1,7 +1,7 @@
-//! Host files: backup on change, listing, comparison, restore and certificate expiry alerts.
+//! Host files: backup on change, listing, comparison, restore, and the alerts about gaps and expiry.
 
 use crate::agent::harness::{Guarding, Place};
-use crate::harness::{done, rekindle, told};
+use crate::harness::{BINARY, CleanEnv, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -122,4 +122,70 @@ fn host_files_require_encryption_and_identity() {
     let lacking = save(&sealed, &["/no/such/path"]);
     assert_eq!(lacking.status.code(), Some(6), "{}", told(&lacking));
     assert!(told(&lacking).contains("cannot save /no/such/path"), "{}", told(&lacking));
+}
+
+/// Agents report the same gaps, also after a restart, until a host repairs them. A host without
+/// a private key cannot check.
+#[test]
+fn a_gap_is_an_alert_until_it_is_repaired() {
+    const ALERT: &str = "HostFilesIncomplete";
+    let scene = Scene::new();
+    let place = &scene.place;
+    let cluster = Cluster::start(Version::LATEST, Members(3));
+    let configure = |index: usize, keys: &str| {
+        let host = cluster.member(index).name();
+        let fields = format!(
+            "  archives:
+  - url: HERE/sealed
+    identityFiles: [{keys}]
+    hostFiles: {{schedule: '@every 1000h', host: {host}, paths: [HERE/etc]}}
+  capture: {{enabled: false, baseBackupSchedule: '@every 1000h'}}
+"
+        );
+        place.configure(host, &cluster, "", &fields)
+    };
+    let configs = [configure(0, "HERE/one.txt"), configure(1, "HERE/one.txt"), configure(2, "")];
+    let save = |index: usize| {
+        done(["save-files", &place.path("sealed"), "--config", configs[index].to_str().unwrap()])
+    };
+    let wait_for_alert = |agent: &mut Guarding, text: &str| {
+        while !agent.wait_for(ALERT).contains(text) {}
+    };
+    save(1);
+    let mut agents = [0, 1].map(|index| Guarding::start(&configs[index]));
+    let last = format!("hosts: the host of member {} ", cluster.member(2).name());
+    wait_for_alert(&mut agents[0], &last);
+    let [first, second] = agents;
+    first.stop();
+    let mut agents = [Guarding::start(&configs[0]), second];
+    let address = agents[0].address();
+    wait_for_alert(&mut agents[0], &last);
+    assert!(save(2).contains("not checked"));
+    agents.iter_mut().for_each(|agent| wait_for_alert(agent, "resolved"));
+
+    let ca = Ca::new("ca");
+    let [one, other] =
+        ["one", "other"].map(|name| ca.issue(name, &Leaf::server().valid_for_a_year()));
+    let key = place.path("etc/pki/server.key");
+    fs::copy(one.cert, place.path("etc/pki/server.crt")).unwrap();
+    fs::copy(other.key, &key).unwrap();
+    save(0);
+    agents.iter_mut().for_each(|agent| wait_for_alert(agent, &key));
+    let alerts: Value =
+        serde_json::from_str(&super::alerts::get(&address, "/api/v1/status")).unwrap();
+    let alerts = alerts.to_string();
+    let advice = alerts.split('`').find(|part| part.starts_with("rekindle save-files")).unwrap();
+    fs::copy(one.key, &key).unwrap();
+    let script = advice.replacen("rekindle", BINARY, 1);
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-c", &script])
+            .clean_env()
+            .status()
+            .unwrap()
+            .success()
+    );
+    agents.iter_mut().for_each(|agent| wait_for_alert(agent, "resolved"));
+    agents.map(Guarding::stop);
+    assert!(!format!("{:?}", place.records_in("sealed")).contains("server.key"));
 }

@@ -28,7 +28,7 @@ pub fn certificates_in_file(path: &str, bytes: &[u8]) -> Vec<Certificate> {
     all.filter_map(|pem| parse_certificate(path, &pem)).collect()
 }
 
-fn plain_and_embedded_pems(bytes: &[u8]) -> Vec<Pem> {
+pub(super) fn plain_and_embedded_pems(bytes: &[u8]) -> Vec<Pem> {
     let text = String::from_utf8_lossy(bytes);
     let values = text.lines().filter_map(|line| {
         let line = line.trim();

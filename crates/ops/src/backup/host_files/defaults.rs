@@ -1,6 +1,11 @@
-//! Chooses the files to save if the user names none.
+//! Chooses the files to save.
 
-use crate::local_etcd::{DISTRIBUTIONS, Selector, Supervisor, discover, distributions_on_host};
+use super::collect::{Selection, has_size_of_settings};
+use super::exclude::Exclusions;
+use super::needs::{Importance, Needs, UNIT_DIRECTORIES};
+use crate::local_etcd::{
+    DISTRIBUTIONS, LocalEtcd, Selector, Supervisor, discover, distributions_on_host,
+};
 use crate::runtime::context::Context;
 use rekindle_config::risks::at_rest_config;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,29 +28,45 @@ const COMMON_PATHS: [&str; 11] = [
     "/var/lib/kubelet/instance-config.yaml",
     "/var/lib/kubelet/kubeadm-flags.env",
 ];
-/// Directories of unit files, in systemd's order of precedence.
-const UNIT_DIRECTORIES: [&str; 4] = [
-    "/etc/systemd/system",
-    "/usr/local/lib/systemd/system",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-];
 /// OpenShift keeps each past revision of its static pods here, as `NAME-pod-REVISION`.
 const STATIC_POD_RESOURCES: &str = "/etc/kubernetes/static-pod-resources";
 
-/// The default selection of files on this host.
-#[derive(Debug, Default)]
-pub(super) struct DefaultFiles {
-    /// The paths to save.
-    pub paths: Vec<String>,
-    /// Directories inside `paths` that are left out.
-    pub excluded: Vec<PathBuf>,
-    /// The paths that a restore needs, each with the reason.
-    pub required: Vec<(&'static str, &'static str)>,
+/// The paths that a distribution's restore needs, each with the reason.
+pub(super) type RequiredFiles = Vec<(&'static str, &'static str)>;
+
+/// Selects `paths`. The needed files among them are saved first.
+pub(super) fn listed_files(context: &Context, paths: &[String], needs: &Needs) -> Selection {
+    let is_listed = |file: &&PathBuf| paths.iter().any(|path| file.starts_with(path));
+    let needed = needs.at_least(Importance::Renewable).map(|(file, _)| file).filter(is_listed);
+    let mut exclusions = Exclusions::new(context);
+    exclusions.logs = needs.outputs.iter().filter_map(|it| fs::canonicalize(it).ok()).collect();
+    Selection { needed: needed.filter_map(text).collect(), exclusions, ..Selection::of(paths) }
 }
 
-/// Selects the files of the distributions on this host and of its etcd, which need not be running.
-pub(super) fn default_files(context: &Context) -> DefaultFiles {
+/// Selects the standard files, and all that the manifests, units and kubeconfigs name.
+pub(super) fn default_files(
+    context: &Context,
+    etcd: Option<&LocalEtcd>,
+    needs: &Needs,
+) -> (Selection, RequiredFiles) {
+    let (paths, required) = standard_files(context, etcd);
+    let mut selection = listed_files(context, &paths, needs);
+    selection.exclusions.old_revisions = superseded_revisions(Path::new(STATIC_POD_RESOURCES));
+    let named = needs.at_least(Importance::Renewable).map(|(file, _)| file.clone());
+    let of_etcd = etcd.into_iter().flat_map(LocalEtcd::files).filter(|file| file.is_file());
+    let needed = named.chain(of_etcd).chain(required.iter().map(|(path, _)| PathBuf::from(path)));
+    selection.needed = needed.filter(|file| file.is_absolute()).filter_map(text).collect();
+    let used = needs.files.keys().filter(|file| file.is_file()).chain(&needs.directories);
+    selection.used = used.filter(|path| has_size_of_settings(path)).filter_map(text).collect();
+    (selection, required)
+}
+
+fn text(path: impl AsRef<Path>) -> Option<String> {
+    path.as_ref().to_str().map(str::to_owned)
+}
+
+/// The files of the distributions on this host and of its etcd, which need not be running.
+fn standard_files(context: &Context, etcd: Option<&LocalEtcd>) -> (Vec<String>, RequiredFiles) {
     let distributions = distributions_on_host();
     let required: Vec<_> =
         distributions.iter().flat_map(|found| found.required_files).copied().collect();
@@ -54,7 +75,7 @@ pub(super) fn default_files(context: &Context) -> DefaultFiles {
     paths.extend(at_rest_config().map(PathBuf::from));
     paths.retain(|path| fs::symlink_metadata(path).is_ok());
     // These stay selected if they are inaccessible, so that the save reports them.
-    let specific = listed.map(PathBuf::from).chain(etcd_files(context));
+    let specific = listed.map(PathBuf::from).chain(etcd.into_iter().flat_map(etcd_files));
     paths.extend(specific.filter(|path| is_inaccessible(path) || path.symlink_metadata().is_ok()));
     for unknown in DISTRIBUTIONS.iter().filter(|known| !distributions.contains(known)) {
         for (path, why) in unknown.required_files.iter().filter(|it| is_inaccessible(it.0.as_ref()))
@@ -67,16 +88,13 @@ pub(super) fn default_files(context: &Context) -> DefaultFiles {
         }
     }
     paths.extend(required.iter().map(|(path, _)| PathBuf::from(path)));
-    DefaultFiles {
-        paths: paths.into_iter().filter_map(|path| path.to_str().map(str::to_owned)).collect(),
-        excluded: superseded_revisions(Path::new(STATIC_POD_RESOURCES)),
-        required,
-    }
+    (paths.into_iter().filter_map(text).collect(), required)
 }
 
 /// Whether this host has files of etcd or Kubernetes to save.
 pub(crate) fn has_etcd_files(context: &Context) -> bool {
-    default_files(context).paths.iter().any(|path| !path.starts_with("/etc/rekindle/"))
+    let (paths, _) = standard_files(context, find_etcd(context).as_ref());
+    paths.iter().any(|path| !path.starts_with("/etc/rekindle/"))
 }
 
 /// Whether a parent directory of `path` is not searchable.
@@ -84,16 +102,19 @@ fn is_inaccessible(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
-/// The settings, certificates, unit and drop-ins of this host's etcd.
-fn etcd_files(context: &Context) -> Vec<PathBuf> {
-    let etcd = discover(context, Selector::default()).unwrap_or_else(|failure| {
+/// Finds this host's etcd, and warns if that fails.
+pub(super) fn find_etcd(context: &Context) -> Option<LocalEtcd> {
+    discover(context, Selector::default()).unwrap_or_else(|failure| {
         context.warn(format!(
             "etcd's own settings and certificates may be missing from the saved files: {}",
             failure.message
         ));
         None
-    });
-    let Some(etcd) = etcd else { return Vec::new() };
+    })
+}
+
+/// The settings, certificates, unit and drop-ins of this host's etcd.
+fn etcd_files(etcd: &LocalEtcd) -> Vec<PathBuf> {
     let mut files = etcd.files();
     if let Some(procedure) = etcd.distribution.procedure {
         let (listed, data_dir) = (etcd.distribution.host_files, etcd.path_flag("data-dir"));
@@ -116,7 +137,7 @@ fn etcd_files(context: &Context) -> Vec<PathBuf> {
 
 /// The revisions of each static pod in `resources` other than its newest. Together they could exceed
 /// the size limit, and OpenShift's restore script expects one revision of each pod.
-fn superseded_revisions(resources: &Path) -> Vec<PathBuf> {
+fn superseded_revisions(resources: &Path) -> BTreeSet<PathBuf> {
     let mut pods: BTreeMap<String, BTreeMap<u64, PathBuf>> = BTreeMap::new();
     let entries = fs::canonicalize(resources).and_then(fs::read_dir);
     for entry in entries.into_iter().flatten().flatten() {
@@ -133,7 +154,7 @@ fn superseded_revisions(resources: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::host_files::collect::collect_except;
+    use crate::backup::host_files::collect::collect;
 
     #[test]
     fn saves_only_the_newest_revision_of_each_static_pod() {
@@ -142,8 +163,9 @@ mod tests {
             fs::create_dir(directory.path().join(name)).unwrap();
         }
         let requested = [directory.path().display().to_string()];
-        let excluded = superseded_revisions(directory.path());
-        let found = collect_except("h", &requested, &excluded).unwrap();
+        let mut selection = Selection::of(&requested);
+        selection.exclusions.old_revisions = superseded_revisions(directory.path());
+        let found = collect("h", &selection);
         let entries = found.files.entries.iter().skip(1);
         let names: Vec<_> = entries.filter_map(|entry| entry.path.rsplit('/').next()).collect();
         assert_eq!(names, ["etcd-certs", "etcd-pod-10", "kube-apiserver-pod-2"]);

@@ -4,21 +4,37 @@
 //! lost, no secret is readable by other users at any point, and no empty etcd starts.
 
 mod certificates;
+pub mod check;
 mod collect;
 mod defaults;
 mod empty_etcd;
+mod exclude;
+mod local_files;
+mod local_member;
+mod needs;
+mod read_back;
 mod restore;
 mod save;
+mod tree;
 mod write;
 
 pub use certificates::certificates_in_file;
 pub(crate) use defaults::has_etcd_files;
+pub use needs::MemberIdentity;
+pub(crate) use read_back::summary;
+pub use read_back::{check_configured, gap_advice};
 pub use restore::{RestoreFilesOptions, restore};
 pub use save::{SaveFilesOptions, save};
 
 /// This machine's host name, under which its files are saved by default.
 pub fn local_hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// The files that this host's manifests, units and kubeconfigs need.
+pub(crate) fn needed_files() -> Vec<std::path::PathBuf> {
+    let needs = needs::Needs::of(&tree::LocalTree);
+    needs.at_least(needs::Importance::Renewable).map(|(path, _)| path.clone()).collect()
 }
 
 /// Validates a `--host` value.

@@ -1,8 +1,9 @@
 //! Lists, compares and restores a host's saved files.
 
 use super::certificates::certificates;
-use super::collect::collect;
+use super::collect::{Selection, collect};
 use super::empty_etcd::Holds;
+use super::exclude::Exclusions;
 use super::write::{
     Difference, FileRestoreError, FileRestoreOptions, RestoredFiles, check_conflicts, differences,
     restore_files,
@@ -19,7 +20,7 @@ use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text::{self, group_digits};
 use crate::runtime::time::{self, format_time};
 use clap::Args;
-use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
+use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup, Note};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, HostFilesEntry};
 use rekindle_os::advice;
@@ -244,15 +245,23 @@ fn describe_backup(
 ) -> BackupJson {
     for path in &files.skipped {
         context.warn(format!(
-            "{path} is not in this backup: it was missing or unreadable when the \
-                   files were saved"
+            "{path} is not in this backup: it was missing, unreadable or too large when the files \
+             were saved"
         ));
+    }
+    let excluded = files.notes().filter_map(|note| match note {
+        Note::Excluded(path) | Note::Needed(path) => Some(path.to_owned()),
+        _ => None,
+    });
+    let excluded: Vec<_> = excluded.collect();
+    for path in &excluded {
+        context.info(format!("{path} was left out of this backup"));
     }
     BackupJson {
         host: files.host.clone(),
         time: format_time(entry.saved_at),
         entries: files.entries.len(),
-        left_out: files.skipped.clone(),
+        left_out: [files.skipped.clone(), excluded].concat(),
     }
 }
 
@@ -430,7 +439,7 @@ fn diff_files(
 ) -> Result<Output, Failure> {
     let failure = |error| Failure::io("reading files under", root, &error);
     let mut found = differences(files, root).map_err(failure)?;
-    found.extend(added_files(files, root));
+    found.extend(added_files(context, files, root));
     found.sort_by(|a, b| a.0.cmp(&b.0));
     let backup = describe_backup(context, files, entry);
     Ok(Output::of(&FileDiffReport { backup, differences: found }))
@@ -438,13 +447,18 @@ fn diff_files(
 
 /// Files under the saved paths that exist on this host but not in the backup. Empty unless `root`
 /// is `/`.
-fn added_files(files: &HostFilesBackup, root: &Path) -> Vec<(String, Difference)> {
+fn added_files(
+    context: &Context,
+    files: &HostFilesBackup,
+    root: &Path,
+) -> Vec<(String, Difference)> {
     if root != Path::new("/") {
         return Vec::new();
     }
-    let Ok(local) = collect(&files.host, &files.requested) else {
-        return Vec::new();
-    };
+    let listed = files.requested_paths().map(str::to_owned).collect();
+    let selection =
+        Selection { listed, exclusions: Exclusions::new(context), ..Selection::default() };
+    let local = collect(&files.host, &selection);
     let is_new = |entry: &FileEntry| {
         files.entries.binary_search_by(|kept| kept.path.cmp(&entry.path)).is_err()
     };

@@ -1,33 +1,35 @@
-//! Saves this host's files to an archive if they have changed.
+//! Saves this host's files to an archive if they have changed, and checks the saved files.
 
 use super::certificates::certificates;
-use super::collect::{CollectedFiles, collect_except};
-use super::defaults::{DefaultFiles, default_files};
+use super::collect::CollectedFiles;
+use super::local_files::LocalFiles;
+use super::read_back::{Reader, gap_advice, summary};
 use super::{local_hostname, parse_host};
+use crate::access::agent::is_agent_job;
 use crate::access::archive::open_archive;
 use crate::access::host_pins::HostPins;
 use crate::access::key_files::with_signing_key;
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::options::{SpoolOptions, StorageOptions, WriteKeyOptions};
+use crate::runtime::options::{ReadKeyOptions, SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text::{self, group_digits};
 use crate::runtime::time::{format_time, now};
 use clap::Args;
 use jiff::Timestamp;
-use rekindle_archive::Archive;
 use rekindle_archive::format::files::HostFilesBackup;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::{Archive, ListedObject};
 use rekindle_datadir::SnapshotDigest;
 use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, set_private_umask, write_atomic};
-use rekindle_protocol::exit::Code;
-use rekindle_protocol::host_files::Certificate;
+use rekindle_protocol::host_files::{Certificate, HostFilesCheck};
 use rekindle_protocol::jobs::HostFilesOutput;
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// Settings of [`save`].
@@ -35,9 +37,11 @@ use std::path::{Path, PathBuf};
 pub struct SaveFilesOptions {
     /// Path or URL of the archive, which must be encrypted
     pub archive: String,
-    /// Files and directories to save [default: those of etcd and its distribution]
+    /// Files and directories to save [default: hostFiles.paths of the configuration, else those
+    /// that etcd and Kubernetes need]
     pub paths: Vec<PathBuf>,
-    /// Host name to save the files under [default: this host's name]
+    /// Host name to save the files under [default: hostFiles.host of the configuration, else this
+    /// host's name]
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     pub host: Option<String>,
     /// Save the files even if none has changed
@@ -61,60 +65,75 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
     let archive = open_archive(context, &options.archive, &options.store)?;
     let pin = HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
     let archive = with_signing_key(context, archive, &options.keys)?;
-    let DefaultFiles { paths: requested, excluded, required } = match &options.paths[..] {
-        [] => default_files(context),
-        _ => DefaultFiles { paths: requested_paths(options)?, ..DefaultFiles::default() },
+    let configured = context.archive(archive.store()).and_then(|it| it.host_files.as_ref());
+    let host = options.host.clone().or_else(|| configured?.host.clone());
+    let host = host.unwrap_or_else(local_hostname);
+    let paths = match configured {
+        Some(configured) if options.paths.is_empty() => &configured.paths,
+        _ => &options.paths,
     };
-    let host = options.host.clone().unwrap_or_else(local_hostname);
-    let found = collect_except(&host, &requested, &excluded).map_err(Failure::usage)?;
-    if found.files.entries.is_empty() {
-        let message = match (found.skipped.first(), &requested[..]) {
-            (Some((path, why)), _) => format!("no files to save: cannot read {path}: {why}"),
-            (None, []) => "no files to save: this host has none of the default paths".to_owned(),
-            (None, paths) => {
-                format!("no files to save: none of {} exists on this host", paths.join(", "))
-            }
-        };
-        return Err(Failure::new(Code::NotFound, message)
-            .remedy("list the files or directories to save as arguments"));
-    }
-    let known = LastSaveRecord::new(spool.directory(), &archive, &host);
-    let mut digest = SnapshotDigest::new();
-    digest.update(&found.files.encode());
-    let digest = digest.of_all().to_string();
-    let existing = match options.force {
-        true => None,
-        false => known.find_unchanged(&archive, &digest)?,
-    };
-    let saved = match existing {
-        Some((name, saved_at)) => SavedFiles { name, unchanged_since: Some(format_time(saved_at)) },
-        None => {
-            // Write the local digest first: if that keeps failing, every run would upload the files
-            // again.
-            let now = now();
-            known.write(&archive, &digest, now)?;
-            let name = archive.add_host_files(&found.files, now)?;
-            SavedFiles { name, unchanged_since: None }
+    let reader = Reader::new(context, &archive);
+    let local =
+        LocalFiles::read(context, &host, &absolute_paths(paths)?, reader.members.as_deref());
+    let files = &local.found.files;
+    let mut newest = archive.newest_host_files()?;
+    let mut saved = None;
+    if !files.entries.is_empty() {
+        let known = LastSaveRecord::new(spool.directory(), &archive, &host);
+        let previous = newest.get(&host).filter(|_| !options.force);
+        let object = known.save_if_changed(&archive, files, previous)?;
+        if object.unchanged_since.is_none() {
+            newest = archive.newest_host_files()?;
         }
-    };
-    pin.save(context)?;
-    let status = ensure_required(&required).and_then(|()| ensure_complete(&found));
-    for (path, why) in &found.skipped {
-        context.warn(format!("skipped {path}: {why}"));
+        pin.save(context)?;
+        saved = Some(object);
     }
+    // The other hosts' files are checked even if this host has none.
+    let check = check_saved_files(context, &reader, &newest);
+    let Some(saved) = saved else { return Err(local.nothing_to_save()) };
+    local.report_left_out(context);
+    if let Some(check) = check.as_ref().filter(|_| !is_agent_job()) {
+        for gap in &check.gaps {
+            let advice = gap_advice(context, &check.archive, gap);
+            context.warn(format!("{}. To fix it: {advice}", gap.message));
+        }
+    }
+    // The agent has a warning for a gap. A job that keeps failing would become a critical alert.
+    let has_alert = is_agent_job() && check.as_ref().is_some_and(|it| it.unread.is_none());
+    let status = local
+        .ensure_complete()
+        .and_then(|()| if has_alert { Ok(()) } else { local.ensure_needed() });
     let report =
-        SavedFilesReport { files: &found.files, certificates: certificates(&found.files), saved };
+        SavedFilesReport { found: &local.found, certificates: certificates(files), saved, check };
     Ok(Outcome { report: Output::of(&report), status })
 }
 
-fn requested_paths(options: &SaveFilesOptions) -> Result<Vec<String>, Failure> {
-    let requested = options.paths.iter().map(|path| {
+/// Checks the files of all hosts, and leaves the result for the agent. A failure is only a warning.
+fn check_saved_files(
+    context: &Context,
+    reader: &Reader<'_>,
+    newest: &BTreeMap<String, ListedObject>,
+) -> Option<HostFilesCheck> {
+    match reader.check(&ReadKeyOptions::default(), newest, None) {
+        Ok((check, data)) => {
+            reader.remember(&check, data.as_ref());
+            Some(check)
+        }
+        Err(failure) => {
+            context.warn(format!("cannot check the saved files: {}", failure.message));
+            None
+        }
+    }
+}
+
+fn absolute_paths(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {
+    let absolute = paths.iter().map(|path| {
         let whole =
             std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?;
         let text = whole.into_os_string().into_string();
         text.map_err(|path| Failure::usage(format!("path {} is not valid UTF-8", path.display())))
     });
-    requested.collect()
+    absolute.collect()
 }
 
 /// The archive object that holds the files, whether new or reused.
@@ -135,24 +154,40 @@ impl LastSaveRecord {
         Self { path: directory.join(format!("{}.files", archive.id())), host: host.to_owned() }
     }
 
-    /// The host's newest backup in the archive, if the local record shows that it has this
-    /// `digest`.
-    fn find_unchanged(
+    /// Saves `files`, unless the host's `previous` backup has the same.
+    fn save_if_changed(
         &self,
         archive: &Archive,
-        digest: &str,
-    ) -> Result<Option<(String, Moment)>, Failure> {
+        files: &HostFilesBackup,
+        previous: Option<&ListedObject>,
+    ) -> Result<SavedFiles, Failure> {
+        let mut digest = SnapshotDigest::new();
+        digest.update(&files.encode());
+        let digest = digest.of_all().to_string();
+        if let Some((previous, at)) = previous.zip(self.time_of(archive, &digest))
+            && archive.host_files_time(previous) == Some(at)
+        {
+            let name = previous.name.clone();
+            return Ok(SavedFiles { name, unchanged_since: Some(format_time(at)) });
+        }
+        // Write the local digest first: if that keeps failing, every run would upload the files
+        // again.
+        let now = now();
+        self.write(archive, &digest, now)?;
+        Ok(SavedFiles { name: archive.add_host_files(files, now)?, unchanged_since: None })
+    }
+
+    /// The time of the last save, if the record shows that it had this `digest`.
+    fn time_of(&self, archive: &Archive, digest: &str) -> Option<Moment> {
         let read = std::fs::read(&self.path).unwrap_or_default();
         let known: Value = serde_json::from_slice(&read).unwrap_or_default();
         let is = |field: &str, value: &str| known.get(field).and_then(Value::as_str) == Some(value);
         // After a key change, the files must be saved again with the new keys.
         let fingerprint = archive.fingerprint().to_string();
         if !(is("digest", digest) && is("host", &self.host) && is("fingerprint", &fingerprint)) {
-            return Ok(None);
+            return None;
         }
-        let newest = archive.newest_host_files(&self.host)?;
-        let at = known.get("at").and_then(Value::as_i64);
-        Ok(newest.filter(|(_, saved_at)| at == Some(saved_at.0)))
+        known.get("at").and_then(Value::as_i64).map(Moment)
     }
 
     fn write(&self, archive: &Archive, digest: &str, at: Moment) -> Result<(), Failure> {
@@ -166,56 +201,12 @@ impl LastSaveRecord {
     }
 }
 
-/// Fails if a path that a restore needs is missing or unreadable, or is a link to such a path.
-fn ensure_required(required: &[(&str, &str)]) -> Result<(), Failure> {
-    for (path, why) in required {
-        let Err(error) = std::fs::File::open(path) else { continue };
-        let (code, remedy) = match error.kind() {
-            std::io::ErrorKind::NotFound => {
-                (Code::NotFound, "restore the missing path, or list the paths to save")
-            }
-            _ => (Code::Failed, "run the command as a user who can read this path"),
-        };
-        let message = format!(
-            "cannot save {path} (all other files were saved): {error}. A restore needs it: {why}"
-        );
-        return Err(Failure::new(code, message).remedy(remedy));
-    }
-    Ok(())
-}
-
-/// Fails if a requested path was missing or unreadable. Called after the other files are saved.
-fn ensure_complete(found: &CollectedFiles) -> Result<(), Failure> {
-    if let Some((path, why)) = found.skipped.iter().find(|(path, _)| !is_special_file(path)) {
-        let message = format!("cannot save {path} (all other files were saved): {why}");
-        return Err(Failure::new(Code::Failed, message)
-            .remedy("run the command as a user who can read this path"));
-    }
-    match &found.missing[..] {
-        [] => Ok(()),
-        missing => {
-            let message = format!(
-                "cannot save {}: not found (all other files were saved)",
-                missing.join(", ")
-            );
-            Err(Failure::new(Code::NotFound, message).remedy(
-                "mount or restore the missing paths, or remove them from the list of paths to save",
-            ))
-        }
-    }
-}
-
-/// Whether `path` is a socket, FIFO or device. Skipping such a file is not a failure.
-fn is_special_file(path: &str) -> bool {
-    std::fs::symlink_metadata(path)
-        .is_ok_and(|found| !found.is_file() && !found.is_dir() && !found.is_symlink())
-}
-
 /// The result of `save-files`.
 struct SavedFilesReport<'a> {
-    files: &'a HostFilesBackup,
+    found: &'a CollectedFiles,
     certificates: Vec<Certificate>,
     saved: SavedFiles,
+    check: Option<HostFilesCheck>,
 }
 
 impl Report for SavedFilesReport<'_> {
@@ -224,17 +215,21 @@ impl Report for SavedFilesReport<'_> {
     const COLUMNS: &'static [&'static str] = &["host", "file"];
 
     fn json(&self) -> impl Serialize {
+        let CollectedFiles { files, excluded, .. } = self.found;
+        let excluded = excluded.iter().map(|(path, _)| path);
         HostFilesOutput {
-            host: self.files.host.clone(),
+            host: files.host.clone(),
             file: self.saved.name.clone(),
             unchanged: self.saved.unchanged_since.is_some(),
-            entries: self.files.entries.len(),
+            entries: files.entries.len(),
             certificates: self.certificates.clone(),
+            left_out: files.skipped.iter().chain(excluded).cloned().collect(),
+            check: self.check.clone(),
         }
     }
 
     fn text(&self) -> String {
-        let Self { files, certificates, saved } = self;
+        let Self { found: CollectedFiles { files, .. }, certificates, saved, check } = self;
         let soonest = certificates.iter().min_by_key(|certificate| certificate.not_after);
         let word = match &saved.unchanged_since {
             Some(since) => format!("unchanged since {since}"),
@@ -258,24 +253,7 @@ impl Report for SavedFilesReport<'_> {
                 format!("{not_after} (in {days} days): certificate {subject} in {path}"),
             ));
         }
+        rows.extend(check.as_ref().map(|check| ("check", summary(check))));
         text::key_value_lines(&rows)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_dangling_link_does_not_count_as_a_required_file() {
-        let directory = tempfile::tempdir().unwrap();
-        let token = directory.path().join("token");
-        std::os::unix::fs::symlink("node-token", &token).unwrap();
-        let required = [(token.to_str().unwrap(), "it decrypts the snapshot")];
-        let failure = ensure_required(&required).unwrap_err();
-        assert_eq!(failure.code, Code::NotFound);
-        assert!(failure.message.ends_with("it decrypts the snapshot"), "{}", failure.message);
-        std::fs::write(directory.path().join("node-token"), "secret").unwrap();
-        ensure_required(&required).unwrap();
     }
 }

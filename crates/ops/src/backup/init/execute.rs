@@ -6,15 +6,18 @@ use super::plan::{SetupPlan, directory_of, read_key};
 use super::storage::NETWORK_VARIABLES;
 use crate::access::cluster::env_var;
 use crate::access::storage_check::check_for_archive;
+use crate::backup::host_files::{check_configured, gap_advice, local_hostname};
 use crate::local_etcd::{LOCAL_ETCD_VAR, NO_SEARCH};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
+use crate::runtime::options::ReadKeyOptions;
 use crate::runtime::time::now;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Archive, EncryptionMode, Protection};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::host_files::GapKind;
 use serde::Deserialize;
 use std::process::{Command, Stdio};
 
@@ -23,8 +26,8 @@ pub(super) struct SetupOutcome {
     pub fingerprint: Fingerprint,
     /// The backup that this run took, if any.
     pub backup: Option<SaveOutput>,
-    /// Whether this run saved the host's files.
-    pub has_host_files: bool,
+    /// The members whose hosts have saved no files, each with its address.
+    pub remaining_hosts: Vec<String>,
 }
 
 /// Part of the JSON output of `rekindle save`.
@@ -60,7 +63,12 @@ pub(super) fn execute(
             Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
         })?);
     }
-    let has_host_files = plan.saves_host_files() && save_host_files(context, plan)?;
+    // The backup of etcd is verified even if the host's files are incomplete.
+    let remaining_hosts =
+        if plan.host_files { save_host_files(context, plan) } else { Ok(Vec::new()) };
+    if let Err(interrupted @ Failure { code: Code::Interrupted, .. }) = remaining_hosts {
+        return Err(interrupted);
+    }
     if plan.verifies {
         // After restores and rollbacks, `latest` alone may match several clusters.
         let timeline = match &backup {
@@ -71,6 +79,7 @@ pub(super) fn execute(
         let verify = ["archive", "verify", &format!("{place}@{timeline}latest"), "--level=proven"];
         run_step(context, plan, "verification of the backup", &verify, Stdio::inherit())?;
     }
+    let remaining_hosts = remaining_hosts?;
     run_step(
         context,
         plan,
@@ -78,19 +87,45 @@ pub(super) fn execute(
         &["agent", "--check", "--strict"],
         Stdio::piped(),
     )?;
-    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup, has_host_files })
+    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup, remaining_hosts })
 }
 
-/// Returns whether all files were saved. The backup of etcd is usable without them, so a failure is only a warning.
-fn save_host_files(context: &Context, plan: &SetupPlan) -> Result<bool, Failure> {
-    let save = ["save-files", &plan.location.to_string()];
-    match run_step(context, plan, "saving this host's files", &save, Stdio::inherit()) {
-        Err(failure) if failure.code != Code::Interrupted => {
-            context.warn("not all of this host's files were saved. The agent will try again");
-            Ok(false)
-        }
-        saved => saved.map(|_| true),
+/// Saves this host's files, and fails if what the archive then has of them has a gap. Returns the
+/// members whose hosts have saved nothing.
+fn save_host_files(context: &Context, plan: &SetupPlan) -> Result<Vec<String>, Failure> {
+    let place = plan.location.to_string();
+    run_step(context, plan, "saving this host's files", &["save-files", &place], Stdio::inherit())?;
+    let configured = context.with_config(&plan.paths.config, None)?;
+    let settings = configured.cluster().and_then(|cluster| cluster.archive(&place));
+    let Some(settings) = settings else { return Ok(Vec::new()) };
+    let host = settings.host_files.as_ref().and_then(|files| files.host.clone());
+    let host = host.unwrap_or_else(local_hostname);
+    let check = check_configured(&configured, settings, &ReadKeyOptions::default(), Some(&host))?;
+    if let Some(why) = &check.unread {
+        context.warn(format!("the saved host files were not checked: {why}"));
     }
+    let mut remaining = Vec::new();
+    let mut own = String::new();
+    for gap in check.gaps {
+        if gap.kind == GapKind::HostNotSaved {
+            remaining.push(gap.host);
+        } else if gap.host == host {
+            own += &format!("\n  {}", gap.message);
+        } else {
+            let advice = gap_advice(&configured, &place, &gap);
+            context.warn(format!("{}. To fix it: {advice}", gap.message));
+        }
+    }
+    if own.is_empty() {
+        return Ok(remaining);
+    }
+    let message = format!(
+        "setup is incomplete: this host cannot be rebuilt from its saved files. The archive, keys \
+         and configuration are kept{own}"
+    );
+    Err(Failure::new(Code::Failed, message).remedy(
+        "restore or correct each of these files, and run the same rekindle init command again",
+    ))
 }
 
 /// Creates the archive. Key files are never removed after a failure, because the archive may exist

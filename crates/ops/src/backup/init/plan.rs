@@ -13,7 +13,7 @@ use crate::access::key_files::load_identities;
 use crate::access::key_pin::KeyPin;
 use crate::access::spool::warn_if_on_etcd_disk;
 use crate::access::storage_check::ensure_empty;
-use crate::backup::host_files::has_etcd_files;
+use crate::backup::host_files::{has_etcd_files, needed_files};
 use crate::backup::preflight::{check_dashboard, check_etcd};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -109,7 +109,9 @@ impl SetupPlan {
             warn_of_other_writers(context, archive, &etcd.client, &config);
         }
         if is_root {
-            plan.plan_service(context, &[etcd.inputs, storage.inputs].concat())?;
+            // The service's sandbox would hide a needed file in a home directory.
+            let needed = if plan.host_files { needed_files() } else { Vec::new() };
+            plan.plan_service(context, &[etcd.inputs, storage.inputs, needed].concat())?;
         }
         for warning in &storage.warnings {
             context.warn(warning);
@@ -123,10 +125,6 @@ impl SetupPlan {
 
     pub(super) fn changes_anything(&self) -> bool {
         self.takes_backup || self.all_files().any(|file| file.content.is_some())
-    }
-
-    pub(super) fn saves_host_files(&self) -> bool {
-        self.takes_backup && self.host_files
     }
 
     fn plan_archive(

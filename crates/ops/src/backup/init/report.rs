@@ -6,6 +6,7 @@ use super::plan::SetupPlan;
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text::key_value_lines;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::text::escape_controls;
 use serde::Serialize;
 use std::path::Path;
 
@@ -33,6 +34,7 @@ struct SetupJson {
     revision: Option<i64>,
     verified: bool,
     host_files_saved: bool,
+    remaining_hosts: Vec<String>,
     files: Vec<FileJson>,
     systemd_commands: Vec<String>,
 }
@@ -75,7 +77,8 @@ impl Report for SetupReport<'_> {
             fingerprint: outcome.map(|outcome| outcome.fingerprint.to_string()),
             revision: outcome.and_then(|outcome| Some(outcome.backup.as_ref()?.revision)),
             verified: outcome.is_some() && plan.verifies,
-            host_files_saved: outcome.is_some_and(|outcome| outcome.has_host_files),
+            host_files_saved: outcome.is_some() && plan.host_files,
+            remaining_hosts: outcome.map(|it| it.remaining_hosts.clone()).unwrap_or_default(),
             files: plan.all_files().map(file).collect(),
             systemd_commands: plan.service_commands.clone(),
         }
@@ -107,9 +110,6 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         format!("will {action} {} ({}{mode})\n", file.path.display(), file.purpose)
     };
     let backup = match plan.takes_backup {
-        true if plan.host_files => {
-            "will take the first backup, verify it, and save this host's files"
-        }
         true => "will take the first backup and verify it",
         false if plan.verifies => "will verify the latest backup",
         false => "will keep the existing backups, which the agent verifies",
@@ -125,7 +125,13 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         ("archive", archive),
         ("files", plan.all_files().map(file).collect()),
         ("state", format!("will use {}", plan.paths.state.display())),
-        ("backup", backup.to_owned()),
+        (
+            "backup",
+            format!(
+                "{backup}{}",
+                if plan.host_files { ", and save this host's files" } else { "" }
+            ),
+        ),
         ("schedule", schedule),
         ("retention", plan.retention.iter().map(|it| format!("{}\n", it.summary)).collect()),
     ];
@@ -133,14 +139,14 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
 }
 
 fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
-    let backup = match &outcome.backup {
-        Some(backup) if outcome.has_host_files => {
-            format!("saved and verified revision {}, and saved this host's files", backup.revision)
-        }
+    let mut backup = match &outcome.backup {
         Some(backup) => format!("saved and verified revision {}", backup.revision),
         None if plan.verifies => "verified the latest backup".to_owned(),
         None => "kept the existing backups".to_owned(),
     };
+    if plan.host_files {
+        backup += ", and saved this host's files";
+    }
     let rows = [
         ("archive", plan.location.to_string()),
         ("fingerprint", outcome.fingerprint.to_string()),
@@ -156,8 +162,9 @@ fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
             "Make sure that a private key of the archive is stored outside this host.".to_owned()
         }
     };
+    let scope = if outcome.remaining_hosts.is_empty() { "" } else { " on this host" };
     let mut text = format!(
-        "\nSetup is complete.\n{}\nNext steps\n1. {key}\n   \
+        "\nSetup is complete{scope}.\n{}\nNext steps\n1. {key}\n   \
          If this host is lost, no backup can be restored without that key.\n\
          2. Start the agent. Continuous backup and scheduled jobs run only while the agent runs.\n",
         key_value_lines(&rows)
@@ -167,8 +174,16 @@ fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
         text.extend(plan.service_commands.iter().map(|command| format!("     {command}\n")));
         text += "   Or in the foreground:\n";
     }
-    text + &format!(
-        "     {}\n",
-        ShellCommand::rekindle("agent").flag("--config", plan.paths.config.display())
-    )
+    let agent = ShellCommand::rekindle("agent").flag("--config", plan.paths.config.display());
+    text += &format!("     {agent}\n");
+    if !outcome.remaining_hosts.is_empty() {
+        text += &format!(
+            "3. Set up the hosts of these members, which have saved no files: {}.\n   \
+             Copy {} to each of them with mode 0600, and run the same rekindle init command there.\n   \
+             All hosts must reach the same archive: a bucket or a shared mount.\n",
+            escape_controls(&outcome.remaining_hosts.join(", ")),
+            plan.paths.identity().display()
+        );
+    }
+    text
 }

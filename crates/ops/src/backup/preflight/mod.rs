@@ -3,6 +3,7 @@
 mod access;
 mod etcd;
 mod host;
+mod host_files;
 mod keys;
 
 mod storage;
@@ -97,11 +98,15 @@ pub fn run(
     let of_clusters: Vec<_> =
         config.clusters.iter().map(|it| start_cluster_checks(context, path, config, it)).collect();
 
+    let of_files: Vec<_> =
+        config.clusters.iter().map(|it| host_files::start(context, path, it)).collect();
+
     let mut all = finish(of_host);
+    let mut gaps = 0;
     let mut text = format!("Configuration {} is valid.\n\nThis host\n", path.display());
-    text += &format_report(&all);
+    text += &format_report(&all, Vec::new());
     let mut conflicts = Vec::new();
-    for (cluster, checks) in config.clusters.iter().zip(of_clusters) {
+    for ((cluster, checks), files) in config.clusters.iter().zip(of_clusters).zip(of_files) {
         let checks = finish(checks);
         let passed = || checks.iter().filter_map(|check| check.result.as_ref().ok());
         // An archive that could not be opened is assumed to be encrypted, which is the default.
@@ -110,13 +115,15 @@ pub fn run(
         }
         let named = |conflict| format!("cluster {}: {conflict}", cluster.name);
         conflicts.extend(passed().flat_map(|it| &it.conflicts).map(named));
-        text += &format!("\nCluster {}\n{}", cluster.name, format_report(&checks));
+        let files = files.finish(deadline);
+        gaps += files.gaps;
+        text += &format!("\nCluster {}\n{}", cluster.name, format_report(&checks, files.rows));
         text += &describe_schedule(config, cluster)?;
         all.extend(checks);
     }
     ensure_no_problems(path, &conflicts)?;
     context.print(&text)?;
-    conclude(context, &all, strict)
+    conclude(context, &all, gaps, strict)
 }
 
 /// Checks that the agent's HTTP server can start, unless the agent is already running.
@@ -187,12 +194,12 @@ fn ensure_no_problems(path: &Path, problems: &[String]) -> Result<(), Failure> {
     ))
 }
 
-fn format_report(checks: &[FinishedCheck]) -> String {
+fn format_report(checks: &[FinishedCheck], more: Vec<(String, String)>) -> String {
     let rows = checks.iter().map(|FinishedCheck { subject, result }| match result {
         Ok(passed) => (format!("  OK      {subject}"), passed.detail.clone()),
         Err(failure) => (format!("  FAILED  {subject}"), keys::describe(failure)),
     });
-    format_columns(rows)
+    format_columns(rows.chain(more))
 }
 
 /// Formats labels and values in two columns.
@@ -202,9 +209,17 @@ pub fn format_columns(rows: impl Iterator<Item = (String, String)>) -> String {
     text::key_value_lines(&rows)
 }
 
-fn conclude(context: &Context, checks: &[FinishedCheck], strict: bool) -> Result<(), Failure> {
+fn conclude(
+    context: &Context,
+    checks: &[FinishedCheck],
+    gaps: usize,
+    strict: bool,
+) -> Result<(), Failure> {
     let failed = checks.iter().filter(|check| check.result.is_err());
     let failed: Vec<_> = failed.map(|check| check.subject.as_str()).collect();
+    if failed.is_empty() && gaps > 0 {
+        return context.print("\nNo check failed, but the saved host files are incomplete.\n");
+    }
     if failed.is_empty() {
         return context.print("\nAll checks passed.\n");
     }

@@ -6,7 +6,7 @@
 //! A command that changes data uses [`Manifest::setting`] and [`Manifest::directory`], which fail
 //! unless the value is exactly what etcd will use. [`Manifest::flag`] is a best effort.
 
-pub(super) mod pod;
+pub(crate) mod pod;
 mod remembered;
 mod stray;
 

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(in crate::local_etcd) struct Pod {
+pub(crate) struct Pod {
     #[serde(default)]
     pub kind: String,
     spec: PodSpec,
@@ -68,13 +68,16 @@ struct Volume {
 }
 
 #[derive(Deserialize)]
-struct HostPath {
-    path: PathBuf,
+pub(crate) struct HostPath {
+    pub path: PathBuf,
+    /// What the kubelet requires at the path, such as `File`.
+    #[serde(rename = "type")]
+    pub kind: Option<String>,
 }
 
 /// The etcd container, as the kubelet would start it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::local_etcd) struct EtcdContainer {
+pub(crate) struct EtcdContainer {
     pub image: Option<String>,
     /// The expanded command line.
     pub argv: Vec<String>,
@@ -107,6 +110,17 @@ impl Pod {
     pub(in crate::local_etcd) fn resolve_named(&self, name: &str) -> Option<EtcdContainer> {
         let container = self.spec.containers.iter().find(|container| container.name == name)?;
         self.resolve(container).ok()
+    }
+
+    /// Resolves every container, whatever it runs. Returns each with its name.
+    pub(crate) fn resolve_all(&self) -> impl Iterator<Item = (&str, EtcdContainer)> {
+        let containers = self.spec.containers.iter();
+        containers.filter_map(|container| Some((&*container.name, self.resolve(container).ok()?)))
+    }
+
+    /// The pod's `hostPath` volumes.
+    pub(crate) fn host_paths(&self) -> impl Iterator<Item = &HostPath> {
+        self.spec.volumes.iter().filter_map(|volume| volume.host_path.as_ref())
     }
 
     fn resolve(&self, container: &Container) -> Result<EtcdContainer, &'static str> {
@@ -236,7 +250,7 @@ impl EtcdContainer {
     }
 
     /// Maps a container path to the host. The error explains why the host path is unknown.
-    pub(in crate::local_etcd) fn host_path(&self, path: &Path) -> Result<PathBuf, String> {
+    pub(crate) fn host_path(&self, path: &Path) -> Result<PathBuf, String> {
         let shown = path.display();
         let inside = match &self.working_dir {
             _ if path.is_absolute() => path.to_owned(),

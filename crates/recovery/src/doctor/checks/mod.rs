@@ -4,6 +4,7 @@
 mod backups;
 mod certificates;
 mod host;
+mod host_files;
 mod start_settings;
 mod verdict;
 
@@ -12,5 +13,6 @@ pub(crate) use certificates::{KeyPair, check_key_pair};
 pub(crate) use host::{
     DataDirFacts, check_data_dir, check_disk_latency, check_fragmentation, check_stray_manifests,
 };
+pub(crate) use host_files::check_host_files;
 pub(crate) use start_settings::check_start_settings;
 pub(crate) use verdict::{Verdict, conclude};

@@ -3,5 +3,6 @@
 
 mod distributions;
 pub mod host;
+mod host_files;
 mod kubeadm;
 mod lost_host;

@@ -1,0 +1,160 @@
+//! What `init` saves of a control-plane node that was upgraded and edited by hand, and the gaps
+//! that it, `agent --check` and `doctor` report.
+
+use super::host::{ARCHIVE, Host, NAME, manifest};
+use super::kubeadm::{LOCAL, PKI, stacked};
+use crate::harness::told;
+use rekindle_testkit::Version;
+use rekindle_testkit::certs::Ca;
+use serde_json::{Value, json};
+use std::fs;
+
+const CONFIG: &str = "--config=/etc/rekindle/config.yaml";
+const INIT: [&str; 4] = ["init", ARCHIVE, "--yes", "--listen=off"];
+const POLICY: &str = "/var/lib/extra/audit-policy.yaml";
+const KUBELET_PEM: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
+
+/// A node whose API server has files outside `/etc/kubernetes`, behind a link and another mount path.
+fn control_plane(members: usize) -> Host {
+    let host = stacked(Version::LATEST, PKI, members);
+    host.install_ca(&format!("{PKI}/ca.crt"));
+    host.install_server(&format!("{PKI}/apiserver"));
+    let command = format!(
+        "kube-apiserver --client-ca-file={PKI}/ca.crt --tls-cert-file={PKI}/apiserver.crt \
+         --tls-private-key-file={PKI}/apiserver.key --audit-policy-file=/in-pod/audit-policy.yaml \
+         --encryption-provider-config=/in-pod/keys.yaml --audit-log-path=/in-pod/audit"
+    );
+    let command: Vec<_> = command.split(' ').map(str::to_owned).collect();
+    let mounts = [(PKI, PKI), ("/var/lib/extra", "/in-pod"), ("/etc/ssl/certs", "/etc/ssl/certs")];
+    let pod = manifest("kube-apiserver", &command, &mounts);
+    host.write("/etc/kubernetes/manifests/kube-apiserver.yaml", &pod);
+    for name in ["audit-policy.yaml", "keys.yaml", "audit"] {
+        host.write(&format!("/var/lib/disk/{name}"), name);
+    }
+    host.paste("ln -s disk extra");
+    publish_ca(&host, &fs::read_to_string(host.path(&format!("{PKI}/ca.crt"))).unwrap());
+    host
+}
+
+fn publish_ca(host: &Host, pem: &str) {
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"ca.crt": pem}});
+    let key = "/registry/configmaps/kube-system/kube-root-ca.crt";
+    host.etcdctl(LOCAL, &["put", key, &map.to_string()]);
+}
+
+fn json_of(host: &Host, args: &[&str]) -> Value {
+    serde_json::from_slice(&host.rekindle(0, &[args, &["-w=json"]].concat()).stdout).unwrap()
+}
+
+/// The findings of `doctor` about the host files.
+fn gaps(host: &Host) -> Vec<Value> {
+    let mut findings = json_of(host, &["doctor"])["findings"].as_array().unwrap().clone();
+    findings.retain(|finding| finding["name"] == "HostFilesIncomplete");
+    findings
+}
+
+#[test]
+fn needed_files_are_saved_beside_the_leftovers_of_an_upgrade() {
+    let host = control_plane(1);
+    host.install_client("/var/lib/client");
+    host.write("/etc/ssl/certs/other.pem", "of the system");
+    host.write("/etc/haproxy/haproxy.cfg", "global");
+    let proxy = manifest("haproxy", &["haproxy".to_owned()], &[("/etc/haproxy", "/usr/local/etc")]);
+    host.write("/etc/kubernetes/manifests/haproxy.yaml", &proxy);
+    let user = json!({"client-certificate": KUBELET_PEM, "client-key": KUBELET_PEM});
+    host.write("/etc/kubernetes/kubelet.conf", &json!({"users": [{"user": user}]}).to_string());
+    host.write("/etc/default/kubelet", "ARGS=--image-credential-provider-config=/etc/images.yaml");
+    host.write("/etc/images.yaml", "providers: []");
+    let unit = "EnvironmentFile=-/etc/default/kubelet\nExecStart=/usr/bin/kubelet $ARGS\n";
+    host.write("/etc/systemd/system/kubelet.service", unit);
+    host.paste(&format!(
+        "mkdir -p kubelet/pki; cat client.crt client.key >kubelet/pki/kubelet-client-1.pem
+         ln -s kubelet-client-1.pem {KUBELET_PEM}
+         cd /etc/kubernetes; mkdir -p tmp/kubeadm-backup-etcd-1; cp -r /var/lib/etcd tmp/kubeadm-backup-etcd-1
+         cp /var/lib/etcd/member/snap/db renamed; gzip <renamed >packed; cp /bin/true program
+         echo line >audit.log; truncate -s 70M large"
+    ));
+    let printed = told(&host.rekindle(0, &INIT));
+    assert!(
+        printed.contains("Setup is complete.") && printed.contains("kubernetes/large"),
+        "{printed}"
+    );
+
+    host.paste("cp /etc/rekindle/identity.txt /etc/kubernetes/copied-key");
+    let saved = json_of(&host, &["save-files", ARCHIVE, CONFIG]);
+    assert_eq!((&saved["check"]["gaps"], &saved["check"]["notChecked"]), (&json!([]), &json!([])));
+    let restore = ["restore-files", ARCHIVE, CONFIG, "--host", NAME, "--to=/var/lib/back"];
+    let left_out = json_of(&host, &restore)["leftOut"].to_string();
+    let is_restored = |path: &str| host.path(&format!("/var/lib/back{path}")).exists();
+    for path in [
+        "/etc/kubernetes/pki/apiserver.key",
+        "/etc/haproxy/haproxy.cfg",
+        "/etc/default/kubelet",
+        "/etc/images.yaml",
+        "/etc/systemd/system/kubelet.service",
+        "/var/lib/extra/keys.yaml",
+        POLICY,
+        KUBELET_PEM,
+    ] {
+        assert!(is_restored(path), "{path}");
+    }
+    let copy = "tmp/kubeadm-backup-etcd-1/etcd/member";
+    for name in [copy, "renamed", "packed", "program", "large", "copied-key"] {
+        let path = format!("/etc/kubernetes/{name}");
+        assert!(!is_restored(&path) && left_out.contains(&path), "{path}: {left_out}");
+    }
+    for path in ["/etc/kubernetes/audit.log", "/var/lib/disk/audit", "/etc/ssl", "/var/lib/etcd"] {
+        assert!(!is_restored(path), "{path}");
+    }
+    // A list of paths is saved as it is, and the check names what it omits.
+    let partial = json_of(&host, &["save-files", ARCHIVE, CONFIG, PKI]);
+    assert!(partial["check"]["gaps"].to_string().contains(POLICY), "{partial}");
+}
+
+#[test]
+fn init_is_complete_only_without_a_gap_and_names_the_remaining_hosts() {
+    let host = control_plane(2);
+    let key = format!("{PKI}/apiserver.key");
+    host.paste(&format!("mv {POLICY} policy; mv {key} key; cp {PKI}/etcd/server.key {key}"));
+    let printed = told(&host.rekindle(1, &INIT));
+    assert!(printed.contains(POLICY) && printed.contains(&key), "{printed}");
+    assert!(!printed.contains("Setup is complete"), "{printed}");
+    let report = told(&host.rekindle(0, &["agent", CONFIG, "--check", "--strict"]));
+    assert_eq!(report.matches("WARNING host files").count(), 3, "{report}");
+    assert!(told(&host.rekindle(6, &["save-files", ARCHIVE, CONFIG])).contains(POLICY));
+
+    host.paste(&format!("mv policy {POLICY}; mv key {key}"));
+    assert_eq!(json_of(&host, &INIT)["remainingHosts"], json!(["node2 (127.0.0.12)"]));
+    // The base backup still has the member.
+    let members = host.etcdctl(LOCAL, &["member", "list"]);
+    let id = members.lines().find(|line| line.contains("node2")).unwrap().split(',').next();
+    host.etcdctl(LOCAL, &["member", "remove", id.unwrap()]);
+    host.etcdctl(LOCAL, &["put", "/after", "1"]);
+    assert_eq!(gaps(&host), [] as [Value; 0]);
+}
+
+#[test]
+fn doctor_reports_another_ca_and_corrupt_files_until_its_advice_is_followed() {
+    let host = control_plane(1);
+    host.rekindle(0, &INIT);
+    let follow_advice = |named: &str| {
+        let found = gaps(&host);
+        assert!(found.len() == 1 && found[0].to_string().contains(named), "{found:#?}");
+        host.paste(found[0]["remedy"].as_str().unwrap().split('`').nth(1).unwrap());
+        assert_eq!(gaps(&host), [] as [Value; 0]);
+    };
+    let other = fs::read_to_string(Ca::new("kubernetes").path()).unwrap();
+    publish_ca(&host, &other);
+    host.rekindle(0, &["save", ARCHIVE, CONFIG]);
+    host.write(&format!("{PKI}/ca.crt"), &other);
+    follow_advice(&format!("{PKI}/ca.crt"));
+
+    for object in fs::read_dir(host.path(&format!("{ARCHIVE}/host/{NAME}"))).unwrap() {
+        let path = object.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::remove_file(&path).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+    follow_advice("corrupt");
+}

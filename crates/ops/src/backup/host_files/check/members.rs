@@ -1,0 +1,124 @@
+//! Finds the host of each etcd member among the hosts that have saved files.
+//!
+//! Member names and host names often differ, so a host's own settings and notes decide. Its name
+//! counts only if those have no address.
+
+use super::{Judgement, SavedHost};
+use crate::backup::host_files::needs::MemberIdentity;
+use rekindle_archive::format::files::Note;
+use rekindle_os::url::host_of;
+use rekindle_protocol::host_files::{Gap, GapKind};
+use std::collections::BTreeSet;
+
+impl MemberIdentity {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.peer_urls.iter().map(|url| host_of(url))
+    }
+
+    /// Whether all that this identity knows is true of `member`. A replaced member may keep its
+    /// name or its address.
+    pub(crate) fn describes(&self, member: &Self) -> bool {
+        let is_shared = |own: &str| member.addresses().any(|other| other.eq_ignore_ascii_case(own));
+        (self.name.is_empty() || self.name == member.name)
+            && (self.peer_urls.is_empty() || self.addresses().any(is_shared))
+    }
+
+    /// Whether this member's name or address is the name of `host`, with or without its domain.
+    pub(crate) fn is_named_after(&self, host: &str) -> bool {
+        let (host, name) = (host.to_lowercase(), self.name.to_lowercase());
+        let is_short_for = |short: &str, long: &str| {
+            long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let is_alike = |other: &str| is_short_for(&host, other) || is_short_for(other, &host);
+        is_alike(&name) || self.addresses().any(|address| is_alike(&address.to_lowercase()))
+    }
+
+    fn label(&self) -> String {
+        match self.addresses().next() {
+            Some(address) => format!("{} ({address})", self.name),
+            None => self.name.clone(),
+        }
+    }
+}
+
+/// The members that a host's files and notes describe.
+pub(super) fn identities(host: &SavedHost) -> Vec<MemberIdentity> {
+    let Some(files) = host.files() else { return Vec::new() };
+    let recorded = files.backup.notes().filter_map(|note| match note {
+        Note::Member { name, peer_urls } => MemberIdentity::new(Some(name), Some(peer_urls)),
+        _ => None,
+    });
+    recorded.chain(files.needs.members.iter().cloned()).collect()
+}
+
+/// Whether nothing shows which member a host runs, or that it runs none.
+fn is_anonymous(host: &SavedHost) -> bool {
+    let Some(files) = host.files() else { return true };
+    identities(host).is_empty()
+        && files.needs.etcd_prefix.is_none()
+        && !files.backup.notes().any(|note| note == Note::NoMember)
+}
+
+/// Which hosts belong to the members.
+pub(super) struct Assignment<'a> {
+    has_members: bool,
+    assigned: BTreeSet<&'a str>,
+    /// The members for which no host was found.
+    unassigned: Vec<&'a MemberIdentity>,
+    /// The hosts that may belong to those members.
+    anonymous: BTreeSet<&'a str>,
+}
+
+/// Gives each member the host that describes it and has saved last.
+pub(super) fn assign<'a>(hosts: &'a [SavedHost], members: &'a [MemberIdentity]) -> Assignment<'a> {
+    let known: Vec<_> = hosts.iter().rev().map(|host| (host, identities(host))).collect();
+    let mut assigned = BTreeSet::new();
+    let mut unassigned = Vec::new();
+    for member in members {
+        let by_settings = known.iter().find(|(_, own)| own.iter().any(|it| it.describes(member)));
+        let by_name = known.iter().find(|(host, own)| {
+            own.iter().all(|it| it.peer_urls.is_empty()) && member.is_named_after(&host.name)
+        });
+        match by_settings.or(by_name) {
+            Some((host, _)) => _ = assigned.insert(host.name.as_str()),
+            None => unassigned.push(member),
+        }
+    }
+    unassigned.sort_by_key(|member| &member.name);
+    let anonymous = hosts.iter().filter(|host| !unassigned.is_empty() && is_anonymous(host));
+    let anonymous = anonymous.map(|host| host.name.as_str()).filter(|it| !assigned.contains(it));
+    let anonymous = anonymous.collect();
+    Assignment { has_members: !members.is_empty(), assigned, unassigned, anonymous }
+}
+
+impl Assignment<'_> {
+    pub(super) fn may_have_member(&self, host: &SavedHost) -> bool {
+        let name = host.name.as_str();
+        !self.has_members || self.assigned.contains(name) || self.anonymous.contains(name)
+    }
+
+    /// Reports the members without a host. That is a gap only if too few hosts could be theirs.
+    pub(super) fn judgement(&self) -> Judgement {
+        let mut result = Judgement::default();
+        let machines: BTreeSet<_> =
+            self.unassigned.iter().map(|it| it.addresses().next()).collect();
+        let anonymous = Vec::from_iter(self.anonymous.iter().copied()).join(", ");
+        if !self.has_members {
+            result.not_checked.push("the members' hosts: the members are unknown".to_owned());
+        }
+        for member in &self.unassigned {
+            let host = member.label();
+            if machines.len() <= self.anonymous.len() {
+                let why = format!("the files of {anonymous} do not show a member");
+                result.not_checked.push(format!("the host of member {host}: {why}"));
+                continue;
+            }
+            let mut message = format!("the host of member {host} has saved no files");
+            if !anonymous.is_empty() {
+                message += &format!(", unless it is one of these: {anonymous}");
+            }
+            result.gaps.push(Gap { kind: GapKind::HostNotSaved, host, path: None, message });
+        }
+        result
+    }
+}

@@ -1,0 +1,281 @@
+//! Reads from an archive what the check of the host files needs.
+//!
+//! The files are read each time. Looking up keys in the data takes many requests, so the last
+//! result is used for as long as the running cluster has the same versions of those keys.
+
+use super::check::{ClusterFacts, Contents, SavedHost, is_node_key, judge, keys_to_read};
+use super::needs::MemberIdentity;
+use crate::access::agent::AgentWriter;
+use crate::access::archive::open_configured;
+use crate::access::cluster;
+use crate::access::discovery::cached_members;
+use crate::access::key_files::unlock;
+use crate::runtime::calls::CallRunner;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::options::ReadKeyOptions;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use rekindle_archive::{Archive, Error, ListedObject, read_base};
+use rekindle_client::{Client, Keys, MemberList, Range};
+use rekindle_etcd::{Backend, KeyValue};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_os::fs::{Durability, read_small, write_atomic};
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::host_files::{Gap, HostFilesCheck};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for each question to the running cluster. The check also works without an answer.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Checks the host files in one of the archives of the context's cluster. The files of the host
+/// named `also` are checked even if the cluster does not depend on that host.
+///
+/// # Errors
+/// The archive cannot be opened, listed or read.
+pub fn check_configured(
+    context: &Context,
+    settings: &rekindle_config::Archive,
+    keys: &ReadKeyOptions,
+    also: Option<&str>,
+) -> Result<HostFilesCheck, Failure> {
+    let archive = open_configured(settings)?;
+    let reader = Reader::new(context, &archive);
+    reader.check(keys, &archive.newest_host_files()?, also).map(|(check, _)| check)
+}
+
+/// What to do about a gap in the archive at `location`.
+pub fn gap_advice(context: &Context, location: &str, gap: &Gap) -> Advice {
+    let save = ShellCommand::rekindle("save-files").location(location).arg("--force");
+    let save = match AgentWriter::find(context, location).first() {
+        Some(writer) => writer.add_flags(save),
+        None => save,
+    };
+    advice!(gap.advice_before_command(), save.purpose("save the host's files"))
+}
+
+/// The result of a check, with a line for each part that was not done.
+pub(crate) fn summary(check: &HostFilesCheck) -> String {
+    let verdict = match (check.gaps.len(), &check.unread) {
+        (0, Some(why)) => return format!("not checked: {why}"),
+        (0, None) if check.objects.is_empty() => "no host has saved files".to_owned(),
+        (0, None) => format!("no gap in the newest files of {} host(s)", check.objects.len()),
+        (count, _) => format!("{count} gap(s) in the saved files"),
+    };
+    let parts = check.unread.iter().chain(&check.not_checked);
+    parts.fold(verdict, |text, why| format!("{text}\nnot checked: {why}"))
+}
+
+/// The values of some keys in an archive's newest restore point, and its members.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct StoredData {
+    /// Each member's name and peer URLs.
+    members: Vec<(String, Vec<String>)>,
+    /// The [`version_of`] each key that was looked up. 0 if it does not exist.
+    versions: BTreeMap<String, i64>,
+    /// The values of the keys that exist, in Base64.
+    values: BTreeMap<String, String>,
+}
+
+/// The revision that changes if the check must read a key again.
+fn version_of(key: &str, create_revision: i64, mod_revision: i64) -> i64 {
+    if is_node_key(key) { create_revision } else { mod_revision }
+}
+
+/// An archive, and the cluster that is configured for it, if any.
+pub(super) struct Reader<'a> {
+    context: &'a Context,
+    archive: &'a Archive,
+    /// The connection, if the cluster has answered.
+    connection: Option<(CallRunner, Client)>,
+    /// The cluster's members, as it lists them or as the agent last saw them. A base backup can be
+    /// a day old, and would still have a member that was removed.
+    pub members: Option<Vec<MemberIdentity>>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(context: &'a Context, archive: &'a Archive) -> Self {
+        let settings = context.cluster().filter(|_| context.archive(archive.store()).is_some());
+        let client = settings.and_then(|settings| cluster::check(context, settings).ok());
+        let mut connection = CallRunner::new(Arc::default()).ok().zip(client);
+        let listed =
+            connection.as_ref().and_then(|(calls, client)| ask(calls, client.known_members()));
+        let remembered =
+            connection.as_ref().and_then(|(_, it)| cached_members(context).remembered_list(it));
+        connection.take_if(|_| listed.is_none());
+        let members = listed.filter(|list| !list.is_from_proxy()).or(remembered);
+        let members = members.map(|MemberList { members, .. }| {
+            started(members.into_iter().map(|member| (member.name, member.peer_urls)))
+        });
+        Self { context, archive, connection, members: members.filter(|it| !it.is_empty()) }
+    }
+
+    /// Checks the `newest` files of each host. Also returns the data, if it was read again.
+    pub(super) fn check(
+        &self,
+        keys: &ReadKeyOptions,
+        newest: &BTreeMap<String, ListedObject>,
+        also: Option<&str>,
+    ) -> Result<(HostFilesCheck, Option<StoredData>), Failure> {
+        let mut check = HostFilesCheck {
+            archive: self.archive.store().location().to_owned(),
+            checked_at: Timestamp::now(),
+            objects: newest.values().map(|object| object.name.clone()).collect(),
+            ..HostFilesCheck::default()
+        };
+        let unlocked = match unlock(self.context, self.archive.clone(), keys) {
+            Err(failure) if failure.code == Code::Transient => return Err(failure),
+            unlocked => unlocked.map_err(|failure| failure.message),
+        };
+        let mut listed: Vec<_> = newest.iter().collect();
+        // The last part of an object's name starts with its time.
+        listed.sort_by_key(|(_, object)| object.name.rsplit('/').next());
+        let mut hosts = Vec::new();
+        for (name, object) in listed {
+            let read = match &unlocked {
+                Ok(archive) => read_host(archive, object)?,
+                Err(why) => Err(why.clone()),
+            };
+            let contents = read.unwrap_or_else(|why| {
+                check.unread = Some(why);
+                Contents::Locked
+            });
+            hosts.push(SavedHost { name: name.clone(), contents });
+        }
+        let wanted = keys_to_read(&hosts);
+        let readable = unlocked.as_ref().ok().filter(|_| check.unread.is_none());
+        let cached = readable.and_then(|_| self.cached_data(&wanted));
+        let fresh = readable.filter(|_| cached.is_none()).and_then(|archive| {
+            read_data(archive, &wanted).unwrap_or_else(|failure| {
+                check.not_checked.push(format!("etcd's data: {}", failure.message));
+                None
+            })
+        });
+        let judgement = judge(&hosts, &self.facts(cached.as_ref().or(fresh.as_ref())), also);
+        check.gaps = judgement.gaps;
+        check.not_checked.extend(judgement.not_checked);
+        Ok((check, fresh))
+    }
+
+    fn facts(&self, data: Option<&StoredData>) -> ClusterFacts {
+        let archived = || data.map(|data| started(data.members.iter().cloned()));
+        let decode =
+            |(key, value): (&String, &String)| Some((key.clone(), STANDARD.decode(value).ok()?));
+        ClusterFacts {
+            members: self.members.clone().or_else(archived).unwrap_or_default(),
+            values: data.map(|data| data.values.iter().filter_map(decode).collect()),
+        }
+    }
+
+    fn cache_path(&self) -> Option<PathBuf> {
+        self.context.archive(self.archive.store())?;
+        Some(self.context.spool_dir()?.join(format!("{}.files-data", self.archive.id())))
+    }
+
+    /// The data that an earlier check read, unless the cluster shows that it has changed since.
+    fn cached_data(&self, wanted: &BTreeSet<String>) -> Option<StoredData> {
+        let bytes = read_small(self.cache_path()?).ok()?;
+        let data: StoredData = serde_json::from_slice(&bytes).ok()?;
+        let is_current = self.members.is_some()
+            && data.versions.keys().eq(wanted)
+            && self.live_versions(wanted).is_none_or(|live| live == data.versions);
+        is_current.then_some(data)
+    }
+
+    fn live_versions(&self, keys: &BTreeSet<String>) -> Option<BTreeMap<String, i64>> {
+        let (calls, client) = self.connection.as_ref()?;
+        ask(calls, async {
+            let mut versions = BTreeMap::new();
+            for key in keys {
+                let range = Range::new(Keys::one(key.clone())).keys_only().serializable();
+                let found = client.range(range).await?.kvs.pop();
+                let version = found.map(|kv| version_of(key, kv.create_revision, kv.mod_revision));
+                versions.insert(key.clone(), version.unwrap_or_default());
+            }
+            Ok(versions)
+        })
+    }
+
+    /// Stores a result for the agent, and the data for the next check.
+    pub(super) fn remember(&self, check: &HostFilesCheck, data: Option<&StoredData>) {
+        let settings = self.context.archive(self.archive.store());
+        let Some((settings, state)) = settings.zip(self.context.state_dir()) else { return };
+        self.write(HostFilesCheck::path(&state, &settings.name), check);
+        if let Some((path, data)) = self.cache_path().zip(data) {
+            self.write(path, data);
+        }
+    }
+
+    fn write(&self, path: PathBuf, value: &impl Serialize) {
+        let bytes = serde_json::to_vec(value).unwrap_or_default();
+        if let Err(error) = write_atomic(&path, bytes, 0o600, Durability::Cached) {
+            self.context.warn(format!("cannot write {}: {error}", path.display()));
+        }
+    }
+}
+
+/// The cluster's answer, if it gives one in time.
+fn ask<T>(
+    calls: &CallRunner,
+    question: impl Future<Output = Result<T, rekindle_client::Error>>,
+) -> Option<T> {
+    let answer = async { Ok::<_, Failure>(tokio::time::timeout(CLUSTER_TIMEOUT, question).await) };
+    calls.wait(answer).ok()?.ok()?.ok()
+}
+
+/// The members that have started, by name. A member that was only added has no name, and no host yet.
+fn started(members: impl Iterator<Item = (String, Vec<String>)>) -> Vec<MemberIdentity> {
+    let named = members.filter(|(name, _)| !name.is_empty());
+    let mut members: Vec<_> =
+        named.map(|(name, peer_urls)| MemberIdentity { name, peer_urls }).collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members
+}
+
+/// Reads a host's files. The inner error is the reason why this host may not read them.
+fn read_host(
+    archive: &Archive,
+    object: &ListedObject,
+) -> Result<Result<Contents, String>, Failure> {
+    match archive.read_listed_host_files(object) {
+        Ok(files) => Ok(Ok(files.map_or(Contents::Corrupt, Contents::from))),
+        Err(Error::Store(error)) if !error.is_read_refused() => Err(error.into()),
+        Err(error) => Ok(Err(error.to_string())),
+    }
+}
+
+/// Looks up `keys` in the newest base backup and the change log after it. `None` without a backup.
+fn read_data(archive: &Archive, keys: &BTreeSet<String>) -> Result<Option<StoredData>, Failure> {
+    let archive = archive.with_cached_listing()?;
+    let Some(entry) = archive.list()?.bases.pop() else { return Ok(None) };
+    let base = read_base(&archive, &entry)?;
+    let members = Backend::open(base.frame.as_slice())?.facts()?.members;
+    let log = archive.log_after(&entry)?;
+    let wanted = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
+    let found = if log.last() > entry.revision() {
+        let (base, tail) = log.plan_restore(base, log.last())?;
+        archive.find_keys(&entry, &base, Some(&tail), &wanted)?
+    } else {
+        archive.find_keys(&entry, &base, None, &wanted)?
+    };
+    let mut data = StoredData {
+        members: members.into_iter().map(|member| (member.name, member.peer_urls)).collect(),
+        versions: keys.iter().map(|key| (key.clone(), 0)).collect(),
+        values: BTreeMap::new(),
+    };
+    for kv in found.iter().filter_map(|record| KeyValue::parse(&record.value).ok()) {
+        let key = String::from_utf8_lossy(kv.key).into_owned();
+        let value = if is_node_key(&key) { &[] } else { kv.value };
+        data.versions.insert(key.clone(), version_of(&key, kv.create_revision, kv.mod_revision));
+        data.values.insert(key, STANDARD.encode(value));
+    }
+    Ok(Some(data))
+}
