@@ -87,13 +87,13 @@ tests:
       exp_annotations:
         summary: ArchiveBehind on cluster p, /a (critical)
         description: >-
-          Number of agents that report this alert: 2. The agent log describes the problem and the remedy. To see the
+          Agents that report this alert: a b. The agent log describes the problem and the remedy. To see the
           job history, run `rekindle records --config /etc/rekindle/config.yaml`.
     - exp_labels: {severity: critical, name: MembersDiffer, cluster: p}
       exp_annotations:
         summary: MembersDiffer on cluster p (critical)
         description: &raised1 >-
-          Number of agents that report this alert: 1. The agent log describes the problem and the remedy. To see the
+          Agents that report this alert: a. The agent log describes the problem and the remedy. To see the
           job history, run `rekindle records --config /etc/rekindle/config.yaml`.
   - eval_time: 15m
     alertname: RekindleWarning
@@ -102,6 +102,17 @@ tests:
       exp_annotations:
         summary: BaseFailed on cluster p, /a (warning)
         description: *raised1
+
+- name: an alert about an agent names its host
+  input_series:
+  - {series: 'up{job="rekindle",instance="a"}', values: '1x10'}
+  - {series: 'rekindle_alarm{job="rekindle",instance="a",name="StateDiskFailing",severity="critical",cluster="",subject=""}', values: '1x10'}
+  alert_rule_test:
+  - eval_time: 5m
+    alertname: RekindleCritical
+    exp_alerts:
+    - exp_labels: {severity: critical, name: StateDiskFailing}
+      exp_annotations: {summary: StateDiskFailing (critical), description: *raised1}
 
 # Cluster q has an unpaused agent that can run the job. Alerts other than job alerts are forwarded for a paused
 # cluster too.

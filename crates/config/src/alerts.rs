@@ -5,7 +5,21 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// Thresholds for alerts.
+/// The alerts that `alerts.accept` can name: those that are never critical.
+pub const ACCEPTABLE_WARNINGS: &[&str] = &[
+    "AnotherHistory",
+    "ArchiveInCluster",
+    "AtRestKeysUnsaved",
+    "BaseFailed",
+    "IdentitiesOnHost",
+    "LogGap",
+    "MassDeletion",
+    "NotChecked",
+    "OneDestination",
+    "Paused",
+];
+
+/// Thresholds for alerts, and accepted warnings.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(rename = "Alerts")]
@@ -23,6 +37,17 @@ pub struct Alarms {
     /// Interval between repeated notifications for an alert that is still firing.
     #[serde(rename = "repeatInterval", alias = "repeat", default = "defaults::days::<1>")]
     pub repeat: Period,
+    /// Names of warnings that you accept, such as `OneDestination`. They do not fire, and are shown
+    /// as accepted. An alert that can be critical cannot be accepted.
+    #[serde(default)]
+    pub accept: Vec<String>,
+}
+
+impl Alarms {
+    /// Whether the warning with this name is accepted.
+    pub fn accepts(&self, name: &str) -> bool {
+        self.accept.iter().any(|accepted| accepted == name)
+    }
 }
 
 impl Default for Alarms {
@@ -32,6 +57,7 @@ impl Default for Alarms {
             missed_runs: defaults::count::<2>(),
             expiry: defaults::days::<28>(),
             repeat: defaults::days::<1>(),
+            accept: Vec::new(),
         }
     }
 }
@@ -59,7 +85,7 @@ pub struct Webhook {
 #[serde(rename_all = "camelCase")]
 pub enum WebhookFormat {
     /// One JSON object with the fields `status` (firing or resolved), `name`, `severity`,
-    /// `cluster`, `subject`, `summary`, `remedy`, `since` and, if it is known, `cause`.
+    /// `host`, `cluster`, `subject`, `summary`, `remedy`, `since` and, if it is known, `cause`.
     #[default]
     Json,
     /// A list of alerts for Alertmanager's `/api/v2/alerts`.

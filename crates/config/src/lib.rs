@@ -25,7 +25,7 @@ mod store;
 pub mod units;
 mod validate;
 
-pub use alerts::{Alarms, Heartbeat, Webhook, WebhookFormat};
+pub use alerts::{ACCEPTABLE_WARNINGS, Alarms, Heartbeat, Webhook, WebhookFormat};
 pub use cluster::auto_recovery::{AutoRecovery, AutoRecoveryHost};
 pub use cluster::{Capture, Check, Cluster, Defragment, LocalMember, Recover};
 pub use destination::{Archive, Drill, HostFiles, Prune, Snapshots, Verify, VerifyLevel};
@@ -61,7 +61,7 @@ pub struct Config {
     pub http: Http,
     /// The etcd clusters to back up and monitor.
     pub clusters: Vec<Cluster>,
-    /// Thresholds for alerts.
+    /// Thresholds for alerts, and accepted warnings.
     #[serde(rename = "alerts", alias = "alarms", default)]
     pub alarms: Alarms,
     /// HTTP endpoints that receive alert notifications.

@@ -6,8 +6,8 @@ use crate::error::ConfigError;
 use crate::schedule::Schedule;
 use crate::units::is_dated;
 use crate::{
-    Archive, Cluster, Config, Drill, Http, Keep, LocalMember, Secret, Snapshots, Webhook,
-    WebhookFormat, aliases, fill_pattern, parse_date_from_name,
+    ACCEPTABLE_WARNINGS, Archive, Cluster, Config, Drill, Http, Keep, LocalMember, Secret,
+    Snapshots, Webhook, WebhookFormat, aliases, fill_pattern, parse_date_from_name,
 };
 use jiff::Timestamp;
 use rekindle_archive::Location;
@@ -64,6 +64,15 @@ impl Validator {
         }
         if config.alarms.repeat.0 < REPEAT_INTERVAL_MIN {
             self.reject("alerts.repeatInterval", "must be at least 1m");
+        }
+        for (number, name) in config.alarms.accept.iter().enumerate() {
+            if !ACCEPTABLE_WARNINGS.contains(&name.as_str()) {
+                let message = format!(
+                    "cannot accept {name:?}: it is unknown, or it can be critical. Use one of {}",
+                    ACCEPTABLE_WARNINGS.join(", ")
+                );
+                self.reject(&format!("alerts.accept[{number}]"), message);
+            }
         }
         if config.heartbeat.as_ref().is_some_and(|it| it.every.0 < Duration::from_secs(1)) {
             self.reject("heartbeat.interval", "must be at least 1s");

@@ -343,7 +343,9 @@ impl ConditionEvaluator<'_> {
         place: &str,
         known: Option<Cause>,
     ) -> ConditionState {
+        // Backups continue while the cluster is only degraded.
         let of_etcd = self.causes().filter(|it| it.component == Component::Etcd);
+        let of_etcd = of_etcd.filter(|it| it.kind != FailureKind::Degraded);
         let mut causes: Vec<_> = known.map_or_else(|| of_etcd.collect(), |cause| vec![cause]);
         causes.extend(causes.is_empty().then(|| Cause::storage(place, FailureKind::Unknown)));
         state("False", reason, with_secret_hint(&self.configuration.spec, message, &causes))

@@ -16,14 +16,6 @@ pub struct MemberHost<'a> {
     pub is_local: bool,
 }
 
-/// Returns the `--host` value of each member, with a placeholder for a host that is unknown. Empty
-/// if the only member runs on this host.
-pub fn host_values(members: &[MemberHost<'_>]) -> Vec<String> {
-    let hosts = destinations(members).into_iter();
-    let hosts: Vec<_> = hosts.map(|host| host.unwrap_or_else(|| "HOST".to_owned())).collect();
-    if hosts == [LOCAL_HOST] { Vec::new() } else { hosts }
-}
-
 /// Returns the ssh destination of each member, or [`LOCAL_HOST`]. `None` if it is unknown.
 pub fn destinations(members: &[MemberHost<'_>]) -> Vec<Option<String>> {
     let address = |member: &MemberHost<'_>| ssh_host(member.urls.first()?).map(str::to_owned);

@@ -218,6 +218,14 @@ pub(crate) fn recover_cluster() -> Remedy {
     ]
 }
 
+/// The remedy for a cluster without a quorum.
+pub(crate) fn regain_quorum() -> Remedy {
+    remedy![
+        "start the stopped members that still have their data. If the quorum does not return, ",
+        recover_cluster()
+    ]
+}
+
 /// The remedy for a user whose command would interfere with an automatic recovery.
 pub(crate) fn do_not_intervene() -> Remedy {
     remedy![

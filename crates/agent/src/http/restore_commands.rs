@@ -3,12 +3,10 @@
 use super::Server;
 use crate::monitor::overview::Destination;
 use crate::state::ClusterState;
-use crate::state::known_members::KnownMember;
 use crate::text::format_rfc3339;
 use jiff::Timestamp;
 use rekindle_config::{Archive, Cluster};
 use rekindle_os::command::ShellCommand;
-use rekindle_os::hosts::{MemberHost, host_values};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::path::Path;
@@ -29,8 +27,6 @@ pub(super) struct Command {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterCommands<'a> {
     config: &'a Path,
-    /// Name of the agent's host.
-    host: &'a str,
     cluster: &'a Cluster,
     state: &'a ClusterState,
 }
@@ -38,8 +34,7 @@ pub(super) struct ClusterCommands<'a> {
 impl<'a> ClusterCommands<'a> {
     /// Returns `None` until the agent starts working on the cluster.
     pub(super) fn new(server: &'a Server, state: &'a ClusterState) -> Option<Self> {
-        let (config, host) = (&*server.settings.config, &*server.settings.host);
-        Some(Self { config, host, cluster: state.cluster.as_ref()?, state })
+        Some(Self { config: &server.settings.config, cluster: state.cluster.as_ref()?, state })
     }
 
     /// Adds the flags that select the configuration and the cluster.
@@ -49,9 +44,7 @@ impl<'a> ClusterCommands<'a> {
 
     /// Adds the flags that a command needs to read `archive`.
     pub(super) fn reading(&self, archive: &Archive, command: ShellCommand) -> ShellCommand {
-        let listed = self.state.listings.get(&archive.place).and_then(|it| it.points.as_ref());
-        let is_encrypted = listed.is_some_and(|(_, points)| points.is_encrypted);
-        let lacks_key = is_encrypted && archive.identities.is_empty();
+        let lacks_key = self.state.lacks_key_for(archive);
         self.configured(
             command.optional_flag("--identity", lacks_key.then_some(IDENTITY_PLACEHOLDER)),
         )
@@ -69,11 +62,9 @@ impl<'a> ClusterCommands<'a> {
         Some(self.configured(ShellCommand::rekindle("drill").location(snapshot)))
     }
 
-    /// Returns `rekindle recover` for a backup location, with every host of the cluster.
-    pub(super) fn recover(&self, source: Option<&str>) -> ShellCommand {
-        let command =
-            source.into_iter().fold(ShellCommand::rekindle("recover"), ShellCommand::location);
-        let command = command.args(self.hosts().iter().map(|host| format!("--host={host}")));
+    /// Returns `rekindle recover` for a backup location.
+    fn recover(&self, source: &str) -> ShellCommand {
+        let command = ShellCommand::rekindle("recover --all-members").location(source);
         match self.state.health.outage() {
             Some(_) => command,
             None => command.arg("--allow-healthy-cluster"),
@@ -125,7 +116,7 @@ impl<'a> ClusterCommands<'a> {
         };
         // With `@latest` alone, an older release would keep the data of a running cluster.
         let from = (!is_down && at.is_none()).then_some("backup");
-        let recover = self.recover(Some(source)).optional_flag("--from", from);
+        let recover = self.recover(source).optional_flag("--from", from);
         let preview = "Preview the recovery and the data that would be lost. This changes nothing.";
         let mut commands =
             vec![shown(preview, recover.clone().arg("--dry-run")), shown(does, recover)];
@@ -148,41 +139,6 @@ impl<'a> ClusterCommands<'a> {
         ));
         commands
     }
-
-    /// Returns the `--host` value of each member. Empty if the only member runs on this host.
-    fn hosts(&self) -> Vec<String> {
-        let members = self.members();
-        let hosts = members.iter().map(|member| MemberHost {
-            name: &member.name,
-            urls: &member.peer_urls,
-            is_local: self.is_local(member),
-        });
-        host_values(&hosts.collect::<Vec<_>>())
-    }
-
-    /// The last known members, or else those that the configuration implies.
-    fn members(&self) -> Vec<KnownMember> {
-        let known = &self.state.health.known_members;
-        let member = |name: &str, urls: &[String]| KnownMember {
-            name: name.to_owned(),
-            peer_urls: urls.to_vec(),
-        };
-        match &self.cluster.auto_recovery {
-            _ if !known.is_empty() => known.clone(),
-            Some(recovery) => {
-                recovery.hosts.iter().map(|it| member(&it.name, &it.peer_urls)).collect()
-            }
-            None => self.cluster.endpoints.chunks(1).map(|endpoint| member("", endpoint)).collect(),
-        }
-    }
-
-    fn is_local(&self, member: &KnownMember) -> bool {
-        match &self.cluster.member {
-            Some(local) => member.peer_urls.iter().any(|url| local.peer_urls.contains(url)),
-            // kubeadm names each member after its host.
-            None => member.name == self.host,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -194,8 +150,8 @@ mod tests {
     use rekindle_protocol::health::{Finding, FindingKind};
     use std::sync::Arc;
 
-    /// Returns the commands for an encrypted archive and members with these names and peer URLs.
-    fn commands(members: &[(&str, &str)], is_down: bool, at: &str) -> Vec<String> {
+    /// Returns the commands for an encrypted archive.
+    fn commands(is_down: bool, at: &str) -> Vec<String> {
         let yaml = "clusters:\n- {name: prod, endpoints: ['a:1', 'b:1'], archives: [{place: '/my backup'}]}\n";
         let cluster = &Config::parse(yaml).unwrap().clusters[0];
         let mut state = ClusterState::default();
@@ -205,30 +161,24 @@ mod tests {
             "/my backup".to_owned(),
             ArchiveListing { points, ..ArchiveListing::default() },
         );
-        for (name, url) in members {
-            let (name, peer_urls) = ((*name).to_owned(), vec![(*url).to_owned()]);
-            state.health.known_members.push(KnownMember { name, peer_urls });
-        }
         let lost = Finding { name: FindingKind::NoQuorum, ..Finding::default() };
         state.health.report.findings.extend(is_down.then_some(lost));
-        let commands =
-            ClusterCommands { config: Path::new("/c.yaml"), host: "cp1", cluster, state: &state };
+        let commands = ClusterCommands { config: Path::new("/c.yaml"), cluster, state: &state };
         let commands = commands.restore(&cluster.archives[0], at.parse().ok());
         commands.into_iter().map(|shown| shown.command).collect()
     }
 
     #[test]
     fn commands_fit_the_state_of_the_cluster() {
-        let members = [("cp1", "https://10.0.0.1:2380"), ("cp2", "https://[fd00::2]:2380")];
         let also = "--identity IDENTITY-FILE --config /c.yaml --config-cluster prod";
-        let (point, hosts) = ("'/my backup@2026-11-20T10:00:00Z'", "--host=here --host=fd00::2");
+        let point = "'/my backup@2026-11-20T10:00:00Z'";
         assert_eq!(
-            commands(&members, false, "2026-11-20T10:00:00.5Z"),
+            commands(false, "2026-11-20T10:00:00.5Z"),
             [
                 format!(
-                    "rekindle recover {point} {hosts} --allow-healthy-cluster --dry-run {also}"
+                    "rekindle recover --all-members {point} --allow-healthy-cluster --dry-run {also}"
                 ),
-                format!("rekindle recover {point} {hosts} --allow-healthy-cluster {also}"),
+                format!("rekindle recover --all-members {point} --allow-healthy-cluster {also}"),
                 format!("rekindle put-back {point} --namespace NAMESPACE {also}"),
                 format!(
                     "rekindle restore {point} --data-dir restored.etcd --allow-live-peers {also}"
@@ -236,26 +186,9 @@ mod tests {
                 format!("rekindle archive export {point} snapshot.db {also}"),
             ]
         );
-        assert!(commands(&members, false, "")[1].contains(" --from backup "));
-        let down = commands(&members, true, "");
-        assert_eq!(down[1], format!("rekindle recover '/my backup' {hosts} {also}"));
+        assert!(commands(false, "")[1].contains(" --from backup "));
+        let down = commands(true, "");
+        assert_eq!(down[1], format!("rekindle recover --all-members '/my backup' {also}"));
         assert!(!down.concat().contains("put-back"));
-    }
-
-    #[test]
-    fn every_member_has_a_host() {
-        let check = |members: &[(&str, &str)], want: &[&str]| {
-            let command = commands(members, true, "").remove(1);
-            let hosts: Vec<_> =
-                command.split(' ').filter_map(|it| it.strip_prefix("--host=")).collect();
-            assert_eq!(hosts, want, "{members:?}");
-        };
-        check(&[], &["a", "b"]);
-        check(&[("default", "http://localhost:2380")], &[]);
-        check(&[("far", "http://far.example:2380")], &["far.example"]);
-        check(
-            &[("m0", "http://h:1"), ("-m1", "http://h:2"), ("m2", "http://-h:3")],
-            &["m0", "h", "HOST"],
-        );
     }
 }

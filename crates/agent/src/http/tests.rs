@@ -253,7 +253,7 @@ fn an_outage_is_one_card_with_the_cause_and_a_command() {
             {"name": "a", "id": "a1", "peerUrls": ["http://10.0.0.1:2380"], "dbSize": 50, "dbSizeQuota": 200},
             {"name": "b", "id": "b2", "peerUrls": ["http://10.0.0.2:2380"], "error": "refused"},
         ],
-        "findings": [{"name": "NoQuorum", "what": "the quorum is lost"}],
+        "findings": [{"name": "NoQuorum", "what": "the quorum is lost", "remedy": "run `mend it`"}],
     });
     let thresholds = crate::state::health::HealthThresholds { failure: 1, success: 1 };
     served.shared.with_cluster("prod", |state| {
@@ -262,31 +262,10 @@ fn an_outage_is_one_card_with_the_cause_and_a_command() {
     for path in ["/clusters/prod", "/clusters/prod/members"] {
         let page = send_request(&served, "GET", path, &[], "").2;
         let first = page.split("<section").nth(1).unwrap();
-        for want in ["The quorum is lost", "--host=10.0.0.1", "--host=10.0.0.2", "--dry-run"] {
+        for want in ["The quorum is lost", "<span>mend</span> <span>it</span>"] {
             assert!(first.contains(want), "{want}: {first}");
         }
         assert!(path.ends_with("prod") || (page.contains("b2") && page.contains("25%")), "{page}");
-    }
-}
-
-#[test]
-fn an_outage_offers_a_recovery_unless_another_step_is_advised() {
-    for (step, by_distribution, offers_recovery) in
-        [("recover", false, true), ("recover", true, false), ("restart", false, false)]
-    {
-        let served = serve("{}");
-        let report = serde_json::json!({
-            "findings": [{"name": "NoQuorum"}],
-            "next": {"step": step, "command": "do the advised thing", "byDistribution": by_distribution},
-        });
-        let thresholds = crate::state::health::HealthThresholds { failure: 1, success: 1 };
-        served.shared.with_cluster("prod", |state| {
-            state.health.apply_report(serde_json::from_value(report).unwrap(), now(), thresholds);
-        });
-        let page = send_request(&served, "GET", "/clusters/prod", &[], "").2;
-        let card = page.split("<section").nth(1).unwrap();
-        assert_eq!(card.contains("--dry-run"), offers_recovery, "{card}");
-        assert_eq!(card.contains("the advised thing"), !offers_recovery, "{card}");
     }
 }
 
@@ -322,10 +301,8 @@ fn commands_name_the_snapshot_that_the_last_successful_save_recommends() {
     });
     // The page of drills shows its command only while no drill has run.
     std::fs::remove_dir_all(served.state.path().join("clusters/prod/records")).unwrap();
-    for (path, command) in [("/clusters/prod", "recover"), ("/clusters/prod/drills", "drill")] {
-        let page = send_request(&served, "GET", path, &[], "").2;
-        assert!(page.contains(&format!("{command}</span> <span>/b/full.db")), "{page}");
-    }
+    let page = send_request(&served, "GET", "/clusters/prod/drills", &[], "").2;
+    assert!(page.contains("drill</span> <span>/b/full.db"), "{page}");
 }
 
 /// Invalid parameters return a 4xx status, never a server error.

@@ -1,22 +1,21 @@
 //! Derives the firing alerts from the [`AgentState`], each with its start time and remedy.
 
 mod backups;
+mod health;
 
+use super::remedies::{Remedies, test_connections};
 use super::summary::{one_line, sanitize};
 use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
 use crate::state::cause::{Cause, Component};
 use crate::state::gaps::GAP_ALERT_DURATION;
-use crate::state::health::Health;
 use crate::state::mass_deletion::{MassDeletion, undo_between};
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
 use rekindle_os::command::ShellCommand;
-use rekindle_protocol::auto_recovery::{Phase, Standing};
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::failure_kind::FailureKind;
-use rekindle_protocol::health::{Finding, FindingKind, Severity as FindingSeverity};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -26,13 +25,12 @@ use std::time::Duration;
 const OVERDUE_MIN: Duration = Duration::from_secs(60);
 /// Time that the agent allows for learning of a run on another agent.
 const SHARED_RUN_DELAY: Duration = Duration::from_secs(60);
-/// Time for which automatic recovery may be unavailable without an alert. Allows hosts to boot and
-/// members to join.
-const NOT_READY_GRACE_PERIOD: Duration = Duration::from_secs(1800);
 /// Time for which `AnotherHistory` fires after a new timeline starts.
 const NEW_TIMELINE_ALERT_DURATION: Duration = Duration::from_secs(86_400);
 /// Time for which `MassDeletion` fires after the last deletion.
 const MASS_DELETION_ALERT_DURATION: Duration = Duration::from_secs(3600);
+/// Maximum number of clusters that an alert about the whole agent names.
+const CLUSTERS_SHOWN_MAX: usize = 5;
 
 /// Renders [`ALERTS`] as a Markdown table for the configuration reference.
 pub fn reference() -> String {
@@ -81,7 +79,8 @@ pub(crate) fn firing_alerts(
             "",
             &format!(
                 "the changed configuration is invalid, so the agent still uses the previous \
-                 configuration: {fault}"
+                 configuration for {}: {fault}",
+                name_clusters(config)
             ),
             &format!(
                 "run `{check}` to list the errors, and correct them; the agent then reloads the file"
@@ -92,7 +91,10 @@ pub(crate) fn firing_alerts(
     if let Some((since, cause)) =
         agent_state.clusters.values().filter_map(|it| it.disk.problem(now)).min()
     {
-        let summary = format!("cannot write to the state directory, so backups may fail: {cause}");
+        let summary = format!(
+            "cannot write to the state directory, so backups of {} may fail: {cause}",
+            name_clusters(config)
+        );
         let space = ShellCommand::new("df").arg("-h").location(config.state.display());
         let remedy = format!(
             "free space on the disk (`{space}` shows its use), or repair the disk or its permissions"
@@ -102,12 +104,38 @@ pub(crate) fn firing_alerts(
     }
     for (name, state) in &agent_state.clusters {
         name.clone_into(&mut judge.cluster);
+        let first = judge.alerts.len();
+        let remedies = Remedies { config: config_path, cluster: name, state };
         judge.check_cluster(state, agent_state.started_at);
         judge.check_backups(state, agent_state);
+        judge.check_members(state, remedies);
+        for alert in &mut judge.alerts[first..] {
+            if let Some(remedy) = remedies.of_cause(alert) {
+                alert.remedy = one_line(&remedy);
+            }
+        }
     }
     let outages = judge.alerts.iter_mut().filter_map(|alert| alert.cause.as_mut()?.outage.as_mut());
     outages.for_each(|outage| outage.error = sanitize(&outage.error));
     judge.alerts
+}
+
+/// Removes the warnings that the configuration accepts from `alerts`, and returns them.
+pub(crate) fn take_accepted(alerts: &mut Vec<Alarm>, config: &Config) -> Vec<Alarm> {
+    let is_accepted = |alarm: &mut Alarm| {
+        alarm.severity == Severity::Warning && config.alarms.accepts(alarm.name.as_str())
+    };
+    alerts.extract_if(.., is_accepted).collect()
+}
+
+/// Names the clusters that an alert about the whole agent affects.
+fn name_clusters(config: &Config) -> String {
+    let names: Vec<_> = config.clusters.iter().map(|cluster| cluster.name.as_str()).collect();
+    match names.len() {
+        1 => format!("cluster {}", names.concat()),
+        2..=CLUSTERS_SHOWN_MAX => format!("clusters {}", names.join(", ")),
+        count => format!("all {count} clusters"),
+    }
 }
 
 struct AlertEvaluator<'a> {
@@ -233,19 +261,6 @@ impl AlertEvaluator<'_> {
             self.check_capture(capture, state);
             self.check_deletions(state);
         }
-        if let Some(standing) = &state.auto_recovery {
-            self.check_auto_recovery(standing);
-        }
-        // A health check from before an automatic recovery finished would recommend a recovery that
-        // is already done.
-        let is_over = |it: &Standing| {
-            it.phase == Phase::Ready && state.health.checked_at.is_some_and(|at| at < it.since)
-        };
-        let is_auto_recovering = state
-            .auto_recovery
-            .as_ref()
-            .is_some_and(|it| [Phase::AtWork, Phase::Asks].contains(&it.phase) || is_over(it));
-        self.check_health(&state.health, is_auto_recovering);
         self.check_gaps(state);
         self.check_certificates(state);
         for it in super::host_files::gap_alerts(state, |name| self.command(name)) {
@@ -291,8 +306,7 @@ impl AlertEvaluator<'_> {
                 .as_ref()
                 .map_or("the cluster does not respond", |(_, why)| split_remedy(why).0);
             let summary = format!("continuous backup has stopped: {why}");
-            let check = self.agent_command("agent --check");
-            let remedy = &format!("run `{check}` to test the connections to etcd and the storage");
+            let remedy = &test_connections(self.config_path);
             self.raise(AlertName::NotFollowed, "", &summary, remedy, capture.silent_since())
                 .cause = silence;
         }
@@ -324,86 +338,9 @@ impl AlertEvaluator<'_> {
                 let remedy =
                     "fix the reported error; the agent retries the base backup automatically";
                 self.raise(AlertName::BaseFailed, place, text, remedy, *since).cause =
-                    Some(state.with_outage(Cause::storage(place, FailureKind::Unknown)));
+                    Some(state.cause_of_base_failure(place, *since));
             }
         }
-    }
-
-    fn check_auto_recovery(&mut self, standing: &Standing) {
-        let Standing { phase, what, remedy, since, .. } = standing;
-        let severity = match phase {
-            Phase::Ready => return,
-            Phase::NotReady if self.elapsed_since(*since) < NOT_READY_GRACE_PERIOD => return,
-            Phase::NotReady => Severity::Warning,
-            Phase::AtWork | Phase::Asks => Severity::Critical,
-        };
-        let remedy = match (remedy, phase) {
-            (Some(remedy), _) => remedy,
-            (None, Phase::AtWork) => &format!(
-                "wait for automatic recovery to finish; `{}` shows the progress",
-                self.command("check")
-            ),
-            (None, _) => &format!(
-                "fix the reported problem; until then, a failed cluster must be recovered \
-                 manually, and `{}` prints the steps",
-                self.command("runbook")
-            ),
-        };
-        self.raise(AlertName::BroughtBack, "", what, remedy, *since).severity = severity;
-    }
-
-    /// Raises the alerts of the health check. `RecoveryWanted` is suppressed if automatic recovery
-    /// is handling the cluster, because the `BroughtBack` alert reports that.
-    fn check_health(&mut self, health: &Health, is_auto_recovering: bool) {
-        let outage = health
-            .has_lost_quorum()
-            .then(|| Cause::new(Component::Etcd, "", FailureKind::NoQuorum));
-        for (key, problem) in health.problems.iter().filter(|(_, problem)| problem.is_confirmed) {
-            let (name, subject) = key.alert();
-            let finding = &problem.finding;
-            let summary = with_member_error(finding, health);
-            let alert = self.raise(name, &subject, &summary, &finding.remedy, problem.since);
-            let is_effect = matches!(
-                finding.name,
-                FindingKind::NoQuorum
-                    | FindingKind::Down
-                    | FindingKind::NotServing
-                    | FindingKind::NoLeader
-            );
-            alert.cause = outage.clone().filter(|_| is_effect);
-            alert.severity = match finding.severity {
-                FindingSeverity::Urgent => Severity::Critical,
-                FindingSeverity::Warning => Severity::Warning,
-            };
-        }
-        if let Some((since, next)) = health.needed_action.as_ref().filter(|_| !is_auto_recovering) {
-            let repairs = next.is_automatic_here() && self.has_auto_repair();
-            let why = health.repair_blocker.clone().or_else(|| next.why.clone());
-            let cause = health.report.findings.iter().find(|it| it.member == next.member);
-            let cause = cause.map(|finding| with_member_error(finding, health));
-            let why = why.into_iter().chain(cause).reduce(join_cause);
-            // A repair that the agent performs automatically needs no alert.
-            if !repairs || health.repair_blocker.is_some() {
-                let whose =
-                    next.member.as_ref().map(|name| format!(" member {name}")).unwrap_or_default();
-                let step = next.step.as_ref().map(ToString::to_string).unwrap_or_default();
-                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-                let remedy = next.command.as_deref().unwrap_or_default();
-                let summary = format!("manual action is required ({step}{whose}){why}");
-                self.raise(AlertName::RecoveryWanted, "", &summary, remedy, *since).cause = outage;
-            }
-        }
-        if let Some((since, why)) = &health.failure {
-            let summary =
-                format!("cannot check the health of the members: {}", split_remedy(why).0);
-            let remedy = &format!("run `{}` for details", self.command("check"));
-            self.raise(AlertName::NotChecked, "", &summary, remedy, *since).cause =
-                Cause::of_kind(health.failure_kind, "");
-        }
-    }
-
-    fn has_auto_repair(&self) -> bool {
-        self.config.cluster(Some(&self.cluster)).is_some_and(|cluster| cluster.check.repair)
     }
 
     /// Raises at most one expiry alert per file, even if the file has several certificates or is
@@ -492,45 +429,12 @@ impl AlertEvaluator<'_> {
             };
             let summary = format!("{summary}; {}", overdue_cause(job));
             let cause = state.cause_of_delay(name, job, since);
-            let remedy = &if cause.is_outage() {
-                format!(
-                    "run `{}` to test the connection to the storage",
-                    self.agent_command("agent --check")
-                )
-            } else {
-                format!(
-                    "check the job history with `{}`, and check that an agent with this job is running",
-                    self.command("records").flag("--job", name)
-                )
-            };
+            let remedy = &format!(
+                "check the job history with `{}`, and check that an agent with this job is running",
+                self.command("records").flag("--job", name)
+            );
             self.raise(AlertName::JobOverdue, name, &summary, remedy, since).cause = Some(cause);
         }
-    }
-}
-
-/// Describes a finding, with the error of its member. For a lost quorum, that is any member.
-fn with_member_error(finding: &Finding, health: &Health) -> String {
-    let is_affected = |name: &String| {
-        finding.name == FindingKind::NoQuorum || finding.member.as_ref() == Some(name)
-    };
-    let mut members = health.report.members.iter().filter(|member| is_affected(&member.name));
-    match members.find_map(|member| Some((&member.name, member.error.as_ref()?))) {
-        Some((name, error)) if !finding.what.contains(error) => {
-            format!("{} ({name}: {error})", finding.what)
-        }
-        _ => finding.what.clone(),
-    }
-}
-
-/// Appends a cause to a reason, without repeating the words that both start with.
-fn join_cause(reason: String, cause: String) -> String {
-    match cause.split_once(": ") {
-        Some((start, detail)) if reason.starts_with(start) => {
-            format!("{start} ({detail}){}", reason.strip_prefix(start).unwrap_or_default())
-        }
-        _ if reason.contains(&cause) => reason,
-        _ if cause.starts_with(&reason) => cause,
-        _ => format!("{reason}; {cause}"),
     }
 }
 
@@ -549,6 +453,7 @@ mod tests {
     use super::*;
     use crate::jobs::records::{AgentIdentity, JobRun};
     use crate::state::ArchiveState;
+    use rekindle_protocol::auto_recovery::{Phase, Standing};
     use rekindle_protocol::host_files::Certificate;
 
     fn at(second: i64) -> Timestamp {
@@ -629,18 +534,6 @@ mod tests {
             .for_each(|it| it.failure = Some((at(900), "refused".to_owned())));
         let want = ["storage s3://far", "storage s3://one"].map(str::to_owned);
         assert_eq!(causes(&mut agent_state, &config, 900), want.into());
-    }
-
-    #[test]
-    fn a_cause_does_not_repeat_the_reason() {
-        for (reason, cause, want) in [
-            ("lost", "lost: 1 of 3", "lost (1 of 3)"),
-            ("lost, and no backup exists", "lost: 1 of 3", "lost (1 of 3), and no backup exists"),
-            ("lost", "lost", "lost"),
-            ("paused", "down: refused", "paused; down: refused"),
-        ] {
-            assert_eq!(join_cause(reason.to_owned(), cause.to_owned()), want);
-        }
     }
 
     fn config() -> Config {

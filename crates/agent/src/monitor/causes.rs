@@ -2,15 +2,17 @@
 
 use super::summary::sanitize;
 use crate::state::alert::{Alarm, AlertKey, AlertName, Severity};
-use crate::state::cause::{Component, Outage};
-use jiff::Timestamp;
+use crate::state::cause::{Component, Outage, finding_rank, is_cluster_failure};
+use jiff::{SignedDuration, Timestamp};
+use rekindle_protocol::health::FindingKind;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The alerts that describe a cause best come first.
-const LEADERS: [AlertName; 9] = [
-    AlertName::RecoveryWanted,
+/// After the findings of the health check, the alerts that describe a cause best come first.
+const LEADERS: [AlertName; 10] = [
     AlertName::NoQuorum,
+    AlertName::BroughtBack,
+    AlertName::RecoveryWanted,
     AlertName::StateDiskFailing,
     AlertName::NotFollowed,
     AlertName::BackupLost,
@@ -21,6 +23,8 @@ const LEADERS: [AlertName; 9] = [
 ];
 /// Maximum number of effects that a message names.
 const EFFECTS_SHOWN_MAX: usize = 6;
+/// Continuous backup that stops this much later than a member has failed for a reason of its own.
+const EFFECT_DELAY_MAX: SignedDuration = SignedDuration::from_mins(5);
 
 /// The alerts of one cause.
 #[derive(Debug)]
@@ -39,18 +43,45 @@ pub(crate) fn group_key(alarm: &Alarm) -> AlertKey {
     (AlertName::Unknown("Cause".to_owned()), cluster, cause.to_string())
 }
 
+/// How well an alert describes its cause. The lowest is the best.
+pub(crate) fn rank(alarm: &Alarm) -> (usize, usize) {
+    match alarm.finding().and_then(finding_rank) {
+        Some(rank) => (0, rank),
+        None => (1, LEADERS.iter().position(|name| *name == alarm.name).unwrap_or(LEADERS.len())),
+    }
+}
+
+/// Whether `alarm` reports a further failure, although it has the same cause label as `earlier`.
+pub(crate) fn is_further_failure(alarm: &Alarm, earlier: &Alarm) -> bool {
+    let is_new = alarm.since > earlier.since;
+    match (alarm.finding(), earlier.finding()) {
+        (Some(FindingKind::Down), Some(FindingKind::Down)) => is_new,
+        // Every member can have the NOSPACE alarm, and an outage can hide the whole cluster.
+        (Some(FindingKind::NoSpace | FindingKind::Unreached), _) => false,
+        (Some(finding), _) => is_new && is_cluster_failure(finding),
+        (None, before) => {
+            alarm.name == AlertName::NotFollowed
+                && alarm.since.duration_since(earlier.since) > EFFECT_DELAY_MAX
+                && alarm.cause.as_ref().is_some_and(|cause| cause.component == Component::Etcd)
+                && !before.is_some_and(is_cluster_failure)
+        }
+    }
+}
+
 /// Groups alerts by their cause. Critical groups come first, and then the older ones.
 pub fn group_by_cause(alarms: &[Alarm]) -> Vec<AlertGroup<'_>> {
     let mut by_cause: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for alarm in alarms {
         by_cause.entry(group_key(alarm)).or_default().push(alarm);
     }
-    let rank = |alarm: &&Alarm| {
-        LEADERS.iter().position(|name| *name == alarm.name).unwrap_or(LEADERS.len())
-    };
-    let group = |mut effects: Vec<_>| {
-        effects.sort_by_key(rank);
-        AlertGroup { leader: effects.remove(0), effects }
+    let group = |mut effects: Vec<&Alarm>| {
+        effects.sort_by_key(|alarm| (rank(alarm), alarm.severity));
+        let further =
+            (0..effects.len()).filter(|&index| is_further_failure(effects[index], effects[0]));
+        // The latest failure leads, unless the first one is a failure of the whole cluster.
+        let is_decided = effects[0].finding().is_some_and(is_cluster_failure);
+        let latest = further.filter(|_| !is_decided).max_by_key(|&index| effects[index].since);
+        AlertGroup { leader: effects.remove(latest.unwrap_or(0)), effects }
     };
     let mut groups: Vec<_> = by_cause.into_values().map(group).collect();
     groups.sort_by_key(|group| (group.severity(), group.leader.since));
@@ -58,7 +89,7 @@ pub fn group_by_cause(alarms: &[Alarm]) -> Vec<AlertGroup<'_>> {
 }
 
 impl AlertGroup<'_> {
-    fn alerts(&self) -> impl Iterator<Item = &Alarm> {
+    pub(crate) fn alerts(&self) -> impl Iterator<Item = &Alarm> {
         std::iter::once(self.leader).chain(self.effects.iter().copied())
     }
 

@@ -2,6 +2,7 @@
 //! their verdict from here.
 
 use crate::jobs::records::{Outcome, Record};
+use crate::state::host_files::HostFilesEvidence;
 use crate::state::{AgentState, ClusterState, JobState};
 use jiff::Timestamp;
 use rekindle_config::Archive;
@@ -71,6 +72,12 @@ impl Backups {
         let jobs = state.jobs.iter().filter(|(name, _)| name.starts_with("snapshot-"));
         let snapshots = jobs.map(|(name, job)| of_snapshot_job(name, job, agent, now));
         let (mut destinations, evidence): (Vec<_>, Vec<_>) = archives.chain(snapshots).unzip();
+        let host_files = cluster.archives.iter().map(|archive| match state.host_files(archive) {
+            HostFilesEvidence::Checked { gaps: [], .. } => CheckResult::Passed,
+            HostFilesEvidence::Checked { .. } => CheckResult::Failed,
+            _ => CheckResult::NotChecked,
+        });
+        let host_files = host_files.max().unwrap_or_default();
         let cluster = state.latest_point();
         for (destination, evidence) in destinations.iter_mut().zip(&evidence) {
             let protection = evidence.assess(cluster, now);
@@ -78,8 +85,7 @@ impl Backups {
             destination.is_outdated =
                 protection.state == Restorable::Until && !protection.is_protected;
         }
-        let evidence =
-            Evidence { destinations: evidence, cluster, host_files: CheckResult::NotChecked };
+        let evidence = Evidence { destinations: evidence, cluster, host_files };
         Self { protection: protection::assess(&evidence, now), destinations }
     }
 }

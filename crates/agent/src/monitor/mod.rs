@@ -8,4 +8,5 @@ mod metric;
 pub mod metrics;
 pub mod notify;
 pub mod overview;
+pub(crate) mod remedies;
 mod summary;

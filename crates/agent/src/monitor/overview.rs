@@ -91,6 +91,9 @@ pub struct ClusterView {
     pub paused: Option<String>,
     /// Alerts that are firing for the cluster, critical alerts first.
     pub alarms: Vec<Alarm>,
+    /// Warnings that do not fire, because `alerts.accept` names them.
+    #[serde(default)]
+    pub accepted: Vec<Alarm>,
 }
 
 impl ClusterView {
@@ -230,6 +233,7 @@ pub fn view(
         members,
         paused: state.paused.clone(),
         alarms,
+        accepted: agent_state.accepted.iter().filter(|it| it.cluster == name).cloned().collect(),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::cause::Cause;
 use jiff::Timestamp;
 use rekindle_config::risks::RiskKind;
+use rekindle_protocol::health::FindingKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -280,11 +281,19 @@ impl Alarm {
 
     /// The title of a message for people.
     pub fn title(&self) -> &'static str {
-        if self.cause.as_ref().is_some_and(Cause::is_outage) {
-            "Storage cannot be used"
-        } else {
-            self.name.title()
+        match self.finding() {
+            Some(FindingKind::Split) => "Cluster is split",
+            Some(FindingKind::Unreached) => "Agent cannot connect to etcd",
+            Some(FindingKind::Unasked) => "Agent is rejected by etcd",
+            Some(FindingKind::NoSpace) => "Database is full and rejects writes",
+            _ if self.cause.as_ref().is_some_and(Cause::is_outage) => "Storage cannot be used",
+            _ => self.name.title(),
         }
+    }
+
+    /// The finding of the health check that the alert reports, if that has a cause.
+    pub(crate) fn finding(&self) -> Option<&FindingKind> {
+        self.cause.as_ref()?.finding.as_ref()
     }
 
     /// The value of the label `cause`.
@@ -315,6 +324,14 @@ mod tests {
             // Chat services get the title unescaped.
             assert!(title.chars().all(|letter| letter.is_alphabetic() || " -".contains(letter)));
         }
+    }
+
+    #[test]
+    fn exactly_the_alerts_that_are_never_critical_can_be_accepted() {
+        let warnings = ALERTS.iter().filter(|(_, it)| it.severities == [Severity::Warning]);
+        let mut names: Vec<_> = warnings.map(|(name, _)| *name).collect();
+        names.sort_unstable();
+        assert_eq!(names, rekindle_config::ACCEPTABLE_WARNINGS);
     }
 
     #[test]

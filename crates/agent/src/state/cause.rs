@@ -5,9 +5,10 @@ use crate::jobs::records::Record;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::failure_kind::FailureKind;
+use rekindle_protocol::health::FindingKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -17,6 +18,47 @@ const OUTAGE_PAUSE: SignedDuration = SignedDuration::from_secs(60);
 const RECOVERY_SPREAD: SignedDuration = SignedDuration::from_mins(10);
 /// The subject of a failure of etcd.
 pub const ETCD: &str = "etcd";
+/// The key in [`Outages`] of the period in which a member was down.
+const MEMBER: &str = "member";
+/// The subject of the cause of a database that is full, or nearly so.
+const QUOTA: &str = "quota";
+/// The only job that needs all members.
+const DEFRAGMENT_JOB: &str = "defragment";
+
+/// The findings that one failure of the cluster brings with it. Each explains those after it.
+static AVAILABILITY_FINDINGS: [FindingKind; 18] = [
+    FindingKind::NoQuorum,
+    FindingKind::Split,
+    FindingKind::WentBack,
+    FindingKind::Diverged,
+    FindingKind::Unreached,
+    FindingKind::Corrupt,
+    FindingKind::Foreign,
+    FindingKind::Down,
+    FindingKind::NotStarted,
+    FindingKind::NotServing,
+    FindingKind::Unasked,
+    FindingKind::Unlisted,
+    FindingKind::Leaders,
+    FindingKind::NoLeader,
+    FindingKind::Complains,
+    FindingKind::Lags,
+    FindingKind::Behind,
+    FindingKind::Learner,
+];
+/// The same for a full database.
+static QUOTA_FINDINGS: [FindingKind; 2] = [FindingKind::NoSpace, FindingKind::Quota];
+
+/// The position of a finding among those with its cause. The lowest describes the cause best.
+pub(crate) fn finding_rank(kind: &FindingKind) -> Option<usize> {
+    AVAILABILITY_FINDINGS.iter().chain(&QUOTA_FINDINGS).position(|other| other == kind)
+}
+
+/// Whether a finding is a failure of the whole cluster. Its remedy replaces those of its effects.
+pub(crate) fn is_cluster_failure(kind: &FindingKind) -> bool {
+    use FindingKind as K;
+    matches!(kind, K::NoQuorum | K::Split | K::WentBack | K::Diverged | K::Unreached | K::NoSpace)
+}
 
 /// The part of a backup system that has failed.
 #[derive(
@@ -26,7 +68,7 @@ pub const ETCD: &str = "etcd";
 pub enum Component {
     /// A bucket or a directory cannot be used.
     Storage,
-    /// The cluster is down, or rejects the agent.
+    /// The cluster or a member is unavailable, or rejects the agent.
     Etcd,
     /// An archive has corrupt or missing data.
     ArchiveData,
@@ -47,19 +89,62 @@ pub enum Component {
 pub struct Cause {
     /// The part that has failed.
     pub component: Component,
-    /// The bucket, directory, archive or job. Empty for etcd and the state directory.
+    /// The bucket, directory, archive or job. For etcd, `quota` or empty. Empty for the state
+    /// directory.
     pub subject: String,
     /// The kind of the failure, as in the JSON errors of commands. `Unknown` if none was reported.
     pub kind: FailureKind,
     /// The outage of the storage, if the agent has observed one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Outage>,
+    /// The finding of the health check that the alert reports, such as `Down`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub finding: Option<FindingKind>,
+    /// What the agents do about the failure.
+    #[serde(skip)]
+    pub(crate) automation: Automation,
+}
+
+/// The state of automatic repair or recovery, as far as people must be told of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Automation {
+    #[default]
+    Idle,
+    /// The agents recover the cluster, and nobody may intervene.
+    Recovering,
+    /// The agents were expected to repair the failure, and cannot.
+    Blocked,
 }
 
 impl Cause {
     /// A cause without an observed outage.
     pub fn new(component: Component, subject: &str, kind: FailureKind) -> Self {
-        Self { component, subject: subject.to_owned(), kind, outage: None }
+        Self {
+            component,
+            subject: subject.to_owned(),
+            kind,
+            outage: None,
+            finding: None,
+            automation: Automation::Idle,
+        }
+    }
+
+    /// The cause of a finding, unless that is independent of all others. The label depends only on
+    /// the kind of the finding, so it is the same on all agents, and for as long as the alert fires.
+    pub(crate) fn of_finding(finding: &FindingKind) -> Option<Self> {
+        finding_rank(finding)?;
+        let subject = if QUOTA_FINDINGS.contains(finding) { QUOTA } else { "" };
+        let kind = match finding {
+            FindingKind::NoQuorum => FailureKind::NoQuorum,
+            _ => FailureKind::Degraded,
+        };
+        Some(Self { finding: Some(finding.clone()), ..Self::new(Component::Etcd, subject, kind) })
+    }
+
+    /// Whether both are the same cause, whatever their details.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.component == other.component && self.subject == other.subject
     }
 
     /// Whether this is a storage that cannot be used now.
@@ -76,7 +161,7 @@ impl Cause {
     pub fn of_kind(kind: FailureKind, place: &str) -> Option<Self> {
         use FailureKind as K;
         Some(match kind {
-            K::EtcdUnreachable | K::EtcdTls | K::EtcdDenied | K::EtcdTimeout => {
+            K::EtcdUnreachable | K::EtcdTls | K::EtcdDenied | K::EtcdTimeout | K::NoQuorum => {
                 Self::new(Component::Etcd, "", kind)
             }
             _ if place.is_empty() => return None,
@@ -135,8 +220,8 @@ impl Outage {
     }
 }
 
-/// The latest outage of each storage, and that of the cluster under [`ETCD`]. An outage is kept after
-/// its end, because its effects last until each job has run again.
+/// The latest outage of each storage, of the cluster under [`ETCD`], and of any member. An outage is
+/// kept after its end, because its effects last until each job has run again.
 pub type Outages = BTreeMap<String, Outage>;
 
 impl AgentState {
@@ -144,23 +229,51 @@ impl AgentState {
     pub(crate) fn observe_outages(&mut self, max_lag: Duration, now: Timestamp) {
         self.max_lag = max_lag;
         for state in self.clusters.values_mut() {
-            let failing = state.failing_parts(max_lag, now);
-            for (part, outage) in &mut state.outages {
-                if !failing.contains_key(part) {
-                    outage.until.get_or_insert(now);
-                }
-            }
-            for (part, error) in failing {
-                let earlier = state.outages.get(&part).filter(|outage| outage.explains(now));
-                let since = earlier.map_or(now, |outage| outage.since);
-                state.outages.insert(part, Outage { since, until: None, error, part_of: None });
-            }
-            state.join_outages(now);
+            state.observe_outages(max_lag, now);
         }
     }
 }
 
 impl ClusterState {
+    fn observe_outages(&mut self, max_lag: Duration, now: Timestamp) {
+        let was_down = self.outages.get(ETCD).is_some_and(|outage| outage.until.is_none());
+        let is_down = self.is_etcd_failing(max_lag, now);
+        self.record_outage(ETCD, is_down.then(String::new), now);
+        self.record_outage(MEMBER, self.health.lacks_member().then(String::new), now);
+        let mut failing = self.failing_storages();
+        let is_of_etcd = |part: &str| [ETCD, MEMBER].contains(&part);
+        if is_down && !was_down {
+            // A base backup may have failed before the agent noticed that etcd was the reason.
+            self.outages.retain(|part, outage| {
+                is_of_etcd(part) || outage.until.is_some() || failing.contains_key(part)
+            });
+        }
+        let known = self.outages.keys().filter(|part| !is_of_etcd(part));
+        let storages: BTreeSet<_> = known.chain(failing.keys()).cloned().collect();
+        for storage in storages {
+            self.record_outage(&storage, failing.remove(&storage), now);
+        }
+        self.join_outages(now);
+    }
+
+    /// Begins or continues the outage of `part`, or ends it if there is no error.
+    fn record_outage(&mut self, part: &str, error: Option<String>, now: Timestamp) {
+        match (error, self.outages.get_mut(part)) {
+            (None, None) => {}
+            (None, Some(outage)) => _ = outage.until.get_or_insert(now),
+            (Some(error), earlier) => {
+                let earlier = earlier.filter(|outage| outage.explains(now));
+                let since = earlier.map_or(now, |outage| outage.since);
+                let outage = Outage { since, until: None, error, part_of: None };
+                self.outages.insert(part.to_owned(), outage);
+            }
+        }
+    }
+
+    fn outage_explains(&self, part: &str, at: Timestamp) -> bool {
+        self.outages.get(part).is_some_and(|outage| outage.explains(at))
+    }
+
     /// The scheme and the configured endpoint of the server that has a bucket.
     fn server_of<'a>(&'a self, storage: &'a str) -> Option<(&'a str, Option<&'a str>)> {
         let cluster = self.cluster.as_ref()?;
@@ -191,13 +304,16 @@ impl ClusterState {
         }
     }
 
-    /// Each storage that fails now, and [`ETCD`] if that does, with an error message.
-    fn failing_parts(&self, max_lag: Duration, now: Timestamp) -> BTreeMap<String, String> {
+    /// Each storage that fails now, with an error message.
+    fn failing_storages(&self) -> BTreeMap<String, String> {
         fn text((_, why): &(Timestamp, String)) -> &str {
             why
         }
         let written = self.archives.iter().filter_map(|(place, archive)| {
-            Some((place, text(archive.failure.as_ref().or(archive.base_failure.as_ref())?)))
+            // A base backup also needs etcd.
+            let base = archive.base_failure.as_ref();
+            let base = base.filter(|(since, _)| !self.outage_explains(ETCD, *since));
+            Some((place, text(archive.failure.as_ref().or(base)?)))
         });
         let listed = self
             .listings
@@ -214,21 +330,21 @@ impl ClusterState {
                     is_down.then_some((&job.location, run.reason.as_deref()?))
                 },
             );
-        let mut failing: BTreeMap<_, _> = (saved.chain(checked).chain(listed).chain(written))
+        (saved.chain(checked).chain(listed).chain(written))
             .map(|(place, why)| (storage_of(place).to_owned(), split_remedy(why).0.to_owned()))
-            .collect();
+            .collect()
+    }
+
+    /// Whether the cluster as a whole cannot be used now.
+    fn is_etcd_failing(&self, max_lag: Duration, now: Timestamp) -> bool {
         let is_silent =
             self.silence_cause(now).is_some_and(|cause| cause.component == Component::Etcd);
         // With a short `max_lag`, an archive lags before continuous backup counts as stopped.
         let contact = self.capture.as_ref().and_then(|capture| capture.last_contact);
         let is_slow = contact.is_some_and(|at| now.duration_since(at).unsigned_abs() >= max_lag);
-        if is_silent
+        is_silent
             || (is_slow && self.silence_cause(now).is_none())
-            || self.health.has_lost_quorum()
-        {
-            failing.insert(ETCD.to_owned(), String::new());
-        }
-        failing
+            || self.health.outage().is_some()
     }
 
     /// The cause for which continuous backup has stopped, if it has.
@@ -292,8 +408,18 @@ impl ClusterState {
             let is_disk = is_local && self.disk.problem(run.ended).is_some();
             is_disk.then(|| Cause::new(Component::StateDirectory, "", kind))
         })
+        .or_else(|| {
+            let lacks_member = run.job == DEFRAGMENT_JOB && self.outage_explains(MEMBER, run.ended);
+            lacks_member.then(|| Cause::new(Component::Etcd, "", kind))
+        })
         .or_else(|| self.outage_cause(&self.places_of(job), kind, |it| it.explains(run.ended)))
         .unwrap_or_else(|| Cause::new(Component::Job, &run.job, kind))
+    }
+
+    /// The cause for which base backups to `place` have failed since `since`.
+    pub(crate) fn cause_of_base_failure(&self, place: &str, since: Timestamp) -> Cause {
+        self.outage_cause(&[place], FailureKind::Unknown, |outage| outage.explains(since))
+            .unwrap_or_else(|| self.with_outage(Cause::storage(place, FailureKind::Unknown)))
     }
 
     /// The cause for which the archive at `place` has lacked changes since `since`.

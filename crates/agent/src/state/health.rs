@@ -1,7 +1,7 @@
 //! Tracks the health of a cluster's members across repeated runs of `rekindle check`.
 
 use super::alert::AlertName;
-use super::known_members::{self, KnownMember};
+use super::cause::{Cause, finding_rank, is_cluster_failure};
 use jiff::Timestamp;
 use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::health::{Finding, FindingKind, HealthReport, Next};
@@ -70,8 +70,6 @@ pub struct Health {
     pub needed_action: Option<(Timestamp, Next)>,
     /// Reason why an automatic repair was skipped or failed.
     pub repair_blocker: Option<String>,
-    /// The last known member list. A check that finds no list does not clear it.
-    pub known_members: Vec<KnownMember>,
 }
 
 impl Health {
@@ -121,11 +119,6 @@ impl Health {
         if self.needed_action.is_none() {
             self.repair_blocker = None;
         }
-        let listed = known_members::listed_in(&report);
-        let is_replaced = report.findings.iter().any(|finding| finding.name.is_replaced_cluster());
-        if !listed.is_empty() && !is_replaced {
-            self.known_members = listed;
-        }
         self.report = report;
         self.checked_at = Some(now);
         self.failure = None;
@@ -145,9 +138,32 @@ impl Health {
         self.report.findings.iter().find(is_cause)
     }
 
-    /// Whether the loss of the quorum is confirmed.
-    pub(crate) fn has_lost_quorum(&self) -> bool {
-        self.problems.iter().any(|(key, it)| it.is_confirmed && key.kind == FindingKind::NoQuorum)
+    /// Whether the last completed check found a voting member that is not available.
+    pub(crate) fn lacks_member(&self) -> bool {
+        let mut kinds = self.report.findings.iter().map(|finding| &finding.name);
+        kinds.any(|kind| matches!(kind, FindingKind::Down | FindingKind::NotServing))
+    }
+
+    /// Whether members are available, but tell this agent neither their status nor the member list.
+    pub(crate) fn rejects_login(&self) -> bool {
+        let has = |kind| self.problems.keys().any(|problem| problem.kind == kind);
+        has(FindingKind::Unasked) && has(FindingKind::Unlisted)
+    }
+
+    /// The problems that have this cause, the one that describes it best first.
+    pub(crate) fn problems_of(&self, cause: &Cause) -> Vec<&TrackedProblem> {
+        let has_cause = |problem: &&TrackedProblem| {
+            Cause::of_finding(&problem.finding.name).is_some_and(|own| own.is_same(cause))
+        };
+        let mut problems: Vec<_> = self.problems.values().filter(has_cause).collect();
+        problems.sort_by_key(|problem| finding_rank(&problem.finding.name));
+        problems
+    }
+
+    /// The confirmed failure of the whole cluster that is behind `cause`.
+    pub(crate) fn cluster_failure(&self, cause: &Cause) -> Option<&Finding> {
+        let confirmed = self.problems_of(cause).into_iter().filter(|problem| problem.is_confirmed);
+        confirmed.map(|problem| &problem.finding).find(|finding| is_cluster_failure(&finding.name))
     }
 
     /// Records that the health check could not run.

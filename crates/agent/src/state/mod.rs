@@ -9,7 +9,6 @@ pub mod evidence;
 pub mod gaps;
 pub mod health;
 pub mod host_files;
-pub mod known_members;
 pub mod mass_deletion;
 pub mod restore_points;
 pub(crate) mod shared_work;
@@ -51,6 +50,8 @@ pub struct AgentState {
     pub config_error: Option<(Timestamp, String)>,
     /// Alerts that were firing at the last evaluation.
     pub alerts: Vec<Alarm>,
+    /// Warnings that would be firing if the configuration did not accept them.
+    pub accepted: Vec<Alarm>,
     /// Number of failed delivery attempts, by the name of the webhook or heartbeat.
     pub delivery_failures: BTreeMap<String, u64>,
     /// HTTP settings in effect, including access control.
@@ -285,6 +286,7 @@ impl AgentState {
             clusters: BTreeMap::new(),
             config_error: None,
             alerts: Vec::new(),
+            accepted: Vec::new(),
             delivery_failures: BTreeMap::new(),
             http: Arc::default(),
             max_lag: rekindle_config::Alarms::default().behind.0,

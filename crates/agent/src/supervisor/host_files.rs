@@ -5,15 +5,15 @@
 //! job early if the result may be out of date.
 
 use super::context::ClusterContext;
-use super::inventory::is_bucket;
 use super::requests::JobRequest;
 use crate::jobs::records::now;
+use crate::state::evidence::is_bucket;
 use crate::state::host_files::CheckedHostFiles;
-use crate::state::known_members::KnownMember;
 use jiff::Timestamp;
 use rekindle_config::{Archive, is_same_location};
 use rekindle_os::fs::read_small;
 use rekindle_protocol::host_files::HostFilesCheck;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// Interval for reading the result, and for listing the host files in a directory.
@@ -38,7 +38,7 @@ pub(super) fn watch(context: &ClusterContext, archive: &Archive) {
         listed_at: Instant::now(),
         listed: None,
         last_change: None,
-        members: Vec::new(),
+        members: BTreeSet::new(),
         has_requested: false,
     };
     watcher.read_result();
@@ -57,8 +57,8 @@ struct Watcher<'a> {
     listed: Option<Vec<String>>,
     /// When a listing last showed a change, and the pause until the next listing.
     last_change: Option<(Instant, Duration)>,
-    /// The members at the last poll.
-    members: Vec<KnownMember>,
+    /// The peer URLs in the last member list that a health check found.
+    members: BTreeSet<String>,
     has_requested: bool,
 }
 
@@ -78,22 +78,30 @@ impl Watcher<'_> {
     }
 
     fn poll(&mut self) {
-        let (is_busy, has_run, period, mut members) = self.context.with_state(|state| {
+        let (is_busy, has_run, period, members) = self.context.with_state(|state| {
             let job = state.jobs.get(&self.job);
             (
                 state.paused.is_some() || job.is_none_or(|job| job.running_since.is_some()),
                 job.is_some_and(|job| !job.run_counts.is_empty()),
                 job.map_or(Duration::MAX, |job| job.period),
-                state.health.known_members.clone(),
+                state
+                    .health
+                    .report
+                    .members
+                    .iter()
+                    .flat_map(|it| it.peer_urls.clone())
+                    .collect::<BTreeSet<_>>(),
             )
         });
         let known = self.read_result();
         if is_busy {
             return;
         }
-        members.sort_by(|a, b| a.peer_urls.cmp(&b.peer_urls));
-        let have_members_changed = !self.members.is_empty() && self.members != members;
-        self.members = members;
+        let have_members_changed =
+            !members.is_empty() && !self.members.is_empty() && self.members != members;
+        if !members.is_empty() {
+            self.members = members;
+        }
         let is_old = known.as_ref().is_none_or(|it| age(it.check.checked_at) > period);
         let needs_first_run = is_old && !has_run && !self.has_requested;
         let have_files_changed = known.is_some_and(|known| self.have_files_changed(&known, period));

@@ -32,7 +32,7 @@ pub use state_dir::saved_config_path;
 
 use crate::jobs::{Job, Lane, jobs_of, records};
 use crate::log::{Level, Log, LogLine};
-use crate::monitor::alerts::{ConfigFiles, firing_alerts};
+use crate::monitor::alerts::{ConfigFiles, firing_alerts, take_accepted};
 use crate::monitor::notify::Notifier;
 use crate::state::alert::{Alarm, AlertKey, RECHECK_INTERVAL};
 use crate::state::health::Health;
@@ -222,6 +222,7 @@ impl Supervisor {
             self.shared.lock().observe_outages(self.config.alarms.behind.0, now);
             let mut found = firing_alerts(&self.shared.lock(), &self.config, files, now);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
+            self.shared.lock().accepted = take_accepted(&mut found, &self.config);
             self.report_alerts(&found, now);
             tick(&found);
             self.shared.lock().alerts = found;
@@ -476,7 +477,7 @@ fn start_backup_threads(
         // Not joined, so that a request to an archive that hangs does not delay a reload.
         thread("archive-recheck", context, move |it| recheck::watch_archive(it, &archive))?;
     }
-    for archive in cluster.archives.iter().filter(|it| it.host_files.is_some()).cloned() {
+    for archive in cluster.archives.clone().into_iter().filter(|it| it.host_files.is_some()) {
         thread("host-files", context, move |it| host_files::watch(it, &archive))?;
     }
     if cluster.has_capture() {
@@ -534,10 +535,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
     ClusterState {
         outages: BTreeMap::new(),
         cluster: Some(Arc::new(cluster.clone())),
-        health: Health {
-            known_members: crate::state::known_members::read(&context.directory),
-            ..Health::default()
-        },
+        health: Health::default(),
         trends: Arc::default(),
         paused: None,
         resumed_at: None,

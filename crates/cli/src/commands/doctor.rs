@@ -38,7 +38,7 @@ pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
 
 /// File and revision of the snapshot that this host's last save recommends, for a cluster without
 /// archives.
-fn last_snapshot(context: &Context) -> Option<(String, i64)> {
+pub(super) fn last_snapshot(context: &Context) -> Option<(String, i64)> {
     let cluster = context.cluster().filter(|cluster| cluster.archives.is_empty())?;
     let state = context.state_dir().filter(|state| state.join("records").is_dir())?;
     let store = Store::directory(&state).ok()?;

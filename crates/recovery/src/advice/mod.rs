@@ -95,6 +95,11 @@ pub(crate) fn advise_unobserved(
     advisor.advise(remedy, topic)
 }
 
+/// Whether a command can name this snapshot. One in object storage is assumed to exist.
+pub(crate) fn is_available_snapshot(file: &str) -> bool {
+    file.contains("://") || Path::new(file).exists()
+}
+
 /// The failure with which a command ends because of `finding`.
 pub(crate) fn finding_failure(code: Code, message: String, finding: &ReportedFinding) -> Failure {
     let advice = Advice::from(&finding.remedy).describing(finding.suggestions.clone());

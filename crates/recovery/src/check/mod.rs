@@ -3,7 +3,7 @@
 mod next_step;
 mod recorded_hashes;
 
-use crate::advice::{Advisor, UnknownIdentity, finding_failure};
+use crate::advice::{Advisor, UnknownIdentity, finding_failure, is_available_snapshot};
 use crate::health::{
     Finding, FindingKind, Health, HealthHistory, Membership, ObservedCluster, Rollback, ScanPolicy,
     Thresholds, Verdict, evaluate, observe_with,
@@ -68,7 +68,14 @@ pub struct CheckOptions {
     /// How to reach the cluster.
     #[command(flatten)]
     pub connect: ConnectOptions,
+    /// Finds the snapshot that a recovery must name, if the configuration has no archive.
+    #[arg(skip)]
+    pub find_snapshot: Option<FindSnapshot>,
 }
+
+/// Returns the path or URL of the agent's last snapshot. The caller supplies it, because the job
+/// records belong to the agent.
+pub type FindSnapshot = fn(&Context) -> Option<String>;
 
 impl CheckOptions {
     /// How to compare the HashKV of the members. `None` skips the comparison.
@@ -163,6 +170,8 @@ fn build_report(
     let etcd = needs_advice.then(|| deployment::related_etcd(context, connect, None, peer_urls));
     let etcd = etcd.and_then(Result::ok).flatten();
     let is_owned = needs_advice && deployment::owner(context, connect, etcd.as_ref()).is_some();
+    let snapshot = options.find_snapshot.filter(|_| health.serving == 0);
+    let snapshot = snapshot.and_then(|find| find(context));
     let advisor = Advisor {
         context,
         connect,
@@ -172,7 +181,7 @@ fn build_report(
         member: &MemberOptions::default(),
         unknown: UnknownIdentity::default(),
         keys: &ReadKeyOptions::default(),
-        snapshot: None,
+        snapshot: snapshot.as_deref().filter(|file| is_available_snapshot(file)),
         moved_manifest: None,
     };
     let findings = advisor.report(&health.findings, is_owned);

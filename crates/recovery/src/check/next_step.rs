@@ -326,6 +326,19 @@ impl Recommendation {
         };
         match step {
             RepairStep::Restart(_) => advice!(host, advice),
+            // The member may only have stopped, as during a reboot.
+            RepairStep::Replace(_)
+                if matches!(self.decision, RepairDecision::NeedsApproval(..)) =>
+            {
+                let repair = if self.is_owned {
+                    advice
+                } else {
+                    advisor.advise(&remedy!["run ", Action::Replace.on(self.host())], topic)
+                };
+                let start = "start etcd if it has stopped and still has its data. Only if its \
+                     data is lost or corrupt, ";
+                advice!(host, start, repair)
+            }
             // The command ends the line, so it needs no backticks.
             RepairStep::Replace(_) | RepairStep::FinishReplacement(_) if !self.is_owned => {
                 advice!(host, advisor.command(Action::Replace, topic).to_string(), advice)
@@ -334,8 +347,13 @@ impl Recommendation {
         }
     }
 
+    /// The host of the member that the step concerns.
+    fn host(&self) -> Host {
+        if self.is_local { Host::Here } else { Host::OfMember }
+    }
+
     fn remedy(&self, step: &RepairStep) -> Remedy {
-        let host = if self.is_local { Host::Here } else { Host::OfMember };
+        let host = self.host();
         match step {
             RepairStep::Restart(_) if self.is_owned => {
                 remedy!["restart the distribution's service"]

@@ -7,6 +7,7 @@ use rekindle_ops::backup::host_files::{check_configured, gap_advice};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::options::ReadKeyOptions;
 use rekindle_os::text::escape_controls;
+use rekindle_protocol::protection::CheckResult;
 
 impl Examination {
     /// Adds a finding for each gap, and a note for each part that could not be checked.
@@ -24,6 +25,14 @@ impl Examination {
                 Ok(check) => {
                     let advise = |gap: &_| gap_advice(context, place, gap);
                     self.findings.extend(check_host_files(&check, advise));
+                    let result = match (check.gaps.is_empty(), &check.unread) {
+                        (false, _) => CheckResult::Failed,
+                        (true, None) => CheckResult::Passed,
+                        (true, Some(_)) => CheckResult::NotChecked,
+                    };
+                    if let Some(protection) = &mut self.protection {
+                        protection.host_files = protection.host_files.max(result);
+                    }
                     check.unread.map_or(check.not_checked, |why| vec![why])
                 }
                 Err(failure) => vec![failure.message],

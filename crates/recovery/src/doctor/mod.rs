@@ -10,7 +10,7 @@ mod report;
 mod second_cluster;
 mod stopped_member;
 
-use crate::advice::{Advisor, Topic, UnknownIdentity};
+use crate::advice::{Advisor, Topic, UnknownIdentity, is_available_snapshot};
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::engine::{RealWorld, with_other_members};
 use crate::etcd_calls::ClusterView;
@@ -180,6 +180,7 @@ pub fn diagnose(
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
     examination.check_agent_files(context);
+    examination.note_accepted_warnings(context);
     Ok(examination.advise(context, options, &observed, procedure))
 }
 
@@ -386,7 +387,7 @@ impl Examination {
             member: &self.member,
             unknown: self.unknown,
             keys: &options.keys,
-            snapshot: snapshot.filter(|file| file.contains("://") || Path::new(file).exists()),
+            snapshot: snapshot.filter(|file| is_available_snapshot(file)),
             moved_manifest: self.moved_manifest.as_deref(),
         };
         let is_owned = procedure.is_some();
@@ -424,6 +425,17 @@ impl Examination {
                 advisor.advise(&first, topic).then(format!(" (details under {})", cause.kind))
             }
             None => advisor.advise(remedy, topic),
+        }
+    }
+
+    /// Turns the warnings that the configuration accepts into notes.
+    fn note_accepted_warnings(&mut self, context: &Context) {
+        let Some((config, _)) = context.config() else { return };
+        let is_accepted = |finding: &mut Finding| {
+            finding.severity == Severity::Warning && config.alarms.accepts(finding.kind.as_str())
+        };
+        for Finding { kind, what, .. } in self.findings.extract_if(.., is_accepted) {
+            self.notes.push(format!("accepted warning {kind}: {}", escape_controls(&what)));
         }
     }
 

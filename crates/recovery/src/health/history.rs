@@ -4,6 +4,7 @@
 use super::finding::Finding;
 use super::judge::{Health, Verdict};
 use super::observe::ObservedCluster;
+use crate::remedy::regain_quorum;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Membership;
 use rekindle_protocol::health::{FindingKind, Severity};
@@ -231,6 +232,7 @@ impl Health {
             self.findings.iter_mut().filter(|finding| finding.kind == FindingKind::Unreached)
         {
             finding.kind = FindingKind::NoQuorum;
+            finding.remedy = regain_quorum();
             finding.what =
                 "no endpoint responds any more: all members are down or unreachable from this host"
                     .to_owned();

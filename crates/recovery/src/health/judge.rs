@@ -4,7 +4,7 @@ use super::alarms::Alarm;
 use super::finding::Finding;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
 use super::split::Split;
-use crate::remedy::{Action, Host, Remedy, recover_cluster};
+use crate::remedy::{Action, Host, Remedy, recover_cluster, regain_quorum};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
@@ -227,7 +227,7 @@ impl Evaluator {
                     "the quorum is lost: only {answering} of {voters} voting members respond"
                 ),
             };
-            self.add_finding(FindingKind::NoQuorum, None, message, recover_cluster());
+            self.add_finding(FindingKind::NoQuorum, None, message, regain_quorum());
         }
         if answering > 0 && leaders.is_empty() {
             let remedy = "check the members' logs. If leader elections keep repeating, the disk or network \

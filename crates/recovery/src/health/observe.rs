@@ -127,7 +127,7 @@ impl ObservedCluster {
         let voters = || self.members.iter().filter(|member| member.is_voter);
         let mut seen = self.members.iter().flat_map(|member| &member.probes);
         let is_replaced = seen.any(|seen| seen.identity.is_some());
-        let unchecked = voters().filter(|member| member.is_unchecked).count();
+        let unchecked = voters().filter(|member| member.is_state_unknown()).count();
         let is_size_unknown = matches!(&*self.members, [only] if !only.is_listed());
         self.is_unreachable()
             && (is_replaced || is_size_unknown || unchecked > voters().count() / 2)

@@ -84,10 +84,14 @@ groups:
     for: 1m
     labels: {severity: critical}
     annotations: &alarm
-      summary: '{{ $labels.name }} on cluster {{ $labels.cluster }}{{ with $labels.subject }}, {{ . }}{{ end }} ({{ $labels.severity }})'
+      summary: '{{ $labels.name }}{{ with $labels.cluster }} on cluster {{ . }}{{ end }}{{ with $labels.subject }}, {{ . }}{{ end }} ({{ $labels.severity }})'
+      # The hosts are no label, because each agent would then cause a notification of its own.
       description: >-
-        Number of agents that report this alert: {{ $value }}. The agent log describes the problem and the remedy. To
-        see the job history, run `rekindle records --config /etc/rekindle/config.yaml`.
+        Agents that report this alert:
+        {{- range printf "rekindle_alarm{name=%q,severity=%q,cluster=%q,subject=%q}"
+        $labels.name $labels.severity $labels.cluster $labels.subject | query | sortByLabel "instance" }}
+        {{ .Labels.instance }}{{ end }}. The agent log describes the problem and the remedy. To see the job history,
+        run `rekindle records --config /etc/rekindle/config.yaml`.
 
   - alert: RekindleWarning
     expr: |

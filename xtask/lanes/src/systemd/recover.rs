@@ -29,14 +29,19 @@ fn data_of(site: &Site) -> String {
     format!("/var/lib/etcd-{}", site.name)
 }
 
+/// The manual's commands for a lost quorum, with a backup that the configuration does not name.
+fn recovery_from_backup() -> Result<[String; 2]> {
+    let with_backup = format!("--all-members {BACKUP}");
+    runbooks::commands(runbooks::QUORUM_LOST, &[("--all-members", &with_backup)])
+}
+
 impl Trial {
     /// Deletes a member's data, restores it from a snapshot, and checks its keys and its unit.
     pub(super) fn brings_a_member_back(&self) -> Result<String> {
         let [site] = Site::find(["one"])?;
         let [check, doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
         let [journal] = runbooks::commands(runbooks::WILL_NOT_START, &[])?;
-        let [plan, recover] =
-            runbooks::commands(runbooks::QUORUM_LOST, &[(runbooks::ARCHIVE, BACKUP)])?;
+        let [plan, recover] = recovery_from_backup()?;
         let [undo] = runbooks::commands(runbooks::ROLL_BACK, &[])?;
         self.install_member(&site)?;
         self.put(&site, 0..KEPT)?;
@@ -93,7 +98,7 @@ impl Trial {
         let words = [(point.as_str(), archive.as_str()), (runbooks::ARCHIVE, BACKUP)];
         let [check, _] = runbooks::commands(runbooks::DIAGNOSE, &words)?;
         let [plan_one, replace, _] = runbooks::commands(runbooks::MEMBER_DOWN, &words)?;
-        let [plan, recover] = runbooks::commands(runbooks::QUORUM_LOST, &words)?;
+        let [plan, recover] = recovery_from_backup()?;
         let [plan_back, back] = runbooks::commands(runbooks::EARLIER_TIME, &words)?;
         let [undo] = runbooks::commands(runbooks::ROLL_BACK, &words)?;
         self.machine.run(&["useradd", "--system", USER])?;

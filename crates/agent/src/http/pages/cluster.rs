@@ -2,7 +2,7 @@
 
 use super::super::{Server, api};
 use super::parts::{
-    absolute_time, advice, age, alert_list, capitalize, command, status_class, table,
+    absolute_time, accepted_list, advice, age, alert_list, capitalize, command, status_class, table,
 };
 use super::{Page, Part, outage, trends};
 use crate::http::member::Member;
@@ -42,7 +42,7 @@ pub(in super::super) fn cluster(server: &Server, request: &ApiRequest) -> Result
     let backup_now = server.suggest(request, |it| Some(it.configured(backup_now)))?;
     let parts = vec![
         Part { id: "verdict", html: verdict },
-        Part { id: "alarms", html: alarms },
+        Part { id: "alarms", html: html! { (alarms) (accepted_list(&view.accepted)) } },
         Part { id: "trends", html: trends::charts(&series, request.now) },
         Part { id: "destinations", html: destinations(&view, rendered_at) },
         Part { id: "proofs", html: verifications_section(&view.proofs, rendered_at) },

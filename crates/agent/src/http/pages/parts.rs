@@ -71,15 +71,32 @@ pub(super) fn recorded_command(words: &[String]) -> Markup {
 /// Renders advice, with the text between backticks as code. Text whose backticks may be part of a
 /// quoted argument is left as it is.
 pub(super) fn advice(text: &str) -> Markup {
+    html! { @for (number, piece) in split_at_backticks(text).iter().enumerate() {
+        @if number.is_multiple_of(2) { (piece) } @else { code { (piece) } }
+    } }
+}
+
+/// Like [`advice`], as paragraphs, with the first command in a block of its own.
+pub(super) fn advice_with_command(text: &str) -> Markup {
+    let pieces = split_at_backticks(text);
+    let [before, first, rest @ ..] = &*pieces else {
+        return html! { p { (capitalize(text)) } };
+    };
+    let rest = rest.join("`");
+    let rest = rest.trim_start_matches(['.', ' ']);
+    html! {
+        p { (capitalize(before.trim_end())) }
+        (command(first))
+        @if !rest.is_empty() { p { (advice(rest)) "." } }
+    }
+}
+
+/// Splits advice into text and code, which alternate.
+fn split_at_backticks(text: &str) -> Vec<&str> {
     let pieces: Vec<_> = text.split('`').collect();
     let mut commands = pieces.iter().skip(1).step_by(2);
     let is_whole = |code: &&str| code.matches('\'').count().is_multiple_of(2);
-    if pieces.len().is_multiple_of(2) || !commands.all(is_whole) {
-        return html! { (text) };
-    }
-    html! { @for (number, piece) in pieces.iter().enumerate() {
-        @if number.is_multiple_of(2) { (piece) } @else { code { (piece) } }
-    } }
+    if pieces.len().is_multiple_of(2) || !commands.all(is_whole) { vec![text] } else { pieces }
 }
 
 /// Renders one card for each cause, with its remedy and its effects.
@@ -110,6 +127,13 @@ pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
             }
         }
     }
+}
+
+/// Renders the warnings that the configuration accepts.
+pub(super) fn accepted_list(accepted: &[Alarm]) -> Markup {
+    html! { @for alarm in accepted {
+        p .quiet { "Accepted warning " (alarm.name) ": " (alarm.summary) "." }
+    } }
 }
 
 /// Capitalizes a message, unless its first word contains non-letters, as a path or a name might.

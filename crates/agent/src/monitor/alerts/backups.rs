@@ -2,6 +2,7 @@
 
 use super::AlertEvaluator;
 use crate::monitor::destinations::{Backups, Destination};
+use crate::monitor::remedies::test_connections;
 use crate::state::alert::AlertName;
 use crate::state::cause::{Cause, Component};
 use crate::state::{AgentState, ClusterState};
@@ -76,12 +77,11 @@ impl AlertEvaluator<'_> {
             let remedy = format!("run `{backup}`, then `{verify}` to find out what is lost");
             (remedy, lost_data(place))
         } else if capture.is_some() {
-            let check = self.agent_command("agent --check");
-            let remedy = format!("run `{check}` to test the connections to etcd and the storage");
-            (remedy, state.cause_of_lag(place, since, self.now))
+            (test_connections(self.config_path), state.cause_of_lag(place, since, self.now))
         } else {
-            let check = self.agent_command("agent --check");
-            let remedy = format!("run `{check}` to test the storage, and then take a new backup");
+            let backup = self.command("agent backup-now --wait");
+            let remedy =
+                format!("{}. If they work, run `{backup}`", test_connections(self.config_path));
             (remedy, state.with_outage(Cause::storage(place, FailureKind::Unknown)))
         };
         self.raise(name, place, &summary, &remedy, since).cause = Some(cause);

@@ -1,6 +1,9 @@
 //! Sends alerts to webhooks, and a heartbeat while every cluster is protected and no critical alert
 //! is firing.
 
+#[cfg(test)]
+mod cluster_failures;
+mod diagnosis;
 mod format;
 mod outbox;
 mod saved;
@@ -189,15 +192,11 @@ impl Notifier {
     /// Queues the notifications and the heartbeat that are due, and publishes the failure counts.
     pub(crate) fn notify(&mut self, found: &[Alarm], shared: &SharedState, now: Timestamp) {
         self.collect_attempts();
-        let max_lag = shared.lock().max_lag;
         for receiver in &mut self.receivers {
             let policy = receiver.policy(self.repeat_interval);
-            let is_undecided = |alarm: &Alarm| warm_up::is_undecided(alarm, &shared.lock(), now);
             let due = match receiver.is_removed {
                 true => receiver.tracker.update(&[], |_| false, policy, now),
-                false => {
-                    receiver.tracker.update_causes(found, is_undecided, (policy, max_lag), now)
-                }
+                false => receiver.tracker.update_causes(found, &shared.lock(), policy, now),
             };
             for notification in due {
                 let _ = receiver.sender.notifications.send(notification);

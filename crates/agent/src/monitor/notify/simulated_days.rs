@@ -157,8 +157,7 @@ impl Agent {
             expires_alerts: false,
             groups_causes: true,
         };
-        for sent in self.chat.0.update_causes(&alerts, |_| false, (policy, self.state.max_lag), now)
-        {
+        for sent in self.chat.0.update_causes(&alerts, &self.state, policy, now) {
             self.chat.1.push(
                 if sent.is_resolved { "resolved" } else { sent.alarm.severity.name() }.to_owned(),
             );

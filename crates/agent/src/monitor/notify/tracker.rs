@@ -2,21 +2,25 @@
 //! and no clock.
 
 use super::outbox::{AlertId, Notification};
-use crate::monitor::causes::{group_by_cause, group_key};
-use crate::state::alert::{Alarm, AlertKey, AlertName, Severity};
+use super::{diagnosis, warm_up};
+use crate::monitor::causes::{AlertGroup, group_by_cause, group_key, is_further_failure, rank};
+use crate::state::AgentState;
+use crate::state::alert::{Alarm, AlertKey, Severity};
+use crate::state::cause::{Automation, Component};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// An outage that began this much later than the reported one is another one.
 const NEW_OUTAGE: SignedDuration = SignedDuration::from_secs(60);
+/// Time after which people are told what remains of a failure of etcd that has partly ended.
+const REMAINDER_DELAY: SignedDuration = SignedDuration::from_mins(5);
 
 /// How a webhook is kept up to date.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Policy {
     /// Interval between notifications for an alert that keeps firing.
     pub repeat: SignedDuration,
-    /// Whether the receiver treats each severity of an alert as a separate alert.
+    /// Whether the receiver identifies an alert by its labels, which include severity and cause.
     pub separates_severities: bool,
     /// Whether the receiver resolves an alert that is not repeated.
     pub expires_alerts: bool,
@@ -43,9 +47,16 @@ impl Policy {
         let is_new_outage = outage(alarm).zip(outage(last)).is_some_and(|(new, old)| {
             new.until.is_none() && new.since.duration_since(old.since) > NEW_OUTAGE
         });
-        let has_new_command = alarm.name == AlertName::RecoveryWanted && last.name != alarm.name;
+        let automation = |alarm: &Alarm| alarm.cause.as_ref().map(|cause| cause.automation);
+        let has_new_advice =
+            automation(alarm) != automation(last) && automation(alarm) != Some(Automation::Idle);
+        let is_worse = alarm.finding().is_some()
+            && rank(alarm) < rank(last)
+            && !is_further_failure(last, alarm);
         alarm.severity < last.severity
-            || has_new_command
+            || has_new_advice
+            || is_worse
+            || is_further_failure(alarm, last)
             || (is_new_outage && alarm.severity == Severity::Critical)
     }
 }
@@ -57,6 +68,9 @@ pub(super) struct Tracker {
     firing: BTreeMap<AlertId, (Alarm, Option<Timestamp>)>,
     /// Resolutions that the webhook has not accepted yet.
     resolving: BTreeMap<AlertId, Notification>,
+    /// For each message about etcd whose own alert has ended, the time since which other alerts
+    /// have kept it open.
+    outdated_since: BTreeMap<AlertId, Timestamp>,
 }
 
 impl Tracker {
@@ -91,21 +105,50 @@ impl Tracker {
     pub(super) fn update_causes(
         &mut self,
         found: &[Alarm],
-        is_undecided: impl Fn(&Alarm) -> bool,
-        (policy, max_lag): (Policy, Duration),
+        agent: &AgentState,
+        policy: Policy,
         now: Timestamp,
     ) -> Vec<Notification> {
+        let is_undecided = |alarm: &Alarm| warm_up::is_undecided(alarm, agent, now);
         if !policy.groups_causes {
             return self.update(found, is_undecided, policy, now);
         }
-        let mut groups = group_by_cause(found);
-        groups.retain(|it| {
-            !it.is_premature(max_lag, now) || self.firing.contains_key(&policy.id(it.leader))
-        });
-        let messages: Vec<_> = groups.iter().map(|group| group.message(max_lag, now)).collect();
-        // An alert that has joined another cause is not resolved.
-        let is_firing = |alarm: &Alarm| found.iter().any(|it| it.key() == alarm.key());
-        self.update(&messages, |alarm| is_firing(alarm) || is_undecided(alarm), policy, now)
+        let (held, ready): (Vec<_>, Vec<_>) =
+            group_by_cause(found).into_iter().partition(|group| {
+                let is_known = self.firing.contains_key(&policy.id(group.leader));
+                diagnosis::is_pending(group.leader, agent, now)
+                    || (group.is_premature(agent.max_lag, now) && !is_known)
+            });
+        self.resend_outdated(&ready, policy, now);
+        let messages: Vec<_> =
+            ready.iter().map(|group| group.message(agent.max_lag, now)).collect();
+        let stays_open = |alarm: &Alarm| {
+            // An alert that has joined another cause is not resolved.
+            found.iter().any(|other| other.key() == alarm.key())
+                || held.iter().any(|group| group_key(group.leader) == group_key(alarm))
+                || diagnosis::may_continue(alarm, agent, now)
+                || is_undecided(alarm)
+        };
+        self.update(&messages, stays_open, policy, now)
+    }
+
+    /// Makes a message about etcd due if it has been wrong for [`REMAINDER_DELAY`], as when the
+    /// quorum has returned and one member stays down.
+    fn resend_outdated(&mut self, groups: &[AlertGroup<'_>], policy: Policy, now: Timestamp) {
+        let earlier = std::mem::take(&mut self.outdated_since);
+        for group in groups {
+            let id = policy.id(group.leader);
+            let Some((last, sent)) = self.firing.get_mut(&id) else { continue };
+            let is_of_etcd = last.cause.as_ref().is_some_and(|it| it.component == Component::Etcd);
+            if !is_of_etcd || group.alerts().any(|alarm| alarm.key() == last.key()) {
+                continue;
+            }
+            let since = earlier.get(&id).copied().unwrap_or(now);
+            if now.duration_since(since) >= REMAINDER_DELAY {
+                *sent = None;
+            }
+            self.outdated_since.insert(id, since);
+        }
     }
 
     /// Returns the notifications that are due, firing alerts first. An alert that is not in `found`
@@ -131,8 +174,13 @@ impl Tracker {
         let mut due = Vec::new();
         for &alarm in found.values() {
             let known = self.firing.get(&policy.id(alarm));
-            if known.is_none_or(|(last, sent)| policy.is_news(alarm, last) || is_due(*sent)) {
-                due.push(notification(alarm, false));
+            let mut alarm = alarm.clone();
+            // With another label, the receiver would take it for a second alert.
+            if let Some((last, _)) = known.filter(|_| policy.separates_severities) {
+                alarm.cause.clone_from(&last.cause);
+            }
+            if known.is_none_or(|(last, sent)| policy.is_news(&alarm, last) || is_due(*sent)) {
+                due.push(notification(&alarm, false));
             }
         }
         for (id, (alarm, sent)) in &self.firing {
@@ -162,6 +210,9 @@ impl Tracker {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::state::alert::AlertName;
+    use crate::state::cause::Cause;
+    use rekindle_protocol::failure_kind::FailureKind;
 
     pub(in crate::monitor::notify) fn at(second: i64) -> Timestamp {
         Timestamp::from_second(1_000_000 + second).unwrap()
@@ -228,6 +279,20 @@ pub(super) mod tests {
     fn a_change_of_severity_is_sent_at_once() {
         check(PLAIN, &[(0, "a", "+a"), (1, "A", "+A"), (2, "a", "+a"), (3, "", "-a")]);
         check(ALERTMANAGER, &[(0, "a", "+a"), (1, "A?", "+A-a"), (2, "a", "+a-A"), (3, "", "-a")]);
+    }
+
+    #[test]
+    fn alertmanager_keeps_the_first_cause_of_an_alert() {
+        let mut tracker = Tracker::default();
+        let mut sent = |component, second| {
+            let cause = Some(Cause::new(component, "", FailureKind::Unknown));
+            let found = [Alarm { cause, ..alarm("a") }];
+            let due = tracker.update(&found, |_| false, ALERTMANAGER, at(second));
+            due.iter().filter_map(|it| it.alarm.cause_label()).collect::<Vec<_>>()
+        };
+        assert_eq!(sent(Component::Job, 0), ["job"]);
+        assert_eq!(sent(Component::Etcd, 1), [""; 0]);
+        assert_eq!(sent(Component::Etcd, 100), ["job"]);
     }
 
     #[test]

@@ -1,11 +1,14 @@
 //! Tests of `rekindle agent` against real servers: each scheduled job runs once and is reported and
 //! recorded, even if processes are killed.
 
+mod alert_hosts;
 mod alerts;
 mod at_rest;
 mod away;
 mod chart;
+mod chat;
 mod check;
+mod common_causes;
 mod dashboard;
 mod defragment;
 mod discovery;

@@ -1,21 +1,11 @@
 //! One outage of the storage, as three agents report it.
 
+use crate::agent::chat::{Chat, assert_in_manual, page};
 use crate::agent::harness::{Guarding, Place};
-use crate::agent::told::listener;
-use crate::harness::{DEADLINE, done, rekindle};
+use crate::harness::{done, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::S3Server;
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
-fn overview_page(address: &str) -> String {
-    let (mut stream, mut page) = (TcpStream::connect(address).unwrap(), String::new());
-    write!(stream, "GET /clusters/prod HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        .unwrap();
-    stream.read_to_string(&mut page).unwrap();
-    page
-}
 
 #[test]
 fn an_outage_of_the_storage_gives_one_message_and_one_card_on_each_agent() {
@@ -34,19 +24,21 @@ fn an_outage_of_the_storage_gives_one_message_and_one_card_on_each_agent() {
   snapshots: [{name: s, schedule: '@every 10s', destinations: ['s3://backup/snapshot.db']}]
 ";
     let agents = ["a", "b", "c"].map(|name| {
-        let (chat, messages) = listener();
+        let chat = Chat::start();
         let more = format!(
-            "alerts: {{maxLag: 20s}}\nwebhooks: [{{format: slack, url: 'http://{chat}/'}}]\n"
+            "alerts: {{maxLag: 20s, accept: [OneDestination, ArchiveInCluster]}}\nwebhooks: [{}]\n",
+            chat.webhook()
         );
         let config = place.configure(name, &cluster, &more, fields);
         let mut agent = Guarding::run(command(&["agent", "--config", config.to_str().unwrap()]));
         let address = agent.address();
         agent.wait_for_any(&["saved base backup", "standing by"]);
-        (agent, address, messages)
+        (agent, address, chat)
     });
     server.proxy().reject(|_| Some((403, "AccessDenied")));
     cluster.etcdctl(["put", "a", "1"]);
-    for (_, address, _) in &agents {
+    let mut advised = Vec::new();
+    for (_, address, chat) in &agents {
         for job in ["prune-main", "verify-main", "snapshot-s"] {
             let labels = format!(
                 "name=\"JobOverdue\",severity=\"critical\",cluster=\"prod\",subject=\"{job}\""
@@ -58,22 +50,18 @@ fn an_outage_of_the_storage_gives_one_message_and_one_card_on_each_agent() {
             .lines()
             .filter(|line| line.starts_with("rekindle_alarm{") && line.contains("Job"));
         assert!(alerts.all(|it| it.contains("cause=\"storage s3://backup\"")), "{metrics}");
-        let page = overview_page(address);
+        let page = page(address, "/clusters/prod");
         assert_eq!(page.matches("<article class=\"bad").count(), 1, "{page}");
+        advised = chat.expect("Critical").commands;
+        assert!(page.contains(&advised[0]), "{advised:?}: {page}");
+        assert_in_manual(&advised[0]);
     }
+    let words: Vec<_> = advised[0].split(' ').skip(1).collect();
+    assert!(done(command(&words)).contains("FAILED  archive"));
     server.proxy().reject(|_| None);
-    for (agent, _, messages) in agents {
-        let mut titles: Vec<String> = Vec::new();
-        while !titles.iter().any(|title| title.starts_with("Resolved")) {
-            let body: serde_json::Value =
-                serde_json::from_str(&messages.recv_timeout(DEADLINE).unwrap().1).unwrap();
-            // The warnings about this setup do not follow from the outage.
-            let title = body["text"]
-                .as_str()
-                .filter(|it| !it.contains("OneDestination") && !it.contains("ArchiveInCluster"));
-            titles.extend(title.map(str::to_owned));
-        }
+    for (agent, _, chat) in agents {
+        chat.expect("Resolved");
         agent.stop();
-        assert!(titles.len() == 2 && titles[0].starts_with("Critical"), "{titles:?}");
+        chat.expect_no_more();
     }
 }

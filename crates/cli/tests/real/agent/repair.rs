@@ -88,8 +88,8 @@ fn without_auto_repair_only_advice_is_given() {
         "{printed}"
     );
     hosts.host(1).lose();
-    agent.wait_for("NoQuorum");
-    agent.wait_for("What to do: run `rekindle recover");
+    let printed = agent.wait_for("NoQuorum");
+    assert!(printed.contains("run `rekindle recover --all-members"), "{printed}");
     assert!(!is_set_aside(&hosts));
     assert!(place.records().is_empty());
 }

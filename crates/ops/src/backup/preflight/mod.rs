@@ -121,6 +121,9 @@ pub fn run(
         text += &describe_schedule(config, cluster)?;
         all.extend(checks);
     }
+    if !config.alarms.accept.is_empty() {
+        text += &format!("\nAccepted warnings: {}\n", config.alarms.accept.join(", "));
+    }
     ensure_no_problems(path, &conflicts)?;
     context.print(&text)?;
     conclude(context, &all, gaps, strict)

@@ -1,9 +1,9 @@
 //! Simulated members, a month of measurements, and an outage.
 
 use super::{MINUTES, ago, daily_usage_on};
+use rekindle_agent::state::ClusterState;
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::trends::Trends;
-use rekindle_agent::state::{ClusterState, known_members};
 use rekindle_protocol::health::{Finding, FindingKind, HealthReport, MemberHealth};
 use std::sync::{Arc, LazyLock};
 
@@ -78,7 +78,6 @@ pub(super) fn make_healthy(state: &mut ClusterState) {
         leader,
         ..HealthReport::default()
     };
-    state.health.known_members = known_members::listed_in(&state.health.report);
     state.health.checked_at = Some(ago(0));
     state.trends = Arc::clone(&MONTH);
 }
@@ -100,7 +99,12 @@ pub(super) fn lose_quorum(name: &str, state: &mut ClusterState) -> Vec<Alarm> {
         };
     }
     let what = CAUSE.to_owned();
-    report.findings = vec![Finding { name: FindingKind::NoQuorum, what, ..Finding::default() }];
+    let remedy = format!(
+        "start the stopped members that still have their data. If the quorum does not return, run \
+         `rekindle recover --all-members --config /etc/rekindle/config.yaml --config-cluster {name}`"
+    );
+    report.findings =
+        vec![Finding { name: FindingKind::NoQuorum, what, remedy, ..Finding::default() }];
     state.archives.values_mut().for_each(|archive| archive.complete_at = Some(ago(OUTAGE_AGE)));
     for (_, points) in state.listings.values_mut().filter_map(|it| it.points.as_mut()) {
         let points = Arc::make_mut(points);

@@ -114,14 +114,15 @@ fn escape_markdown(text: &str) -> String {
 }
 
 /// One line for Mattermost and other services that accept Slack's `text` field.
-pub(super) fn text(alarm: &Alarm, resolved: bool) -> Value {
+pub(super) fn text(alarm: &Alarm, resolved: bool, host: &str) -> Value {
     let Alarm { name, cluster, subject, summary, remedy, .. } = alarm;
     let about: Vec<_> = [&**cluster, &**subject].into_iter().filter(|it| !it.is_empty()).collect();
     let about = break_mentions(&about.join(", "));
     let about = if about.is_empty() { about } else { format!(" ({about})") };
     let alert = format!("{name}{about} [{}]", alarm.title());
+    let host = break_mentions(host);
     if resolved {
-        return json!({ "text": format!("Resolved: {alert}") });
+        return json!({ "text": format!("Resolved: {alert}. Agent: {host}") });
     }
     let remedy = split_remedy(remedy).into_iter().map(|part| match part {
         Part::Text(text) => break_mentions(&text),
@@ -130,7 +131,7 @@ pub(super) fn text(alarm: &Alarm, resolved: bool) -> Value {
         Part::Code(code) => format!("`{}`", code.replace('<', "&lt;")),
     });
     let (summary, remedy) = (break_mentions(summary), remedy.collect::<String>());
-    json!({ "text": format!("{alert}: {summary}. What to do: {remedy}") })
+    json!({ "text": format!("{alert}: {summary}. Agent: {host}. What to do: {remedy}") })
 }
 
 /// Disables mentions and labelled links. These services share no escape character, so a zero-width

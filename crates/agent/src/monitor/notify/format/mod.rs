@@ -17,7 +17,7 @@ const CAUSE_MAX: usize = 255;
 
 /// Builds a webhook's request body, without secrets. `ends` is the time at which Alertmanager
 /// considers the alert resolved. `incident_host` is the host name that identifies a PagerDuty
-/// incident.
+/// incident, and in Alertmanager an alert about the agent itself.
 pub(super) fn body(
     format: WebhookFormat,
     alarm: &Alarm,
@@ -26,28 +26,35 @@ pub(super) fn body(
     incident_host: &str,
 ) -> Value {
     let Alarm { name, severity, cluster, subject, summary, remedy, since, .. } = alarm;
-    let message = || Message::new(alarm, resolved, &host_name());
+    let host = host_name();
+    let message = || Message::new(alarm, resolved, &host);
     let mut body = match format {
         WebhookFormat::Json => json!({
             "status": if resolved { "resolved" } else { "firing" },
             "name": name, "severity": severity.name(), "cluster": cluster,
             "subject": subject, "summary": summary, "remedy": remedy, "since": since,
+            "host": host,
         }),
         WebhookFormat::Alertmanager => json!([{
             "labels": {
                 "alertname": format!("Rekindle{name}"), "severity": severity.name(),
                 "cluster": cluster, "subject": subject,
             },
-            "annotations": { "summary": summary, "remedy": remedy },
+            "annotations": { "summary": summary, "remedy": remedy, "host": host },
             "startsAt": since,
             "endsAt": ends,
         }]),
-        WebhookFormat::Text => chat::text(alarm, resolved),
+        WebhookFormat::Text => chat::text(alarm, resolved, &host),
         WebhookFormat::Slack => chat::slack(&message()),
         WebhookFormat::Teams => chat::teams(&message()),
         WebhookFormat::Discord => chat::discord(&message()),
-        WebhookFormat::Pagerduty => pagerduty::event(alarm, resolved, &host_name(), incident_host),
+        WebhookFormat::Pagerduty => pagerduty::event(alarm, resolved, &host, incident_host),
     };
+    // All agents of a cluster send the same labels, so that Alertmanager notifies once. An alert
+    // without a cluster is about one host.
+    if let Some(labels) = body.pointer_mut("/0/labels").filter(|_| cluster.is_empty()) {
+        labels["host"] = incident_host.into();
+    }
     let (pointer, field) = match format {
         WebhookFormat::Json => ("", "cause"),
         WebhookFormat::Alertmanager => ("/0/labels", "cause"),

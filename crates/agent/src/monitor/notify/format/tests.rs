@@ -1,7 +1,7 @@
 //! Checks each format against the required fields, enumerations and limits of its service.
 
 use super::message::{Part, split_remedy};
-use super::{body, pagerduty, payload};
+use super::{body, chat, pagerduty, payload};
 use crate::state::alert::{Alarm, AlertName, Severity};
 use jiff::Timestamp;
 use rekindle_config::{Webhook, WebhookFormat};
@@ -208,15 +208,16 @@ fn released_formats_keep_their_fields() {
     assert_eq!([&json["status"], &json["name"]], ["firing", "JobFailed"]);
     let alerts = firing(WebhookFormat::Alertmanager, &alarm);
     assert_eq!(alerts[0]["labels"]["alertname"], "RekindleJobFailed");
-    let text =
-        |resolved| body(WebhookFormat::Text, &alarm, resolved, Timestamp::UNIX_EPOCH, "host");
+    let text = |alarm: &Alarm, resolved| chat::text(alarm, resolved, "h")["text"].clone();
     assert_eq!(
-        text(false)["text"],
-        "JobFailed (prod, daily) [Job failed]: it failed. What to do: fix it"
+        text(&alarm, false),
+        "JobFailed (prod, daily) [Job failed]: it failed. Agent: h. What to do: fix it"
     );
-    assert_eq!(text(true)["text"], "Resolved: JobFailed (prod, daily) [Job failed]");
+    assert_eq!(text(&alarm, true), "Resolved: JobFailed (prod, daily) [Job failed]. Agent: h");
     let bare = Alarm { cluster: String::new(), ..self::alarm("", "it failed", "fix it") };
-    let text = |resolved| body(WebhookFormat::Text, &bare, resolved, Timestamp::UNIX_EPOCH, "host");
-    assert_eq!(text(false)["text"], "JobFailed [Job failed]: it failed. What to do: fix it");
-    assert_eq!(text(true)["text"], "Resolved: JobFailed [Job failed]");
+    assert_eq!(
+        text(&bare, false),
+        "JobFailed [Job failed]: it failed. Agent: h. What to do: fix it"
+    );
+    assert_eq!(text(&bare, true), "Resolved: JobFailed [Job failed]. Agent: h");
 }
