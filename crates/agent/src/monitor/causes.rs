@@ -74,21 +74,23 @@ pub fn group_by_cause(alarms: &[Alarm]) -> Vec<AlertGroup<'_>> {
     for alarm in alarms {
         by_cause.entry(group_key(alarm)).or_default().push(alarm);
     }
-    let group = |mut effects: Vec<&Alarm>| {
-        effects.sort_by_key(|alarm| (rank(alarm), alarm.severity));
-        let further =
-            (0..effects.len()).filter(|&index| is_further_failure(effects[index], effects[0]));
-        // The latest failure leads, unless the first one is a failure of the whole cluster.
-        let is_decided = effects[0].finding().is_some_and(is_cluster_failure);
-        let latest = further.filter(|_| !is_decided).max_by_key(|&index| effects[index].since);
-        AlertGroup { leader: effects.remove(latest.unwrap_or(0)), effects }
-    };
-    let mut groups: Vec<_> = by_cause.into_values().map(group).collect();
+    let mut groups: Vec<_> = by_cause.into_values().map(AlertGroup::new).collect();
     groups.sort_by_key(|group| (group.severity(), group.leader.since));
     groups
 }
 
-impl AlertGroup<'_> {
+impl<'a> AlertGroup<'a> {
+    /// Chooses the leader of `alerts`, of which there is at least one.
+    fn new(mut alerts: Vec<&'a Alarm>) -> Self {
+        alerts.sort_by_key(|alarm| (rank(alarm), alarm.severity));
+        // The latest failure leads, unless the whole cluster has failed.
+        let is_decided = alerts[0].finding().is_some_and(is_cluster_failure);
+        let further = (0..alerts.len())
+            .filter(|&index| !is_decided && is_further_failure(alerts[index], alerts[0]));
+        let leader = further.max_by_key(|&index| alerts[index].since).unwrap_or(0);
+        Self { leader: alerts.remove(leader), effects: alerts }
+    }
+
     pub(crate) fn alerts(&self) -> impl Iterator<Item = &Alarm> {
         std::iter::once(self.leader).chain(self.effects.iter().copied())
     }

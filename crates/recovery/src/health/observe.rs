@@ -121,8 +121,8 @@ impl ObservedCluster {
     }
 
     /// Whether the cluster may be serving although no member answers. This is so if a quorum cannot
-    /// be checked from this host, if only one endpoint is known, or if another cluster answers at
-    /// the members' endpoints, as after a restore.
+    /// be checked from this host or rejects it, if only one endpoint is known, or if another cluster
+    /// answers at the members' endpoints, as after a restore.
     pub(crate) fn may_serve_undetected(&self) -> bool {
         let voters = || self.members.iter().filter(|member| member.is_voter);
         let mut seen = self.members.iter().flat_map(|member| &member.probes);
