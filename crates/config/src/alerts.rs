@@ -11,6 +11,7 @@ pub const ACCEPTABLE_WARNINGS: &[&str] = &[
     "ArchiveInCluster",
     "AtRestKeysUnsaved",
     "BaseFailed",
+    "HostFilesIncomplete",
     "IdentitiesOnHost",
     "LogGap",
     "MassDeletion",
