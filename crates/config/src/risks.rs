@@ -1,6 +1,7 @@
 //! Detects setups in which one failure could destroy both the cluster and its backups or their
 //! keys.
 
+use crate::static_pod::host_path;
 use crate::{Archive, Cluster, Store};
 use rekindle_archive::Identity;
 use rekindle_os::url::{host_of, is_loopback_host};
@@ -176,12 +177,12 @@ pub fn at_rest_config() -> Option<String> {
 /// The API server's manifest, whose `AT_REST_FLAG` flag names the encryption-at-rest configuration.
 const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 
-/// The path of the encryption-at-rest configuration that an API server manifest names.
+/// The host's path of the encryption-at-rest configuration that an API server manifest names.
 pub(crate) fn parse_at_rest_path(manifest: &str) -> Option<String> {
     let line =
         manifest.lines().find_map(|line| line.split_once(AT_REST_FLAG).map(|(_, rest)| rest))?;
     let path = line.trim().trim_matches(['"', '\'']);
-    path.starts_with('/').then(|| path.to_owned())
+    path.starts_with('/').then(|| host_path(manifest, path).unwrap_or_else(|| path.to_owned()))
 }
 
 const AT_REST_FLAG: &str = "--encryption-provider-config=";
@@ -289,6 +290,14 @@ mod tests {
         let manifest =
             "    - --etcd-servers=x\n    - --encryption-provider-config=/etc/k/enc.yaml\n";
         assert_eq!(parse_at_rest_path(manifest).as_deref(), Some("/etc/k/enc.yaml"));
+        let mounted = "spec:
+  containers:
+  - command:
+    - --encryption-provider-config=/etc/enc/p.yaml
+    volumeMounts: [{name: all, mountPath: /etc}, {name: enc, mountPath: /etc/enc, subPath: k}]
+  volumes: [{name: all, hostPath: {path: /etc}}, {name: enc, hostPath: {path: /srv}}]
+";
+        assert_eq!(parse_at_rest_path(mounted).as_deref(), Some("/srv/k/p.yaml"));
         assert_eq!(parse_at_rest_path("    - --etcd-servers=x\n"), None);
     }
 }

@@ -22,6 +22,22 @@ pub fn current_manifest_path(manifest: &Path) -> PathBuf {
     if !manifest.exists() && held.exists() { held } else { manifest.to_owned() }
 }
 
+/// The host's path of the file that the manifest's first container sees at `path`. `None` unless a
+/// `hostPath` volume provides it.
+pub(crate) fn host_path(manifest: &str, path: &str) -> Option<String> {
+    let pod: serde_json::Value = serde_saphyr::from_str(manifest).ok()?;
+    let mounts = pod["spec"]["containers"][0]["volumeMounts"].as_array()?.iter();
+    let below = mounts.filter_map(|mount| {
+        Some((mount, Path::new(path).strip_prefix(mount["mountPath"].as_str()?).ok()?))
+    });
+    let (mount, rest) = below.min_by_key(|(_, rest)| rest.components().count())?;
+    let volume =
+        pod["spec"]["volumes"].as_array()?.iter().find(|it| it["name"] == mount["name"])?;
+    let root = Path::new(volume["hostPath"]["path"].as_str()?);
+    let joined = root.join(mount["subPath"].as_str().unwrap_or_default()).join(rest);
+    Some(joined.components().collect::<PathBuf>().display().to_string())
+}
+
 /// Returns the manifest with `settings` applied, one flag per line as kubeadm writes them.
 ///
 /// # Errors

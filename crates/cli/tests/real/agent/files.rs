@@ -186,6 +186,8 @@ fn a_gap_is_an_alert_until_it_is_repaired() {
             .success()
     );
     agents.iter_mut().for_each(|agent| wait_for_alert(agent, "resolved"));
-    agents.map(Guarding::stop);
+    for agent in agents {
+        agent.stop();
+    }
     assert!(!format!("{:?}", place.records_in("sealed")).contains("server.key"));
 }

@@ -140,7 +140,7 @@ fn read_within_limit(
                 entries.push(FileEntry { path, mode, uid, gid, kind });
             }
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-                result.too_large.push(path)
+                result.too_large.push(path);
             }
             Err(error) => result.unreadable.push((path, error.to_string())),
         }

@@ -308,7 +308,7 @@ mod tests {
             symlink("ca.key", from.join("pki/link")).unwrap();
             fs::set_permissions(from.join("pki/deep"), Permissions::from_mode(0o555)).unwrap();
             let asked = [from.join("pki").display().to_string()];
-            let files = collect("h", &asked).unwrap().files;
+            let files = collect("h", &super::super::collect::Selection::of(&asked)).files;
             Self { directory, files }
         }
 

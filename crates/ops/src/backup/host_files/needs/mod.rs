@@ -171,7 +171,7 @@ fn flags_of(words: &[String]) -> Vec<Setting> {
             _ if !word.starts_with('-') => {}
             Some((name, value)) => flags.push(setting(name, value)),
             None => {
-                flags.extend(words.next_if(|it| !it.starts_with('-')).map(|it| setting(word, it)))
+                flags.extend(words.next_if(|it| !it.starts_with('-')).map(|it| setting(word, it)));
             }
         }
     }
