@@ -188,7 +188,7 @@ fn member_row(
             }),
         ),
         or_dash(status.map(|status| text::format_bytes(status.db_size))),
-        or_dash(best.and_then(|probe| Some(probe.cert_expiry?.strftime("%Y-%m-%d").to_string()))),
+        or_dash(member.cert_expiry().map(|expires| expires.strftime("%Y-%m-%d").to_string())),
     ]
 }
 
@@ -236,7 +236,7 @@ fn member_json(member: &ObservedMember, history: Option<&HealthHistory>) -> Memb
         db_size: status.map(|status| status.db_size),
         db_size_in_use: status.map(|status| status.db_size_in_use),
         db_size_quota: status.map(|status| status.db_size_quota),
-        certificate_expires: best.and_then(|probe| probe.cert_expiry),
+        certificate_expires: member.cert_expiry(),
         clock_ahead_seconds: best.and_then(|probe| Some(probe.clock_skew?.as_secs_f64())),
         hash: best.and_then(|probe| Some(probe.hash.clone()?.ok()?.hash)),
         fails: history

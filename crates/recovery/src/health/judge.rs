@@ -453,7 +453,18 @@ impl Evaluator {
     }
 
     fn check_cert_and_clock(&mut self, member: &ObservedMember, seen: &EndpointProbe) {
-        if let Some(expires) = seen.cert_expiry {
+        let remedy = || {
+            remedy![
+                "renew the certificate with ",
+                Action::RenewCertificates.on(Host::OfMember),
+                " or from its issuer. etcd reloads it from disk"
+            ]
+        };
+        // A plain listener answers although the clients that use TLS fail.
+        let outdated = member.probes.iter().find(|it| it.is_cert_outdated && seen.has_responded());
+        if let Some(why) = outdated.and_then(|probe| probe.read.as_ref().err()) {
+            self.add_finding(FindingKind::Certificate, Some(member), why, remedy());
+        } else if let Some(expires) = member.cert_expiry() {
             let left = expires.duration_since(self.at);
             let severity = match left {
                 left if left < CERT_EXPIRY_CRITICAL => Some(Severity::Urgent),
@@ -463,12 +474,7 @@ impl Evaluator {
             if let Some(severity) = severity {
                 let word = if left.is_negative() { "expired" } else { "expires" };
                 let message = format!("the member's certificate {word} at {expires}");
-                let remedy = remedy![
-                    "renew the certificate with ",
-                    Action::RenewCertificates.on(Host::OfMember),
-                    " or from its issuer. etcd reloads it from disk"
-                ];
-                let finding = Finding::new(FindingKind::Certificate, message, remedy);
+                let finding = Finding::new(FindingKind::Certificate, message, remedy());
                 self.add(Some(member), Finding { severity, ..finding });
             }
         }
@@ -821,6 +827,14 @@ mod tests {
         check(expires(28), Healthy, &["Certificate"]);
         check(expires(7), Degraded, &["Certificate"]);
         check(expires(-1), Degraded, &["Certificate"]);
+        let failed = EndpointProbe::failed("https://m2:2379".to_owned(), "expired".to_owned());
+        for with_tls in [
+            EndpointProbe { cert_expiry: Some(at(60)), ..healthy_probe(2) },
+            EndpointProbe { is_cert_outdated: true, ..failed },
+        ] {
+            let plain = EndpointProbe { cert_expiry: None, ..healthy_probe(2) };
+            check(|it| it.members[1].probes = vec![plain, with_tls], Degraded, &["Certificate"]);
+        }
         check(
             change_probe(|it| it.clock_skew = Some(SignedDuration::from_secs(-4))),
             Healthy,

@@ -219,6 +219,12 @@ impl ObservedMember {
         self.best_probe()?.status.as_ref().ok()
     }
 
+    /// Expiry time of the member's certificate, which a plain listener does not show.
+    pub(crate) fn cert_expiry(&self) -> Option<Timestamp> {
+        let direct = self.probes.iter().filter(|probe| probe.has_responded() && !probe.is_proxy);
+        self.best_probe()?.cert_expiry.or(direct.filter_map(|probe| probe.cert_expiry).min())
+    }
+
     /// Whether the member served a linearizable read.
     pub(crate) fn is_serving(&self) -> bool {
         self.best_probe().is_some_and(|seen| seen.read.is_ok())
