@@ -1150,6 +1150,13 @@ spec:
                   this configuration.
                 nullable: true
                 type: string
+              archives:
+                description: |-
+                  URLs of the archives in object storage that have had a backup. If one of them goes missing,
+                  the agents do not create it again.
+                items:
+                  type: string
+                type: array
               conditions:
                 description: |-
                   Conditions of the configuration: `Ready`, `RemoteReachable`, `Capturing` (continuous backup
