@@ -162,7 +162,7 @@ fn rejected_credentials() {
     fs::write(place.path("password"), "wrong").unwrap();
     let check = agent.advises("Critical: Agent is rejected by etcd");
     assert!(done(shell(&place, &check)).contains("FAILED  etcd"));
-    agent.wait_for_alert("JobFailed");
+    agent.wait_for_alert("JobOverdue");
     fs::write(place.path("password"), "right").unwrap();
     agent.resolves("Agent is rejected by etcd");
 }
