@@ -1,7 +1,7 @@
 //! Reads from an archive what the check of the host files needs.
 //!
-//! The files are read each time. Looking up keys in the data takes many requests, so the last
-//! result is used for as long as the running cluster has the same versions of those keys.
+//! Looking up keys in the data takes many requests, so the last result is used for as long as the
+//! running cluster has the same versions of those keys.
 
 use super::check::{ClusterFacts, Contents, SavedHost, is_node_key, judge, keys_to_read};
 use super::needs::MemberIdentity;
@@ -17,7 +17,7 @@ use crate::runtime::options::ReadKeyOptions;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use rekindle_archive::{Archive, Error, ListedObject, read_base};
+use rekindle_archive::{Archive, Error, ListedObject, Location, read_base};
 use rekindle_client::{Client, Keys, MemberList, Range};
 use rekindle_etcd::{Backend, KeyValue};
 use rekindle_os::advice;
@@ -26,6 +26,7 @@ use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::{Durability, read_small, write_atomic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::host_files::{Gap, HostFilesCheck};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -34,6 +35,12 @@ use std::time::Duration;
 
 /// Timeout for each question to the running cluster. The check also works without an answer.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which a save reads unchanged files in object storage again. It is the fourth run on
+/// the default schedule.
+const REREAD_INTERVAL: Duration = Duration::from_secs(55 * 60);
+/// Extensions of the files in the spool that keep the data and the result of the last check.
+const DATA_CACHE: &str = "files-data";
+const CHECK_CACHE: &str = "files-check";
 
 /// Checks the host files in one of the archives of the context's cluster. The files of the host
 /// named `also` are checked even if the cluster does not depend on that host.
@@ -76,7 +83,7 @@ pub(crate) fn summary(check: &HostFilesCheck) -> String {
 /// The values of some keys in an archive's newest restore point, and its members.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct StoredData {
+struct StoredData {
     /// Each member's name and peer URLs.
     members: Vec<(String, Vec<String>)>,
     /// The [`version_of`] each key that was looked up. 0 if it does not exist.
@@ -119,7 +126,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Checks the `newest` files of each host. Also returns the data, if it was read again.
-    pub(super) fn check(
+    fn check(
         &self,
         keys: &ReadKeyOptions,
         newest: &BTreeMap<String, ListedObject>,
@@ -175,19 +182,25 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn cache_path(&self) -> Option<PathBuf> {
+    fn cache_path(&self, extension: &str) -> Option<PathBuf> {
         self.context.archive(self.archive.store())?;
-        Some(self.context.spool_dir()?.join(format!("{}.files-data", self.archive.id())))
+        Some(self.context.spool_dir()?.join(format!("{}.{extension}", self.archive.id())))
     }
 
-    /// The data that an earlier check read, unless the cluster shows that it has changed since.
+    fn read_cache<T: DeserializeOwned>(&self, extension: &str) -> Option<T> {
+        serde_json::from_slice(&read_small(self.cache_path(extension)?).ok()?).ok()
+    }
+
+    /// The data that an earlier check read, if it still applies.
     fn cached_data(&self, wanted: &BTreeSet<String>) -> Option<StoredData> {
-        let bytes = read_small(self.cache_path()?).ok()?;
-        let data: StoredData = serde_json::from_slice(&bytes).ok()?;
-        let is_current = self.members.is_some()
-            && data.versions.keys().eq(wanted)
-            && self.live_versions(wanted).is_none_or(|live| live == data.versions);
-        is_current.then_some(data)
+        let data: StoredData = self.read_cache(DATA_CACHE)?;
+        (data.versions.keys().eq(wanted) && self.is_unchanged(&data)).then_some(data)
+    }
+
+    /// Whether the members are known without `data`, and the cluster shows no change of its keys.
+    fn is_unchanged(&self, data: &StoredData) -> bool {
+        let keys = data.versions.keys().cloned().collect();
+        self.members.is_some() && self.live_versions(&keys).is_none_or(|live| live == data.versions)
     }
 
     fn live_versions(&self, keys: &BTreeSet<String>) -> Option<BTreeMap<String, i64>> {
@@ -204,14 +217,46 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Stores a result for the agent, and the data for the next check.
-    pub(super) fn remember(&self, check: &HostFilesCheck, data: Option<&StoredData>) {
+    /// Checks the `newest` files after a save, and stores the result for the agent.
+    pub(super) fn check_after_save(
+        &self,
+        newest: &BTreeMap<String, ListedObject>,
+    ) -> Result<HostFilesCheck, Failure> {
+        let check = match self.recent_check(newest) {
+            Some(check) => check,
+            None => {
+                let (check, data) = self.check(&ReadKeyOptions::default(), newest, None)?;
+                if let Some((path, data)) = self.cache_path(DATA_CACHE).zip(data) {
+                    self.write(path, &data);
+                }
+                if let Some(path) = self.cache_path(CHECK_CACHE) {
+                    self.write(path, &(&self.members, &check));
+                }
+                check
+            }
+        };
         let settings = self.context.archive(self.archive.store());
-        let Some((settings, state)) = settings.zip(self.context.state_dir()) else { return };
-        self.write(HostFilesCheck::path(&state, &settings.name), check);
-        if let Some((path, data)) = self.cache_path().zip(data) {
-            self.write(path, data);
+        if let Some((settings, state)) = settings.zip(self.context.state_dir()) {
+            self.write(HostFilesCheck::path(&state, &settings.name), &check);
         }
+        Ok(check)
+    }
+
+    /// The last check of an archive in object storage, if it is recent, and if the objects, the
+    /// members and the data are still the same. It keeps its time.
+    fn recent_check(&self, newest: &BTreeMap<String, ListedObject>) -> Option<HostFilesCheck> {
+        let location = Location::parse(self.archive.store().location());
+        let (members, check): (Option<Vec<MemberIdentity>>, HostFilesCheck) = self
+            .read_cache(CHECK_CACHE)
+            .filter(|_| matches!(location, Ok(Location::Bucket { .. })))?;
+        let age = Duration::try_from(Timestamp::now().duration_since(check.checked_at)).ok()?;
+        let data: StoredData = self.read_cache(DATA_CACHE)?;
+        let is_current = age < REREAD_INTERVAL
+            && check.unread.is_none()
+            && members == self.members
+            && check.objects.iter().eq(newest.values().map(|object| &object.name))
+            && self.is_unchanged(&data);
+        is_current.then_some(check)
     }
 
     fn write(&self, path: PathBuf, value: &impl Serialize) {

@@ -12,7 +12,7 @@ use crate::access::key_files::with_signing_key;
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::options::{ReadKeyOptions, SpoolOptions, StorageOptions, WriteKeyOptions};
+use crate::runtime::options::{SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text::{self, group_digits};
@@ -29,7 +29,6 @@ use rekindle_protocol::host_files::{Certificate, HostFilesCheck};
 use rekindle_protocol::jobs::HostFilesOutput;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// Settings of [`save`].
@@ -89,7 +88,10 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
         saved = Some(object);
     }
     // The other hosts' files are checked even if this host has none.
-    let check = check_saved_files(context, &reader, &newest);
+    let warn = |failure: &Failure| {
+        context.warn(format!("cannot check the saved files: {}", failure.message));
+    };
+    let check = reader.check_after_save(&newest).inspect_err(warn).ok();
     let Some(saved) = saved else { return Err(local.nothing_to_save()) };
     local.report_left_out(context);
     if let Some(check) = check.as_ref().filter(|_| !is_agent_job()) {
@@ -106,24 +108,6 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
     let report =
         SavedFilesReport { found: &local.found, certificates: certificates(files), saved, check };
     Ok(Outcome { report: Output::of(&report), status })
-}
-
-/// Checks the files of all hosts, and leaves the result for the agent. A failure is only a warning.
-fn check_saved_files(
-    context: &Context,
-    reader: &Reader<'_>,
-    newest: &BTreeMap<String, ListedObject>,
-) -> Option<HostFilesCheck> {
-    match reader.check(&ReadKeyOptions::default(), newest, None) {
-        Ok((check, data)) => {
-            reader.remember(&check, data.as_ref());
-            Some(check)
-        }
-        Err(failure) => {
-            context.warn(format!("cannot check the saved files: {}", failure.message));
-            None
-        }
-    }
 }
 
 fn absolute_paths(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {

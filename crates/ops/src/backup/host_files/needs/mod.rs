@@ -13,6 +13,7 @@ pub(super) use units::UNIT_DIRECTORIES;
 use super::tree::{FileTree, file_name};
 use paths::{is_log, is_system, is_volatile};
 use rekindle_launch::UNRESOLVED;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -90,7 +91,7 @@ pub(super) struct PemSource {
 }
 
 /// An etcd member as a host's settings describe it. An empty field is unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberIdentity {
     /// The member's name.
     pub name: String,
