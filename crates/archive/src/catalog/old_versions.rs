@@ -54,8 +54,12 @@ fn choose_generation(
     let mut endorsed = Vec::new();
     for lifetime in store.lifetimes(name)? {
         for version in lifetime {
-            let Some(size) = version.bytes.filter(|size| *size <= MAX_JSON_BYTES) else { continue };
-            let bytes = store.read_version(name, &version, 0..size)?;
+            if version.bytes > Some(MAX_JSON_BYTES) {
+                continue;
+            }
+            // A view reads only the version that it shows.
+            store.show(name, version.clone());
+            let bytes = store.read(name, MAX_JSON_BYTES)?;
             match keys::parse_generation(store.full_name(name), &bytes, id, before) {
                 Err(Error::Unendorsed { .. } | Error::Json { .. } | Error::Misplaced { .. }) => {}
                 keys => {

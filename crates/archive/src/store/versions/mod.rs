@@ -374,7 +374,7 @@ impl Store {
         Ok(None)
     }
 
-    pub(crate) fn read_version(
+    fn read_version(
         &self,
         name: &str,
         version: &Version,

@@ -194,7 +194,7 @@ fn a_reused_name_keeps_its_backup() {
     let save = |value: &str| {
         setup.cluster.etcdctl(["put", "a", value]);
         done(setup.writer(&["save", ARCHIVE, "--name=upgrade"]));
-        request("GET", "")
+        request("GET", "").split_once("\r\n\r\n").unwrap().1.to_owned()
     };
     let value = |point: &str, flags: &[&str]| {
         done(setup.reader(&["get", &format!("{ARCHIVE}@{point}"), "a"]).args(flags))
