@@ -1,6 +1,7 @@
 //! The cause of an alert, and the outages from which several alerts follow.
 
 use super::{AgentState, ClusterState, JobState};
+use crate::jobs::Job;
 use crate::jobs::records::Record;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_protocol::diagnostics::split_remedy;
@@ -414,6 +415,22 @@ impl ClusterState {
         })
         .or_else(|| self.outage_cause(&self.places_of(job), kind, |it| it.explains(run.ended)))
         .unwrap_or_else(|| Cause::new(Component::Job, &run.job, kind))
+    }
+
+    /// If the last run of the failing `job` was made by `agent` during an outage that is over,
+    /// returns the end of that outage. The job's alert would otherwise last until its next turn.
+    pub(crate) fn outage_ended(&self, job: &Job, agent: &str) -> Option<Timestamp> {
+        let job = self
+            .jobs
+            .get(&job.name)
+            .filter(|job| job.failing.is_some() && job.running_since.is_none())?;
+        let run =
+            job.last_run.as_ref().filter(|run| run.agent == agent && self.paused.is_none())?;
+        let parts = self.places_of(job).into_iter().map(storage_of).chain([ETCD]);
+        let outages =
+            parts.filter_map(|part| self.outages.get(part)).filter(|it| it.explains(run.ended));
+        let ends: Option<Vec<_>> = outages.map(|outage| outage.until).collect();
+        ends?.into_iter().max().filter(|end| run.began < *end)
     }
 
     /// The cause for which base backups to `place` have failed since `since`.

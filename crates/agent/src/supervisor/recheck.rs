@@ -7,7 +7,7 @@ use super::opener::OpenFailure;
 use super::record_sync::{SYNC_LOOKBACK, import_record};
 use super::requests::JobRequest;
 use crate::jobs::records::{RecordReader, now};
-use crate::jobs::{Job, Lane};
+use crate::jobs::{Job, JobWork, Lane};
 use crate::log::Level;
 use crate::state::alert::RECHECK_INTERVAL;
 use crate::state::evidence::{BUCKET_RESULTS_INTERVAL, evidence_lifetime, is_bucket};
@@ -31,10 +31,48 @@ const SEARCH_OVERLAP: SignedDuration = SignedDuration::from_hours(1);
 /// Returns the certificates in a file, given its path and contents.
 pub type ParseCertificates = fn(&str, &[u8]) -> Vec<Certificate>;
 
+/// For each job that was run out of turn, the time of the event that caused it.
+#[derive(Default)]
+struct Retries(BTreeMap<String, Timestamp>);
+
+impl Retries {
+    /// Requests one run of `job` for the event at `at`.
+    fn request(&mut self, context: &ClusterContext, job: &Job, at: Timestamp, reason: &str) {
+        if self.0.get(&job.name) == Some(&at) {
+            return;
+        }
+        let request =
+            JobRequest { asked: now(), job: Some(job.name.clone()), ..JobRequest::default() };
+        // A failing disk has its own alert, and the next check repeats the request.
+        if request.submit(&context.directory).is_ok() {
+            self.0.insert(job.name.clone(), at);
+            context.log(
+                Level::Info,
+                Some(&job.name),
+                format!("running the job now, because {reason}"),
+            );
+        }
+    }
+}
+
 /// Checks this host until the agent stops.
 pub(super) fn watch_host(context: &ClusterContext, parse: ParseCertificates) {
+    let mut retries = Retries::default();
     loop {
         assess_risks(context);
+        // `capture` repeats a failed base backup by itself.
+        for job in context.jobs.iter().filter(|job| job.work != JobWork::Base && !job.is_exclusive)
+        {
+            if let Some(at) = context.with_state(|state| state.outage_ended(job, &context.agent.id))
+            {
+                retries.request(
+                    context,
+                    job,
+                    at,
+                    &format!("the outage in which it failed ended at {at}"),
+                );
+            }
+        }
         reread_certificates(context, parse);
         if context.stop.wait(RECHECK_INTERVAL) {
             return;
@@ -99,7 +137,7 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
         probed_at: None,
         records: RecordReader::default(),
         searched_at: None,
-        retried: BTreeMap::new(),
+        retries: Retries::default(),
     };
     loop {
         let started_at = now();
@@ -149,8 +187,7 @@ struct ArchiveWatcher<'a> {
     records: RecordReader,
     /// Time of the last successful search for job runs.
     searched_at: Option<Timestamp>,
-    /// For each job that was retried, the time of the check that caused the retry.
-    retried: BTreeMap<String, Timestamp>,
+    retries: Retries,
 }
 
 impl ArchiveWatcher<'_> {
@@ -217,24 +254,11 @@ impl ArchiveWatcher<'_> {
             (is_own && is_news && !is_known && state.paused.is_none()).then_some(found_at)
         });
         if let Some(at) = found_at {
-            self.request(job, at, &format!("another job found corrupt data at {at}"));
-        }
-    }
-
-    /// Requests one run of `job` for the event at `at`.
-    fn request(&mut self, job: &Job, at: Timestamp, reason: &str) {
-        if self.retried.get(&job.name) == Some(&at) {
-            return;
-        }
-        let request =
-            JobRequest { asked: now(), job: Some(job.name.clone()), ..JobRequest::default() };
-        // A failing disk has its own alert, and the next check repeats the request.
-        if request.submit(&self.context.directory).is_ok() {
-            self.retried.insert(job.name.clone(), at);
-            self.context.log(
-                Level::Info,
-                Some(&job.name),
-                format!("running the job now, because {reason}"),
+            self.retries.request(
+                context,
+                job,
+                at,
+                &format!("another job found corrupt data at {at}"),
             );
         }
     }
@@ -296,11 +320,16 @@ impl ArchiveWatcher<'_> {
     /// Requests a run of each job that failed before the archive passed a check.
     fn retry_failed_jobs(&mut self) {
         let context = self.context;
-        for job in self.jobs.clone().into_iter().filter(|job| job.lane == Lane::Maintenance) {
+        for job in self.jobs.iter().filter(|job| job.lane == Lane::Maintenance) {
             let passed =
                 context.with_state(|state| state.retry_reason(job, &context.agent.id, now()));
             if let Some(at) = passed {
-                self.request(job, at, &format!("the archive passed a check at {at}"));
+                self.retries.request(
+                    context,
+                    job,
+                    at,
+                    &format!("the archive passed a check at {at}"),
+                );
             }
         }
     }

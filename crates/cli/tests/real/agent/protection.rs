@@ -269,3 +269,24 @@ fn a_missing_archive_or_snapshot_is_reported_and_not_created_again() {
         agent.stop();
     }
 }
+
+#[test]
+fn a_job_that_failed_during_an_outage_runs_again_when_it_ends() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let fields = "  archives: [{url: HERE/archive}]\n  capture: {enabled: false, baseBackupSchedule: '@yearly'}\n";
+    let config = place.configure("a", &cluster, "", fields);
+    let backup = ["agent", "backup-now", "--wait", &format!("--config={}", config.display())];
+    let (agent, address) = start(&config);
+    done(backup);
+    fs::rename(place.path("archive"), place.path("moved")).unwrap();
+    assert!(!rekindle(backup).output().unwrap().status.success());
+    wait_until(&address, |view| {
+        view["protection"]["state"] == "nothing" && alert(view, "JobFailed").is_some()
+    });
+    fs::rename(place.path("moved"), place.path("archive")).unwrap();
+    wait_until(&address, |view| {
+        view["protection"]["protected"] == true && alert(view, "JobFailed").is_none()
+    });
+    assert_eq!(files(Path::new(&place.path("archive")), "base").len(), 2);
+    agent.stop();
+}
