@@ -34,6 +34,7 @@ pub(super) fn watch(context: &ClusterContext, archive: &Archive) {
         context,
         archive,
         job: format!("files-{}", archive.name),
+        started_at: now(),
         opened: None,
         listed_at: Instant::now(),
         listed: None,
@@ -41,9 +42,11 @@ pub(super) fn watch(context: &ClusterContext, archive: &Archive) {
         members: BTreeSet::new(),
         has_requested: false,
     };
-    watcher.read_result();
-    while !context.stop.wait(POLL_INTERVAL) {
+    loop {
         watcher.poll();
+        if context.stop.wait(POLL_INTERVAL) {
+            return;
+        }
     }
 }
 
@@ -51,6 +54,7 @@ struct Watcher<'a> {
     context: &'a ClusterContext,
     archive: &'a Archive,
     job: String,
+    started_at: Timestamp,
     opened: Option<rekindle_archive::Archive>,
     listed_at: Instant,
     /// The hosts' newest objects in the last listing.
@@ -63,12 +67,15 @@ struct Watcher<'a> {
 }
 
 impl Watcher<'_> {
-    fn read_result(&self) -> Option<CheckedHostFiles> {
+    fn read_result(&self, has_run: bool) -> Option<CheckedHostFiles> {
         let (context, place) = (self.context, &self.archive.place);
         let bytes = read_small(HostFilesCheck::path(&context.directory, &self.archive.name)).ok();
         let check = bytes.and_then(|bytes| serde_json::from_slice::<HostFilesCheck>(&bytes).ok());
         let check =
             check.filter(|it| is_same_location(&it.archive, place) && !context.stop.is_set());
+        // Other hosts may have closed a gap since, for example after `init` on the first host.
+        let check =
+            check.filter(|it| it.gaps.is_empty() || has_run || it.checked_at >= self.started_at);
         context.with_state(|state| {
             if let Some(check) = check {
                 state.apply_host_files(place, check);
@@ -93,7 +100,7 @@ impl Watcher<'_> {
                     .collect::<BTreeSet<_>>(),
             )
         });
-        let known = self.read_result();
+        let known = self.read_result(has_run);
         if is_busy {
             return;
         }

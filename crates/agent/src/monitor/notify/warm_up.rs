@@ -4,6 +4,7 @@
 use crate::jobs::records::Outcome;
 use crate::monitor::destinations::Backups;
 use crate::state::alert::{Alarm, AlertName};
+use crate::state::host_files::HostFilesEvidence;
 use crate::state::{AgentState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 
@@ -59,6 +60,10 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
         AlertName::NotFollowed => capture.is_some_and(|it| it.last_contact.is_none()),
         AlertName::MembersDiffer if alarm.subject.is_empty() => {
             capture.is_some_and(|it| it.last_hash_check.is_none())
+        }
+        AlertName::HostFilesIncomplete => {
+            let archive = config.and_then(|it| it.archive(&alarm.subject));
+            archive.is_some_and(|it| state.host_files(it) == HostFilesEvidence::Unknown)
         }
         AlertName::BackupLost => {
             let is_configured = config.is_some_and(|it| it.archive(&alarm.subject).is_some());
