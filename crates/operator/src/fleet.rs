@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn sorts_worst_cluster_first_and_shows_worst_agent() {
-        assert_eq!(overview_lines(1, |_, _| ()), ["one Warned b", "new Begins none", "two Well a"]);
+        assert_eq!(overview_lines(1, |_, _| ()), ["new Begins none", "one Warned b", "two Well a"]);
         assert_eq!(
             overview_lines(6, |_, _| ()),
             ["new Lost none no agent is backing up this cluster", "one Warned b", "two Well a"]

@@ -67,6 +67,7 @@ fn cluster() -> ClusterState {
     let holding = ArchiveListing { points, ..ArchiveListing::default() };
     let mut state = ClusterState { cluster: Some(Arc::new(cluster)), ..ClusterState::default() };
     state.listings.insert("/backup".to_owned(), holding);
+    state.checks.entry("/backup".to_owned()).or_default().read_at = Some(now());
     for job in ["drill-main", "prune-main"] {
         state.jobs.insert(job.to_owned(), JobState::default());
     }

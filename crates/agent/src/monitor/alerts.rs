@@ -521,6 +521,22 @@ mod tests {
     }
 
     #[test]
+    fn a_lag_near_the_limit_does_not_resolve() {
+        let (mut agent_state, config) = with_archives("[{url: /a}]");
+        let mut is_firing = |lag: i64| {
+            let state = agent_state.clusters.get_mut("a").unwrap();
+            state.capture.as_mut().unwrap().last_contact = Some(at(900));
+            state.observe_base("/a", 5, at(900 - lag), at(900));
+            agent_state.alerts = firing_alerts(&agent_state, &config, files(), at(900));
+            !agent_state.alerts.is_empty()
+        };
+        assert_eq!(
+            [299, 300, 299, 149, 299].map(&mut is_firing),
+            [false, true, true, false, false]
+        );
+    }
+
+    #[test]
     fn the_buckets_of_one_server_have_one_outage() {
         let (mut agent_state, config) = with_archives(
             "[{url: 's3://one/a'}, {name: b, url: 's3://two/a'}, \

@@ -112,7 +112,8 @@ alerts! {
          unreachable, or the capture process keeps exiting.";
     ArchiveBehind: State, [Critical], "Archive lags behind the cluster",
         "For `alerts.maxLag` or longer, an archive with continuous backup has lacked changes of \
-         the cluster, has had no usable base backup, or could not be read. Also fires on a standby.";
+         the cluster, has had no usable base backup, or could not be read. Also fires on a standby. \
+         Resolves when the lag is below half of that.";
     BackupUnavailable: State, [Critical], "Scheduled backup cannot be found",
         "For `alerts.maxLag` or longer, the newest snapshot of a job, or an archive without \
          continuous backup, has been missing or could not be read.";

@@ -3,6 +3,7 @@
 use super::AlertEvaluator;
 use crate::monitor::destinations::{Backups, Destination};
 use crate::monitor::remedies::test_connections;
+use crate::monitor::summary::one_line;
 use crate::state::alert::AlertName;
 use crate::state::cause::{Cause, Component};
 use crate::state::{AgentState, ClusterState};
@@ -21,7 +22,12 @@ impl AlertEvaluator<'_> {
         for destination in Backups::of(state, agent, self.now).destinations {
             let since = destination.complete_at(state, agent);
             if destination.is_archive && state.capture.is_some() {
-                if has_started && self.elapsed_since(since) >= max_lag {
+                // A lag near the limit must not fire and resolve with every segment.
+                let key =
+                    (AlertName::ArchiveBehind, self.cluster.clone(), one_line(&destination.place));
+                let is_firing = agent.alerts.iter().any(|alert| alert.key() == key);
+                let limit = if is_firing { max_lag / 2 } else { max_lag };
+                if has_started && self.elapsed_since(since) >= limit {
                     self.raise_for(AlertName::ArchiveBehind, &destination, state, since);
                 }
             } else if let Some(since) = unavailable_since(&destination, state, since)

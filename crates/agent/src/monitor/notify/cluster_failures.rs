@@ -65,7 +65,9 @@ impl Agent {
         for second in self.second..self.second + seconds {
             let (now, is_capturing) = (at(second), self.is_capturing);
             let cluster = self.cluster();
+            cluster.observe_base("/a", 1, at(0), now);
             if is_capturing {
+                cluster.archives.get_mut("/a").unwrap().stored_revision = Some(2);
                 cluster.capture.as_mut().unwrap().last_contact = Some(now);
                 cluster.archives.get_mut("/a").unwrap().complete_at = Some(now);
             }
