@@ -46,6 +46,10 @@ pub(super) fn pick_random(
 ) -> Result<PathBuf, Failure> {
     let text = path.display().to_string();
     let Some((archive, _)) = parse_source(context, &text, store)? else {
+        if !path.exists() {
+            // The archive may have been deleted, and that error says so.
+            crate::access::archive::open_archive_at(context, &text, store)?;
+        }
         return Err(Failure::usage(format!(
             "--random requires an archive, but {text} is not an archive"
         ))
