@@ -119,7 +119,7 @@ impl Host {
         self.children.push(command.spawn().unwrap());
     }
 
-    fn try_etcdctl(&self, endpoint: &str, args: &[&str]) -> Output {
+    pub fn try_etcdctl(&self, endpoint: &str, args: &[&str]) -> Output {
         let mut etcdctl = self.enter(true, "etcdctl");
         etcdctl.arg(format!("--endpoints=https://{endpoint}")).arg("--cacert").arg(self.ca.path());
         etcdctl.arg("--cert").arg(&self.admin.cert).arg("--key").arg(&self.admin.key);

@@ -3,11 +3,12 @@
 
 use super::host::{ARCHIVE, Host, NAME, manifest};
 use super::kubeadm::{LOCAL, PKI, stacked};
-use crate::harness::told;
-use rekindle_testkit::Version;
+use crate::harness::{DEADLINE, told};
 use rekindle_testkit::certs::Ca;
+use rekindle_testkit::{Version, poll_again};
 use serde_json::{Value, json};
 use std::fs;
+use std::time::Instant;
 
 const CONFIG: &str = "--config=/etc/rekindle/config.yaml";
 const INIT: [&str; 4] = ["init", ARCHIVE, "--yes", "--listen=off"];
@@ -128,7 +129,11 @@ fn init_is_complete_only_without_a_gap_and_names_the_remaining_hosts() {
     // The base backup still has the member.
     let members = host.etcdctl(LOCAL, &["member", "list"]);
     let id = members.lines().find(|line| line.contains("node2")).unwrap().split(',').next();
-    host.etcdctl(LOCAL, &["member", "remove", id.unwrap()]);
+    // etcd removes no member until it has been connected to its peers for five seconds.
+    let deadline = Instant::now() + DEADLINE;
+    while !host.try_etcdctl(LOCAL, &["member", "remove", id.unwrap()]).status.success() {
+        assert!(poll_again(deadline), "etcd does not remove the member");
+    }
     host.etcdctl(LOCAL, &["put", "/after", "1"]);
     assert_eq!(gaps(&host), [] as [Value; 0]);
 }
