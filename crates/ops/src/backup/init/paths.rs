@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 pub(super) const SYSTEM_STATE_DIR: &str = "/var/lib/rekindle";
 
 /// The names that Rekindle or the file system creates directly in a state directory.
-const STATE_ENTRIES: [&str; 12] = [
+const STATE_ENTRIES: [&str; 13] = [
     "agent.id",
     "agent.lock",
     "check.json",
@@ -18,6 +18,7 @@ const STATE_ENTRIES: [&str; 12] = [
     "config.part",
     "config.yaml",
     "lost+found",
+    "open-alerts.json",
     "pause.json",
     "pause.part",
     "requests",
