@@ -149,10 +149,10 @@ fn is_on_member(cluster: &Cluster) -> bool {
 }
 
 /// Counts an archive's recipients whose private keys are not on this host. Returns `None` if this
-/// host cannot decrypt the archive.
+/// host has no private key, or if `unlock` cannot decrypt the archive with its keys.
 pub fn other_recipients(
     archive: &Archive,
-    open: impl FnOnce() -> Option<rekindle_archive::Archive>,
+    unlock: impl FnOnce(&[Identity]) -> Option<rekindle_archive::Archive>,
 ) -> Option<usize> {
     let read =
         |path: &PathBuf| Identity::parse_file(&rekindle_os::fs::read_small_text(path).ok()?).ok();
@@ -160,7 +160,7 @@ pub fn other_recipients(
     if own.is_empty() {
         return None;
     }
-    let opened = open()?.with_identities(&own).ok()?;
+    let opened = unlock(&own)?;
     let own: Vec<_> = own.iter().map(Identity::public).collect();
     let others = opened.recipients().iter().filter(|owner| !own.contains(owner)).count();
     // The agent may lack the permission to read the recovery key, so only its presence is checked.

@@ -182,14 +182,21 @@ pub fn assess(evidence: &Evidence, now: Timestamp) -> Protection {
     let best = best.unwrap_or(Protection { state: Restorable::Nothing, ..Protection::default() });
     let is_continuous =
         destinations.iter().any(|it| matches!(it.objective, Objective::Continuous { .. }));
+    // A check that has passed says nothing about backups that are gone or cannot be read.
+    let confirmed = |result| match result {
+        CheckResult::Passed if best.state <= Restorable::Unknown => CheckResult::NotChecked,
+        result => result,
+    };
     Protection {
         is_protected: if is_continuous {
             best.state == Restorable::Current
         } else {
             answers().any(|answer| answer.is_protected)
         },
-        verification: destinations.iter().map(|it| it.verification).max().unwrap_or_default(),
-        host_files: evidence.host_files,
+        verification: confirmed(
+            destinations.iter().map(|it| it.verification).max().unwrap_or_default(),
+        ),
+        host_files: confirmed(evidence.host_files),
         ..best
     }
 }

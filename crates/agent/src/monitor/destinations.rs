@@ -95,7 +95,9 @@ fn of_archive(archive: &Archive, state: &ClusterState) -> Destination {
     let followed = state.archives.get(place);
     let listing = state.listings.get(place);
     let failure = followed.and_then(|it| it.failure.as_ref());
-    let failure = failure.or_else(|| listing?.failure.as_ref()).map(|(_, why)| why);
+    let failure = failure.or_else(|| listing?.failure.as_ref());
+    let failure =
+        failure.or_else(|| state.checks.get(place)?.key_failure.as_ref()).map(|(_, why)| why);
     Destination {
         name: archive.name.clone(),
         place: place.clone(),

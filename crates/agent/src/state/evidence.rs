@@ -140,7 +140,10 @@ impl ClusterState {
         let listing = self.listings.get(&archive.place);
         if !checks.is_missing {
             let unlisted = listing.and_then(|it| it.failure.as_ref()).map(|(since, _)| *since);
-            if let Some(since) = checks.failing_since.into_iter().chain(unlisted).min() {
+            let locked = checks.key_failure.as_ref().map(|(since, _)| *since);
+            if let Some(since) =
+                [checks.failing_since, unlisted, locked].into_iter().flatten().min()
+            {
                 return Err(Some(since));
             }
             let listing = listing.filter(|listing| listing.points.is_some()).ok_or(None)?;

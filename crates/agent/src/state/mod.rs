@@ -114,6 +114,8 @@ pub struct ArchiveChecks {
     pub point_passed: BTreeMap<ArchiveCheck, Timestamp>,
     /// Number of recipients whose private keys are not on this host, if known.
     pub other_recipients: Option<usize>,
+    /// Start time and error message, while the configured private keys do not decrypt the archive.
+    pub key_failure: Option<(Timestamp, String)>,
     /// The data that verification has found missing or corrupt.
     pub loss: Option<Arc<Loss>>,
     /// Time when the storage last answered, once the verification results have been read.

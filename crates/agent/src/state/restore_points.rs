@@ -27,7 +27,7 @@ pub struct ArchivePoints {
 /// Summary of one base backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BasePoint {
-    /// Hash of the object name, which identifies the base backup between listings.
+    /// Hash of the object's name and size, which identifies the base backup between listings.
     pub id: u64,
     /// Time of the cluster state in the base backup.
     pub at: Timestamp,

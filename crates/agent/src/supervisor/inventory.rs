@@ -314,7 +314,7 @@ fn list_restore_points(
         .objects
         .iter()
         .filter(|found| found.name.ends_with(".base"))
-        .map(|found| (id_of(&found.name), found.clone()))
+        .map(|found| (id_of(&found.name, found.bytes), found.clone()))
         .collect();
     let mut bases: Vec<_> =
         looked.points.bases.iter().filter(|base| names.contains_key(&base.id)).copied().collect();
@@ -325,7 +325,7 @@ fn list_restore_points(
     looked.first_revisions.retain(|id, _| names.contains_key(id));
     for base in &new.bases {
         let first = base.header.facts.compact.unwrap_or_default().get();
-        looked.first_revisions.insert(id_of(&base.name), first);
+        looked.first_revisions.insert(id_of(&base.name, base.bytes), first);
     }
     bases.sort_by_key(|base| (base.at, base.revision));
     let name_of = |base: &BasePoint| names.get(&base.id).map(|object| &*object.name);
@@ -413,7 +413,7 @@ fn within(bases: &[BasePoint], range: &LogRange) -> Option<(BasePoint, BasePoint
 fn point_of(base: &BaseEntry) -> BasePoint {
     let facts = &base.header.facts;
     BasePoint {
-        id: id_of(&base.name),
+        id: id_of(&base.name, base.bytes),
         at: time_of(facts.state_at).unwrap_or_default(),
         revision: facts.last.get(),
         size: facts.logical_bytes,
@@ -422,9 +422,10 @@ fn point_of(base: &BaseEntry) -> BasePoint {
     }
 }
 
-/// Hashes an object name to a short ID, to save memory for archives with many base backups.
-fn id_of(name: &str) -> u64 {
-    let digest = blake3::hash(name.as_bytes());
+/// Hashes an object's name and size to a short ID, to save memory for archives with many base
+/// backups. An object whose size has changed is read again.
+fn id_of(name: &str, bytes: u64) -> u64 {
+    let digest = blake3::hash(format!("{name} {bytes}").as_bytes());
     let (first, _) = digest.as_bytes().split_first_chunk().unwrap_or((&[0; 8], &[]));
     u64::from_le_bytes(*first)
 }

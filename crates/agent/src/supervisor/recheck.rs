@@ -135,6 +135,7 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
         opened: None,
         results_read_at: None,
         probed_at: None,
+        probes: 0,
         records: RecordReader::default(),
         searched_at: None,
         retries: Retries::default(),
@@ -182,8 +183,9 @@ struct ArchiveWatcher<'a> {
     /// The archive, and the time when its keys were read.
     opened: Option<(Archive, Instant)>,
     results_read_at: Option<Instant>,
-    /// Time of the last request for the newest base backup.
+    /// Time of the last probe.
     probed_at: Option<Instant>,
+    probes: u64,
     records: RecordReader,
     /// Time of the last successful search for job runs.
     searched_at: Option<Timestamp>,
@@ -219,16 +221,19 @@ impl ArchiveWatcher<'_> {
         let is_probe_due = self.probed_at.is_none_or(|at| at.elapsed() >= interval);
         if is_free || (is_probe_due && context.cluster.has_capture()) {
             self.probed_at = Some(Instant::now());
-            self.probe_newest_base(&archive)?;
+            self.probe(&archive)?;
             return Ok(true);
         }
         Ok(reads_results)
     }
 
-    /// Asks for the newest base backup with one request. If it is gone, the archive is listed again.
-    fn probe_newest_base(&self, archive: &Archive) -> Result<(), String> {
+    /// Asks for the newest base backup and for `archive.json` in turn, with one request. If the base
+    /// backup is gone, the archive is listed again.
+    fn probe(&mut self, archive: &Archive) -> Result<(), String> {
         let (context, place) = (self.context, &self.config.place);
         let name = context.with_state(|state| state.listings.get(place)?.newest_base.clone());
+        self.probes += 1;
+        let name = name.filter(|_| self.probes.is_multiple_of(2));
         let found = archive.store().modified(name.as_deref().unwrap_or("archive.json"));
         if name.is_none() || !found.as_ref().is_err_and(|it| it.kind == StoreErrorKind::NotFound) {
             return self.unless_stopped(found).map(drop);
@@ -284,6 +289,7 @@ impl ArchiveWatcher<'_> {
         let is_failing = context.with_state(|state| {
             state.archives.get(place).is_some_and(|it| it.failure.is_some())
                 || state.listings.get(place).is_some_and(|it| it.failure.is_some())
+                || state.checks.get(place).is_some_and(|it| it.key_failure.is_some())
         });
         let is_due = is_free || has_key_alert || is_failing || context.archives.is_skipped(place);
         let is_current = |(_, at): &&(_, Instant)| !is_due && at.elapsed() < BUCKET_KEYS_INTERVAL;
@@ -291,10 +297,19 @@ impl ArchiveWatcher<'_> {
             return Ok(archive.clone());
         }
         let archive = context.archives.open_now(self.config)?;
-        let others = other_recipients(self.config, || Some(archive.clone()));
-        let archive = self.unless_stopped(Ok::<_, String>(archive))?;
+        let mut key_error = None;
+        let others = other_recipients(self.config, |keys| {
+            archive.clone().with_identities(keys).map_err(|error| key_error = Some(error)).ok()
+        });
+        let key_error = self.unless_stopped(match key_error {
+            Some(error @ rekindle_archive::Error::Store(_)) => Err(error),
+            error => Ok(error),
+        })?;
         context.with_state(|state| {
-            state.checks.entry(place.clone()).or_default().other_recipients = others;
+            let checks = state.checks.entry(place.clone()).or_default();
+            checks.other_recipients = others;
+            let since = checks.key_failure.as_ref().map_or_else(now, |(since, _)| *since);
+            checks.key_failure = key_error.map(|error| (since, error.to_string()));
         });
         assess_risks(context);
         self.opened = Some((archive.clone(), Instant::now()));

@@ -9,8 +9,9 @@ use crate::state::evidence::{BUCKET_SNAPSHOT_INTERVAL, SnapshotCheck, is_bucket}
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Fails unless the snapshot at a path or URL exists, or this host may only write there.
-pub type FindSnapshot = fn(&rekindle_config::Store, &str) -> Result<(), String>;
+/// Fails unless the snapshot at a path or URL exists, or this host may only write there. Returns
+/// the size of a local file.
+pub type FindSnapshot = fn(&rekindle_config::Store, &str) -> Result<Option<u64>, String>;
 
 /// Interval for looking for a snapshot that has not been checked yet.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,12 +23,24 @@ pub(super) fn run(context: &Arc<ClusterContext>, job: &Job, find: FindSnapshot) 
     loop {
         if let Some(file) = due_snapshot(context, job) {
             let at = now();
-            let error = find(&settings.store, &file).err();
+            let found = find(&settings.store, &file);
             if context.stop.is_set() {
                 return;
             }
             context.with_state(|state| {
                 let state = state.jobs.get_mut(&job.name)?;
+                let saved = state.last_run.as_ref().and_then(|run| run.decoded_output());
+                let saved = saved.filter(|it| it.file() == Some(&file)).and_then(|it| it.bytes());
+                let error = match (found, saved) {
+                    (Ok(Some(size)), Some(saved))
+                        if size < saved && state.running_since.is_none() =>
+                    {
+                        Some(format!(
+                            "the last snapshot, {file}, has only {size} of its {saved} bytes"
+                        ))
+                    }
+                    (found, _) => found.err(),
+                };
                 let before = state.current_snapshot_check().and_then(|it| it.failure.as_ref());
                 let since = before.map_or(at, |(since, _)| *since);
                 let failure = error.map(|why| (since, why));

@@ -289,7 +289,7 @@ fn objects_found_corrupt_are_rewritten() {
     saving.archive.save_verdict(&verdict(&saving.archive, now()).unwrap(), now()).unwrap();
     let written = saving.save(&keyspace);
     let BaseComparison::Unknown { reason } = &written.comparison else { panic!("it shares it") };
-    assert!(reason.contains("is corrupt"), "{reason}");
+    assert!(reason.contains("corrupt"), "{reason}");
     assert!(saving.read(&written) == keyspace.pairs());
 }
 

@@ -298,19 +298,22 @@ pub fn open_configured(
     Ok(Store::open(location, &configured_options(store, variables)?)?)
 }
 
-/// Fails unless the file or object at `place` exists. A refusal counts as success, because a host that
-/// only saves snapshots needs no permission to read them.
-pub fn find_configured_object(store: &rekindle_config::Store, place: &str) -> Result<(), Failure> {
+/// Fails unless the file or object at `place` exists, and returns the size of a file. A refusal counts
+/// as success, because a host that only saves snapshots needs no permission to read them.
+pub fn find_configured_object(
+    store: &rekindle_config::Store,
+    place: &str,
+) -> Result<Option<u64>, Failure> {
     let location = Location::parse(place)?;
     if let Location::Directory(path) = &location {
-        return std::fs::metadata(path)
-            .map(drop)
-            .map_err(|error| Failure::io("reading", path, &error));
+        let found =
+            std::fs::metadata(path).map_err(|error| Failure::io("reading", path, &error))?;
+        return Ok(Some(found.len()));
     }
-    let Some((folder, name)) = location.split_object() else { return Ok(()) };
+    let Some((folder, name)) = location.split_object() else { return Ok(None) };
     match open_configured(store, &folder)?.modified(&name) {
         Err(error) if error.kind != rekindle_archive::StoreErrorKind::Denied => Err(error.into()),
-        _ => Ok(()),
+        _ => Ok(None),
     }
 }
 

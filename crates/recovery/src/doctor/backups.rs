@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use rekindle_archive::format::ObjectFacts;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, Position, Selector};
-use rekindle_archive::{Archive, BaseEntry, IDLE_HEARTBEAT_INTERVAL, VerificationLevel};
+use rekindle_archive::{Archive, BaseEntry, IDLE_HEARTBEAT_INTERVAL, Loss, VerificationLevel};
 use rekindle_config::Cluster;
 use rekindle_config::risks::{HostInfo, RiskKind, SetupRisk, find_risks, other_recipients};
 use rekindle_config::schedule::Schedule;
@@ -85,12 +85,13 @@ fn evidence_of(
         // The revisions of another cluster say nothing about this one.
         ClusterPoint { at, revision: facts.other_cluster.is_none().then_some(revision) }
     });
-    let contents = if facts.access_error.is_some() && !facts.is_missing {
+    let is_locked = facts.decrypt_error.is_some() && !facts.lacks_key;
+    let contents = if is_locked || (facts.access_error.is_some() && !facts.is_missing) {
         Contents::Unread { since: now }
     } else {
         Contents::Read { at: now, valid_for: Duration::MAX, newest }
     };
-    let verification = match (facts.lost_since, facts.verified_at) {
+    let verification = match (&facts.loss, facts.verified_at) {
         (Some(_), _) => CheckResult::Failed,
         (None, Some(_)) => CheckResult::Passed,
         (None, None) => CheckResult::NotChecked,
@@ -147,13 +148,19 @@ pub(super) fn check_backups(
         }
         destinations.push(evidence);
     }
+    if !cluster.snapshots.is_empty() {
+        let note = "the snapshot files were not checked. `rekindle top` shows whether the agent finds them";
+        notes.push(note.to_owned());
+    }
     let device = |path: &Path| {
         path.ancestors()
             .find_map(|path| std::fs::metadata(path).ok())
             .map(|metadata| metadata.dev())
     };
     let at_rest = rekindle_config::risks::at_rest_config();
-    let others = |archive: &_| other_recipients(archive, || open_configured(archive).ok());
+    let others = |archive: &_| {
+        other_recipients(archive, |keys| open_configured(archive).ok()?.with_identities(keys).ok())
+    };
     let host =
         HostInfo { at_rest: at_rest.as_deref(), other_recipients: &others, device_id: &device };
     findings.extend(find_risks(cluster, host).into_iter().map(risk_finding));
@@ -199,7 +206,7 @@ fn inspect_archive(
         Some(Err(failure)) => {
             facts.decrypt_error = Some(failure.message);
             facts.lacks_key =
-                optional_identities(context, opened.store(), keys).is_ok_and(|it| it.is_empty());
+                !optional_identities(context, opened.store(), keys).is_ok_and(|it| !it.is_empty());
             opened
         }
         Some(Ok(unlocked)) => unlocked,
@@ -226,13 +233,24 @@ fn inspect_archive(
     let proven = history.last_point_passed(VerificationLevel::HashVerified);
     facts.verified_at = by_job.max(proven.and_then(time));
     facts.is_verification_due = archive.verify.is_some() && !facts.lacks_key;
+    let usable_end = |loss: Option<&Loss>| {
+        let is_usable = |base: &&BaseEntry| {
+            base.cluster() == current.cluster
+                && !loss.is_some_and(|loss| loss.affects_base(&base.name, base.time()))
+        };
+        let survey = opened.survey(loss)?;
+        let base = catalog.bases().iter().filter(is_usable).max_by_key(|base| base.time());
+        Ok::<_, Failure>(
+            base.map(|base| survey.end_after(base)).and_then(|(last, at)| dated(last, at)),
+        )
+    };
     if let Some(loss) = &history.loss {
-        facts.lost_since = time(loss.since());
-        let bases = catalog.bases().iter().filter(|base| base.cluster() == current.cluster);
-        let usable = bases.filter(|base| !loss.affects_base(&base.name, base.time()));
-        let survey = opened.survey(Some(loss))?;
-        let end = usable.max_by_key(|base| base.time()).map(|base| survey.end_after(base));
-        facts.newest = end.and_then(|(revision, time)| dated(revision, time));
+        let since = time(loss.since()).unwrap_or_default();
+        facts.loss = Some(format!(
+            "the verification at {since} found missing or corrupt data in {}",
+            archive.place
+        ));
+        facts.newest = usable_end(Some(loss))?;
         return Ok(facts);
     }
     if facts.decrypt_error.is_some() {
@@ -248,6 +266,13 @@ fn inspect_archive(
         Err(Failure { code: Code::Refused, message, remedy, .. }) => {
             let choices = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
             facts.ambiguity.get_or_insert(message + &choices);
+        }
+        Err(Failure { code: Code::BadData, message, .. }) => {
+            facts.loss = Some(format!("the newest restore point cannot be read: {message}"));
+            // Without a hole in the change log, the base backup itself is the unreadable part.
+            let end = usable_end(None)?;
+            facts.newest =
+                end.filter(|(last, _)| Some(*last) < facts.newest.map(|(newest, _)| newest));
         }
         Err(failure) => return Err(failure),
     }

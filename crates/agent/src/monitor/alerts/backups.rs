@@ -82,6 +82,18 @@ impl AlertEvaluator<'_> {
             let verify = self.command("archive verify").location(place);
             let remedy = format!("run `{backup}`, then `{verify}` to find out what is lost");
             (remedy, lost_data(place))
+        } else if state
+            .checks
+            .get(place)
+            .is_some_and(|it| it.failure.is_none() && it.key_failure.is_some())
+        {
+            let repair =
+                self.command("archive repair").location(place).input_flag("--from", Input::COPY);
+            let remedy = format!(
+                "check that `identityFiles` has a private key of this archive. If a key file of the \
+                 archive is missing, run `{repair}`, where COPY is a copy of the archive"
+            );
+            (remedy, Cause::new(Component::ArchiveKey, place, FailureKind::WrongKey))
         } else if capture.is_some() {
             (test_connections(self.config_path), state.cause_of_lag(place, since, self.now))
         } else {
@@ -106,7 +118,7 @@ impl AlertEvaluator<'_> {
             self.command("archive repair").location(place).input_flag("--from", Input::COPY);
         let remedy = format!(
             "run `{verify}` to list what is lost. If you have a copy of the archive, run `{repair}`, \
-             and verify again"
+             and verify again. Otherwise delete the lost restore points with `rekindle archive prune`"
         );
         self.raise(AlertName::BackupLost, place, &summary, &remedy, since).cause =
             Some(lost_data(place));

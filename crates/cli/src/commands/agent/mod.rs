@@ -461,7 +461,7 @@ fn open_pinned(archive: &rekindle_config::Archive, spool: &Path) -> Result<Archi
     })
 }
 
-fn find_snapshot(store: &rekindle_config::Store, file: &str) -> Result<(), String> {
+fn find_snapshot(store: &rekindle_config::Store, file: &str) -> Result<Option<u64>, String> {
     rekindle_ops::access::store::find_configured_object(store, file)
         .map_err(|failure| format!("cannot find the last snapshot: {}", failure.message))
 }

@@ -115,13 +115,13 @@ fn a_manual_verification_ends_the_alerts_of_a_repaired_archive() {
     let address = agent.address();
     Guarding::wait_for_metric(&address, "rekindle_archive_verified_time_seconds{");
     assert_eq!(cluster_view(&address)["proofs"][0]["how"], "proven");
-    assert!(!get(&address, "/clusters/prod").contains("never"));
+    assert!(!get(&address, "/clusters/prod").contains("run a drill to verify"));
 
     packs(archive.as_ref()).iter().for_each(|pack| fs::remove_file(pack).unwrap());
     for job in ["verify-main", "prune-main", "drill-main"] {
         run_job(&mut agent, &place, job, "was refused");
     }
-    wait_for_alerts(&address, DEADLINE, &["JobFailed"; 3]);
+    wait_for_alerts(&address, DEADLINE, &["BackupLost", "JobFailed", "JobFailed", "JobFailed"]);
     done(["archive", "repair", &archive, "--from", &place.path("copy")]);
     done(["archive", "verify", &archive, "--level=proven"]);
     let etcd = Version::LATEST.binary("etcd");

@@ -290,3 +290,41 @@ fn a_job_that_failed_during_an_outage_runs_again_when_it_ends() {
     assert_eq!(files(Path::new(&place.path("archive")), "base").len(), 2);
     agent.stop();
 }
+
+#[test]
+fn lost_keys_and_emptied_files_are_not_restorable() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let (key, spare) = (place.path("key.txt"), place.path("spare.txt"));
+    done([
+        "archive",
+        "init",
+        &place.path("sealed"),
+        "--generate-keys",
+        &key,
+        "--generate-keys",
+        &spare,
+    ]);
+    let fields = "  archives: [{url: HERE/sealed, identityFiles: [HERE/key.txt]}]\n";
+    let of_archive = place.configure("a", &cluster, "", fields);
+    let fields = "  snapshots: [{name: s, schedule: '@yearly', destinations: [HERE/s.db]}]\n";
+    let of_snapshot = place.configure("b", &cluster, "", fields);
+    let (agent, address) = start(&of_archive);
+    let (saver, other) = start(&of_snapshot);
+    done(["agent", "backup-now", "--wait", &format!("--config={}", of_snapshot.display())]);
+    wait_for_state(&address, "current");
+    wait_for_state(&other, "until");
+
+    fs::write(place.path("s.db"), "").unwrap();
+    fs::rename(place.path("sealed/keys"), place.path("keys")).unwrap();
+    wait_for_state(&address, "unknown");
+    wait_for_state(&other, "unknown");
+    let doctor = exits(10, ["doctor", "-w=json", &format!("--config={}", of_archive.display())]);
+    assert_eq!(
+        serde_json::from_str::<Value>(&doctor.stdout).unwrap()["protection"]["state"],
+        "unknown"
+    );
+    fs::rename(place.path("keys"), place.path("sealed/keys")).unwrap();
+    wait_for_state(&address, "current");
+    agent.stop();
+    saver.stop();
+}

@@ -5,7 +5,7 @@ use crate::remedy::{Action, Remedy};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
-use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
+use rekindle_protocol::protection::{Protection, Restorable};
 
 /// The facts about one archive.
 #[derive(Clone, Debug, Default)]
@@ -17,14 +17,14 @@ pub(crate) struct ArchiveFacts {
     /// Why the archive cannot be decrypted on this host. Only its unencrypted metadata was then
     /// read.
     pub decrypt_error: Option<String>,
-    /// Whether that is because no private key was given.
+    /// Whether that is because this process has no private key.
     pub lacks_key: bool,
     /// Revision and time of the newest usable restore point.
     pub newest: Option<(i64, Timestamp)>,
     /// Whether the storage has answered that the archive does not exist.
     pub is_missing: bool,
-    /// Time when a verification first found missing or corrupt data.
-    pub lost_since: Option<Timestamp>,
+    /// How missing or corrupt data was found.
+    pub loss: Option<String>,
     /// Whether the configuration has the agent verify the archive.
     pub is_verification_due: bool,
     /// The revision that the running cluster must have reached according to the archive.
@@ -73,7 +73,20 @@ pub(crate) fn check_archive(
         );
         return found;
     }
-    if let Some(why) = &archive.decrypt_error {
+    if let Some(why) = archive.decrypt_error.as_ref().filter(|_| !archive.lacks_key) {
+        let message = format!("the given private keys do not decrypt archive {place}: {why}");
+        let remedy = remedy![
+            "run ",
+            Action::DoctorWithKey,
+            " with the recovery key. If a key file of the archive is missing, repair the archive from a copy"
+        ];
+        let finding = Finding::new(FindingKind::Encrypted, message, remedy).about(place);
+        found.push(Finding { severity: Severity::Urgent, ..finding });
+    }
+    let mut add = |kind, message: String, remedy: Remedy| {
+        found.push(Finding::new(kind, message, remedy).about(place));
+    };
+    if let Some(why) = archive.decrypt_error.as_ref().filter(|_| archive.lacks_key) {
         let message = format!(
             "the contents of archive {place} were not checked, because it is encrypted: {why}"
         );
@@ -118,7 +131,7 @@ pub(crate) fn check_archive(
     }
     let is_old = |proven| now.duration_since(proven) > VERIFY_OVERDUE_AFTER;
     if archive.is_verification_due
-        && archive.lost_since.is_none()
+        && archive.loss.is_none()
         && archive.verified_at.is_none_or(is_old)
     {
         let message = match archive.verified_at {
@@ -136,11 +149,9 @@ pub(crate) fn check_archive(
     found
 }
 
-/// Reports the loss that a verification has found. It is a warning once a new backup protects the cluster.
+/// Reports missing or corrupt data. It is a warning once a new backup protects the cluster.
 fn check_loss(archive: &ArchiveFacts, protection: &Protection) -> Option<Finding> {
-    let since = archive.lost_since.filter(|_| protection.verification == CheckResult::Failed)?;
-    let place = &archive.location;
-    let message = format!("the verification at {since} found missing or corrupt data in {place}");
+    let (message, place) = (archive.loss.clone()?, &archive.location);
     let (severity, remedy) = if protection.is_protected {
         (Severity::Warning, remedy!["run ", Action::ArchiveVerify, " to list what is lost"])
     } else {
