@@ -140,7 +140,9 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
         observer.check_repaired(choices.is_data_lost())?;
         // After other faults, a new writer may take a base backup too.
         if choices.is_data_lost() && choices.faults.len() == 1 {
-            let taken = storage.base_backups() - earlier_bases;
+            // A prune may have deleted earlier ones.
+            let taken =
+                storage.base_backups().iter().filter(|name| !earlier_bases.contains(name)).count();
             if taken != 1 {
                 return Err(Rule::Repaired.broken(format!("the loss caused {taken} base backups")));
             }

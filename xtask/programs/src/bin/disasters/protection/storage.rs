@@ -75,8 +75,8 @@ impl<'a> Storage<'a> {
         names.filter(|name| name.ends_with(suffix)).collect()
     }
 
-    pub fn base_backups(&self) -> usize {
-        self.names(".base").len()
+    pub fn base_backups(&self) -> Vec<String> {
+        self.names(".base")
     }
 
     pub fn has_archive(&self) -> bool {
