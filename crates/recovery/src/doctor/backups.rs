@@ -233,6 +233,7 @@ fn inspect_archive(
     let proven = history.last_point_passed(VerificationLevel::HashVerified);
     facts.verified_at = by_job.max(proven.and_then(time));
     facts.is_verification_due = archive.verify.is_some() && !facts.lacks_key;
+    // The end of the newest usable base backup's change log, and whether a hole follows it.
     let usable_end = |loss: Option<&Loss>| {
         let is_usable = |base: &&BaseEntry| {
             base.cluster() == current.cluster
@@ -240,9 +241,10 @@ fn inspect_archive(
         };
         let survey = opened.survey(loss)?;
         let base = catalog.bases().iter().filter(is_usable).max_by_key(|base| base.time());
-        Ok::<_, Failure>(
-            base.map(|base| survey.end_after(base)).and_then(|(last, at)| dated(last, at)),
-        )
+        Ok::<_, Failure>(base.and_then(|base| {
+            let (last, at) = survey.end_after(base);
+            Some((dated(last, at)?, survey.highest_revision(&base.name) > Some(last)))
+        }))
     };
     if let Some(loss) = &history.loss {
         let since = time(loss.since()).unwrap_or_default();
@@ -250,7 +252,7 @@ fn inspect_archive(
             "the verification at {since} found missing or corrupt data in {}",
             archive.place
         ));
-        facts.newest = usable_end(Some(loss))?;
+        facts.newest = usable_end(Some(loss))?.map(|(end, _)| end);
         return Ok(facts);
     }
     if facts.decrypt_error.is_some() {
@@ -270,9 +272,7 @@ fn inspect_archive(
         Err(Failure { code: Code::BadData, message, .. }) => {
             facts.loss = Some(format!("the newest restore point cannot be read: {message}"));
             // Without a hole in the change log, the base backup itself is the unreadable part.
-            let end = usable_end(None)?;
-            facts.newest =
-                end.filter(|(last, _)| Some(*last) < facts.newest.map(|(newest, _)| newest));
+            facts.newest = usable_end(None)?.and_then(|(end, has_hole)| has_hole.then_some(end));
         }
         Err(failure) => return Err(failure),
     }

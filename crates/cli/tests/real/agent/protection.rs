@@ -205,14 +205,17 @@ fn a_corrupt_change_log_is_restorable_only_up_to_the_damage() {
     wait_for_state(&address, "current");
     put_and_wait(&cluster, &address, "one");
     let archive = PathBuf::from(place.path("archive"));
-    let intact = files(&archive, "seg");
     put_and_wait(&cluster, &address, "two");
     let mut segments = files(&archive, "seg");
-    segments.retain(|path| !intact.contains(path));
+    segments.retain(|path| path.to_string_lossy().contains(&format!("-{0:020}-{0:020}-", 3)));
     let contents: Vec<_> = segments.iter().map(|path| fs::read(path).unwrap()).collect();
     put_and_wait(&cluster, &address, "three");
 
-    zero(&segments);
+    segments.iter().for_each(|path| fs::remove_file(path).unwrap());
+    let doctor = rekindle(["doctor", "--config", &place.path("a.yaml")]).output().unwrap();
+    let doctor = String::from_utf8(doctor.stdout).unwrap();
+    assert!(doctor.contains("BackupLost") && !doctor.contains("Not restorable"), "{doctor}");
+    segments.iter().for_each(|path| fs::write(path, "corrupt").unwrap());
     exits(3, ["archive", "verify", &place.path("archive")]);
     let view = wait_until(&address, |view| {
         view["protection"]["state"] == "until" && alert(view, "ArchiveBehind").is_some()
