@@ -2,7 +2,7 @@
 
 use super::context::ClusterContext;
 use crate::jobs::Job;
-use crate::jobs::records::now;
+use crate::jobs::records::{Record, now};
 use crate::state::alert::RECHECK_INTERVAL;
 use crate::state::cause::storage_of;
 use crate::state::evidence::{BUCKET_SNAPSHOT_INTERVAL, SnapshotCheck, is_bucket};
@@ -29,7 +29,7 @@ pub(super) fn run(context: &Arc<ClusterContext>, job: &Job, find: FindSnapshot) 
             }
             context.with_state(|state| {
                 let state = state.jobs.get_mut(&job.name)?;
-                let saved = state.last_run.as_ref().and_then(|run| run.decoded_output());
+                let saved = state.last_run.as_ref().and_then(Record::decoded_output);
                 let saved = saved.filter(|it| it.file() == Some(&file)).and_then(|it| it.bytes());
                 let error = match (found, saved) {
                     (Ok(Some(size)), Some(saved))
