@@ -5,6 +5,8 @@ use rekindle_archive::points::HistoryEnd;
 use rekindle_archive::position::{Position, Relation};
 use rekindle_client::{Client, Error, EtcdFault, Keys, Range};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_ops::runtime::error::Failure;
+use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 
 /// Longer keys would not fit into a command line.
@@ -49,14 +51,13 @@ impl Write {
         })
     }
 
-    /// One put of each of a history's last revisions. There are none without the private key, or if that
-    /// part of the archive is corrupt or holds two histories.
-    pub(crate) fn last_in(
-        archive: &Archive,
-        end: HistoryEnd,
-    ) -> Result<Vec<Self>, rekindle_archive::Error> {
+    /// One put of each of a history's last revisions.
+    pub(crate) fn last_in(archive: &Archive, end: HistoryEnd) -> Result<Vec<Self>, Failure> {
+        let unread = |why: &str| {
+            Failure::new(Code::Failed, format!("{why}, so only the revision was checked"))
+        };
         if !archive.can_decrypt() {
-            return Ok(Vec::new());
+            return Err(unread("this command has no private key of the archive"));
         }
         let first = Revision::new(end.revision.get() - ARCHIVED_REVISIONS).unwrap_or_default();
         let mut writes = std::collections::BTreeMap::new();
@@ -65,7 +66,10 @@ impl Write {
         };
         let faults =
             archive.scan_versions(&[(end.timeline, end.revision)], first, |_| true, add)?;
-        Ok(writes.into_values().filter(|_| faults.is_empty()).collect())
+        if !faults.is_empty() {
+            return Err(unread("the last archived writes are corrupt, or belong to two histories"));
+        }
+        Ok(writes.into_values().collect())
     }
 
     async fn state_in(&self, client: &Client) -> Result<WriteState, Error> {
@@ -104,18 +108,35 @@ pub(crate) async fn relation_to_cluster(
     revision: i64,
     writes: &[Write],
 ) -> Result<Relation, Error> {
-    let [mut own, mut cluster] =
-        [revision, client.linearizable_revision().await?].map(Position::at);
+    let is_denial = |error: &Error| error.etcd_fault() == Some(EtcdFault::PermissionDenied);
+    // A user who may read only some keys gets no revision, but those keys can prove a fork.
+    let (present, mut denial) = match client.linearizable_revision().await {
+        Err(error) if is_denial(&error) => (revision, Some(error)),
+        present => (present?, None),
+    };
+    let [mut own, mut cluster] = [revision, present].map(Position::at);
     for write in writes {
-        let differs = match write.state_in(client).await? {
-            WriteState::Present => false,
-            WriteState::Contradicted => true,
-            WriteState::Future | WriteState::Overwritten | WriteState::Compacted => continue,
+        let differs = match write.state_in(client).await {
+            Ok(WriteState::Present) => false,
+            Ok(WriteState::Contradicted) => true,
+            Ok(WriteState::Future | WriteState::Overwritten | WriteState::Compacted) => continue,
+            Err(error) if is_denial(&error) => {
+                denial = Some(error);
+                continue;
+            }
+            Err(error) => return Err(error),
         };
         own.add_digest(write.revision, 0);
         cluster.add_digest(write.revision, differs.into());
+        // A later request may fail, and cannot change the result.
+        if differs {
+            break;
+        }
     }
-    Ok(own.compare(&cluster))
+    match (own.compare(&cluster), denial) {
+        (relation @ Relation::Forked { .. }, _) | (relation, None) => Ok(relation),
+        (_, Some(denial)) => Err(denial),
+    }
 }
 
 /// Whether the cluster contradicts one of `writes`, or has no trace of any. The last one proves all others.

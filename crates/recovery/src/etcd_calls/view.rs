@@ -36,6 +36,8 @@ pub(crate) struct ClusterView {
     pub problem: Option<String>,
     /// The endpoints that are proven not to be part of a serving quorum, even without a member list.
     pub proofs: Vec<(String, Proof)>,
+    /// The endpoints that have given neither an answer nor a proof.
+    pub silent: Vec<String>,
 }
 
 /// A listed member.
@@ -115,6 +117,8 @@ impl ClusterView {
         let proofs = proven.flat_map(|(member, proof)| {
             member.probes.iter().map(move |probe| (probe.endpoint.clone(), proof))
         });
+        let probes = observed.members.iter().flat_map(|member| &member.probes);
+        let silent = probes.filter(|probe| !probe.has_responded() && probe.proof.is_none());
         let worst = evaluate(observed).findings.into_iter().next();
         Self {
             id: observed.cluster,
@@ -134,6 +138,7 @@ impl ClusterView {
             uncompared: observed.uncompared.clone(),
             problem: observed.list_error.clone().or(worst.map(|finding| finding.what)),
             proofs: proofs.collect(),
+            silent: silent.map(|probe| probe.endpoint.clone()).collect(),
         }
     }
 

@@ -196,7 +196,7 @@ impl EndpointProbe {
         }
     }
 
-    pub(super) fn has_responded(&self) -> bool {
+    pub(crate) fn has_responded(&self) -> bool {
         self.status.is_ok() || self.read.is_ok()
     }
 }
@@ -208,7 +208,7 @@ impl ObservedMember {
         !self.peer_urls.is_empty()
     }
 
-    pub(super) fn has_responded(&self) -> bool {
+    pub(crate) fn has_responded(&self) -> bool {
         self.probes.iter().any(EndpointProbe::has_responded)
     }
 

@@ -7,6 +7,18 @@ use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The state of the address that a member's data lists, if its host has another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum OldAddress {
+    /// No other server is there.
+    #[default]
+    Unused,
+    /// Nothing answers, so the host may be a clone of a member that is cut off.
+    Silent,
+    /// Another server answers, so the host has a copy of its data.
+    InUse,
+}
+
 /// Whether a server accepts connections at one of these URLs. `Some(false)` only if every address refuses.
 /// `None` after a timeout, without a route, or if a name cannot be resolved.
 pub(crate) fn listening(urls: &[String]) -> Option<bool> {

@@ -16,7 +16,7 @@ pub(crate) struct Features {
     pub copies: bool,
     /// `on-host etcd`, `on-host measure`, `on-host compare --join` and `replace --accept-loss`.
     pub relays: bool,
-    /// `on-host history` and `on-host fence --point`.
+    /// `on-host history`, and `on-host fence` with `--point` and `--participants`.
     pub compares: bool,
     /// The names of further steps.
     pub optional_steps: Vec<String>,

@@ -1,6 +1,6 @@
 //! Answers the questions about a copy's history that a comparison with another copy needs.
 
-use super::steps::data_paths;
+use super::steps::{data_paths, holder_id};
 use super::{LocalMember, NewerKeyCounts};
 use rekindle_archive::position::{Position, Window};
 use rekindle_datadir::{Fence, RealDisk};
@@ -53,7 +53,7 @@ impl HistoryRequest {
         let (data, wal) = if is_in_place {
             (local.paths.data_dir.clone(), local.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()))
         } else {
-            data_paths(local, &Fence::locate(&RealDisk, &local.paths, id)?)?
+            data_paths(local, &Fence::locate(&RealDisk, &local.paths, &holder_id(local, id)?)?)?
         };
         let read = || self.answer(&Source::open_unlocked(&data, wal.as_deref())?);
         // A concurrent write looks like corruption.

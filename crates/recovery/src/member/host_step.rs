@@ -89,6 +89,9 @@ pub enum HostStep {
         /// The argument that selects that backup in its history. Older releases do not know this flag.
         #[arg(long, requires = "chosen")]
         point: Option<String>,
+        /// The members that the recovery stops, as in --initial-cluster. Older releases do not know this flag.
+        #[arg(long)]
+        participants: Option<String>,
         /// Use the data that was staged beside etcd, and print the state of the old data as JSON. Older
         /// releases do not know this flag.
         #[arg(long, requires = "chosen")]
@@ -225,11 +228,12 @@ impl ToArgs for HostStep {
                 .switch("--restored", *restored)
                 .flag("--request", request),
             Self::Deliver => args.arg("deliver"),
-            Self::Fence { id, chosen, point, prepared } => args
+            Self::Fence { id, chosen, point, participants, prepared } => args
                 .arg("fence")
                 .flag("--id", id)
                 .optional("--chosen", chosen.as_ref())
                 .optional("--point", point.as_ref())
+                .optional("--participants", participants.as_ref())
                 .switch("--prepared", *prepared),
             Self::Read { restore } => args.arg("read").group(restore),
             Self::Measure { id, restore } => args.arg("measure").flag("--id", id).group(restore),
@@ -419,13 +423,14 @@ pub fn run_step(
             print_reply(context, &request.answer_on_host(&local, id, *restored)?)
         }
         HostStep::Deliver => Journals::find(context).deliver().ensure_complete(),
-        HostStep::Fence { id, chosen, point, prepared } => {
+        HostStep::Fence { id, chosen, point, participants, prepared } => {
             let why = format!(
                 "A recovery of the cluster is in progress. If it was interrupted, run `rekindle \
                  recover --resume {id}` on the host that started it. To roll it back, add \
                  --rollback."
             );
-            steps::fence_for(&local, id, &why, point.as_deref().or(chosen.as_deref()))?;
+            let backup = point.as_deref().or(chosen.as_deref());
+            steps::fence_for(&local, id, &why, backup, participants.as_deref())?;
             match chosen.as_ref().filter(|_| *prepared) {
                 Some(from) => print_reply(context, &built::adopt(&local, id, from)?),
                 None => Ok(()),

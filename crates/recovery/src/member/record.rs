@@ -25,6 +25,9 @@ pub(super) struct Record {
     pub has_prepared: bool,
     /// The backup that the user chose, so that a resume from another host does not use other data.
     pub chosen: Option<String>,
+    /// The members that the recovery stops, as in etcd's `--initial-cluster`. This host's data may list others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub participants: Option<String>,
     /// The summary of the staged data, once that is complete.
     pub summary: Option<StagedSummary>,
     /// The label of the staged data's source. It is set only behind the fence, so a record with a source
@@ -43,6 +46,7 @@ impl Record {
             was_running: ran?.map(|text| text == OLD_WAS_RUNNING),
             has_prepared: false,
             chosen: chosen?,
+            participants: None,
             summary: summary?.and_then(|text| serde_json::from_str(&text).ok()),
             source: source?,
         })

@@ -1,11 +1,12 @@
 //! The state that a host reports before and during a cluster recovery.
 
+use super::addresses::OldAddress;
 use super::data_dir::{self, DataDirState, MemberDataReport};
 use super::fault::DataFault;
 use super::features::Features;
 use super::record::Record;
-use super::steps::data_paths;
-use super::{LocalMember, Obstacle, RestoredData, evidence};
+use super::steps::{data_paths, holder_id};
+use super::{LocalMember, Obstacle, REPLACE_FENCE_PREFIX, RestoredData, evidence};
 use crate::etcd_calls::{Proof, Write};
 use crate::health::{ObservedCluster, ObservedMember, observe, with_diagnosis};
 use crate::host::{ServiceManager, StartSettings};
@@ -111,10 +112,9 @@ pub struct HostReport {
     /// Whether the member's data lists it at outdated addresses. The coordinator sets this.
     #[serde(skip)]
     pub has_moved: bool,
-    /// Whether the member's data is a copy, because a server answers at the address that it lists.
-    /// The coordinator sets this.
+    /// What is at the other address that the member's data lists. The coordinator sets this.
     #[serde(skip)]
-    pub is_duplicate: bool,
+    pub(crate) old_address: OldAddress,
     /// Conditions that may keep etcd from starting again. Release 474910f reports none.
     #[serde(default)]
     pub obstacles: Vec<Obstacle>,
@@ -127,7 +127,7 @@ pub struct HostReport {
     /// What is in place of the data directory now. Only a host that `relays` reports it, and the following fields.
     #[serde(default)]
     pub(crate) contents: Option<DataDirState>,
-    /// Where this operation keeps the old data.
+    /// Where this operation, or an unfinished replacement, keeps the old data.
     #[serde(default)]
     pub(crate) set_aside: PathBuf,
     /// Puts that identify the history of the member's data.
@@ -186,6 +186,9 @@ pub struct HostReport {
     /// Why the running member is not part of a serving quorum. Version 0.2.0 reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) proof: Option<Proof>,
+    /// The members that this recovery stops, as in etcd's `--initial-cluster`. Version 0.2.0 reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) participants: Option<String>,
 }
 
 impl HostReport {
@@ -298,6 +301,9 @@ pub(crate) fn inspect_host(
     });
     let mut obstacles = start_obstacles(local);
     obstacles.extend(replaced_data(local).filter(|_| !runs && data.is_none()));
+    let holder = holder_id(local, id)?;
+    let holder = Fence::locate(&RealDisk, &local.paths, &holder)?;
+    let (own, set_aside) = (data_paths(local, &holder).ok(), holder.set_aside());
     Ok(HostReport {
         name: local.name.clone(),
         peer_urls: local.peer_urls.clone(),
@@ -328,21 +334,17 @@ pub(crate) fn inspect_host(
             ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => None,
         },
         restored_cluster: local.identity().filter(|_| opened).map(|member| member.cluster),
-        evidence: data_paths(local, &fence)
-            .ok()
-            .and_then(|(data, wal)| evidence::of_data_dir(&data, wal.as_deref())),
+        evidence: own.as_ref().and_then(|(data, wal)| evidence::of_data_dir(data, wal.as_deref())),
         has_journal: false,
         has_moved: false,
-        is_duplicate: false,
+        old_address: OldAddress::Unused,
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         contents: data_dir::classify(&local.paths).ok(),
-        set_aside: fence.set_aside(),
-        writes: data_paths(local, &fence)
-            .map(|(data, _)| evidence::sample_writes(&data))
-            .unwrap_or_default(),
+        set_aside,
+        writes: own.iter().flat_map(|(data, _)| evidence::sample_writes(data)).collect(),
         chosen_backup: record.chosen,
-        is_founded_alone: data_paths(local, &fence)
-            .is_ok_and(|(data, _)| evidence::is_founded_alone(&data)),
+        participants: record.participants,
+        is_founded_alone: own.is_some_and(|(data, _)| evidence::is_founded_alone(&data)),
         predecessors: predecessors(local),
         is_left_out: super::steps::excluded_marker_path(&local.paths).exists(),
         initial_peers: local.initial_peers(),
@@ -379,8 +381,7 @@ fn chosen_backup(local: &LocalMember, id: &str) -> Option<String> {
 fn predecessors(local: &LocalMember) -> Vec<u64> {
     let is_restore = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        name.split_once(".fenced-")
-            .is_some_and(|(_, id)| !id.starts_with(super::REPLACE_FENCE_PREFIX))
+        name.split_once(".fenced-").is_some_and(|(_, id)| !id.starts_with(REPLACE_FENCE_PREFIX))
     };
     let aside = super::known_peers::data_directories(local).into_iter().skip(1);
     let wals = aside.filter(|(data, _)| is_restore(data)).map(|(_, wal)| wal);
@@ -390,9 +391,7 @@ fn predecessors(local: &LocalMember) -> Vec<u64> {
 /// A warning about the data that the last replacement has moved aside. It may be the newest copy that is left.
 fn replaced_data(local: &LocalMember) -> Option<Obstacle> {
     let (path, wal) = super::known_peers::data_directories(local).into_iter().nth(1)?;
-    path.to_string_lossy()
-        .contains(&format!(".fenced-{}", super::REPLACE_FENCE_PREFIX))
-        .then_some(())?;
+    path.to_string_lossy().contains(&format!(".fenced-{}", REPLACE_FENCE_PREFIX)).then_some(())?;
     let revision = evidence::of_data_dir(&path, Some(&wal))?.revision;
     let message = format!(
         "{}: a replacement has left data up to revision {revision} in {}",

@@ -79,6 +79,13 @@ pub(crate) fn existing_cluster_settings(initial_cluster: &str) -> StartSettings 
     ])
 }
 
+/// The ID of an unfinished replacement, or else `id`. The data behind that fence may still be the newest copy.
+pub(super) fn holder_id(local: &LocalMember, id: &str) -> Result<String, Failure> {
+    let present = fence_at(&RealDisk, &local.paths)?;
+    let replacement = present.filter(|other| other.starts_with(super::REPLACE_FENCE_PREFIX));
+    Ok(replacement.unwrap_or_else(|| id.to_owned()))
+}
+
 /// The member's data directory and WAL directory: in place, or where this recovery moved them.
 pub(crate) fn data_paths(
     local: &LocalMember,
@@ -115,16 +122,17 @@ impl StagedSummary {
 
 /// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
 pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
-    fence_for(local, id, why, None)
+    fence_for(local, id, why, None, None)
 }
 
-/// Like [`fence`], and records the backup that the user has `chosen`. The member's data is then no source of
-/// the recovery, so etcd need not exit cleanly.
+/// Like [`fence`], and records the `participants` and the backup that the user has `chosen`. With such a backup,
+/// the member's data is no source of the recovery, so etcd need not exit cleanly.
 pub(super) fn fence_for(
     local: &LocalMember,
     id: &str,
     why: &str,
     chosen: Option<&str>,
+    participants: Option<&str>,
 ) -> Result<(), Failure> {
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     if fence.state(&RealDisk)? == Fenced::Opened {
@@ -141,6 +149,7 @@ pub(super) fn fence_for(
     Record::update(&fence, |record| {
         record.was_running = Some(was_running);
         record.chosen = chosen.map(str::to_owned).or(record.chosen.take());
+        record.participants = participants.map(str::to_owned);
     })?;
     create_missing_dirs(local, &fence)?;
     match chosen {

@@ -49,7 +49,7 @@ fn on_second_host(scene: &Scene, words: &[&str]) -> Command {
 
 /// Makes `host` run `script` in place of the step that starts etcd, and then kill the coordinator. The
 /// other two hosts fail that step first, so that none of their steps outlives the coordinator.
-fn kill_at_open(scene: &Scene, host: &str, script: &str) {
+pub(super) fn kill_at_open(scene: &Scene, host: &str, script: &str) {
     let failed = scene.path("failed");
     fs::write(&failed, "").unwrap();
     let kill =

@@ -19,6 +19,7 @@ mod interrupts;
 mod journal;
 mod kubelets;
 mod learners;
+mod leftovers;
 mod lies;
 mod member_ids;
 mod membership;

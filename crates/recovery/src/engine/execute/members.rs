@@ -87,6 +87,7 @@ impl Executor<'_> {
                 Step::Start(at)
                     if !self.survey.member_of(*at).is_some_and(MemberView::is_available) => {}
                 Step::Start(at) | Step::Replace(at) => {
+                    self.survey.hosts[*at].report.fenced_by = None;
                     goal.pending.retain(|other| other != at);
                     reached.serving.push(*at);
                 }

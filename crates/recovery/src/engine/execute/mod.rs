@@ -11,7 +11,7 @@ mod restore;
 
 use super::goal::{Goal, Intent, Statement};
 use super::plan::{Expected, Kind, Outcome, Plan, Source, Step};
-use super::survey::Survey;
+use super::survey::{Survey, SurveyedHost};
 use super::world::{HostChange, Note, OnInterrupt, World, for_each};
 use super::{Backup, RecoveryReport, decide};
 use crate::member::{HostStep, StagedSummary, StateAfterUndo};
@@ -297,15 +297,21 @@ impl Executor<'_> {
             && self.survey.reports().all(|it| it.features.relays);
         let backup = self.survey.backup().filter(|_| can_note);
         let chosen = backup.map(|backup| backup.name.clone());
-        let knows_point = self.survey.reports().all(|report| report.features.compares);
-        let point = backup.filter(|_| knows_point).and_then(Backup::exact_point);
-        let prepared = self.prepared.is_some();
-        let step = HostStep::Fence { id: self.goal.id.clone(), chosen, point, prepared };
+        let (point, participants) =
+            (backup.and_then(Backup::exact_point), self.survey.initial_cluster());
+        let step = |host: &SurveyedHost| HostStep::Fence {
+            id: self.goal.id.clone(),
+            chosen: chosen.clone(),
+            point: point.clone().filter(|_| host.features.compares),
+            participants: host.features.compares.then(|| participants.clone()),
+            prepared: self.prepared.is_some(),
+        };
+        let steps: Vec<_> = self.survey.hosts.iter().map(step).collect();
         let mut replies = Vec::new();
         for hosts in self.leader_last(self.survey.select(|_| true), |at| *at) {
             self.world.pause(Duration::ZERO)?;
             self.phase = Phase::Fenced;
-            replies.extend(self.run_on(&hosts, Some((DONE, None)), |_| step.clone())?);
+            replies.extend(self.run_on(&hosts, Some((DONE, None)), |at| steps[at].clone())?);
         }
         self.last_step = Some(format!("last step completed on all hosts: {DONE}"));
         self.prepared.iter_mut().try_for_each(|prepared| prepared.add_stopped(&replies))

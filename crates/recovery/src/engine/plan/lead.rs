@@ -50,6 +50,7 @@ impl Planner<'_> {
         // is the younger one. A replacement that has begun has passed this check.
         let was_member = self.survey.member_of(at).is_some_and(|it| !it.client_urls.is_empty())
             || Some(own.cluster) == cluster.id
+            || host.is_being_replaced()
             || (self.goal.intent == Intent::Replace && host.contents == Some(DataDirState::Fenced));
         if host.is_founded_alone && was_member {
             return Ok(None);
@@ -91,9 +92,13 @@ impl Planner<'_> {
         if !data.is_intact && data.cluster == kept.cluster && own.revision > kept.revision_max() {
             return Some(Lead::Revision { own: own.revision, cluster: kept.revision });
         }
-        // Only a restored cluster can succeed another one.
+        // Only a restored cluster can succeed another one, and only until it is rolled back.
+        let mut left_out = self.survey.hosts.iter().filter(|it| it.is_left_out);
+        let is_given_up = !host.is_left_out
+            && left_out
+                .any(|it| it.facts().is_some_and(|it| it.is_intact && it.shares_history(kept)));
         let is_unrelated = data.cluster != kept.cluster
-            && (kept.has_started_empty() || host.may_succeed(kept.cluster));
+            && (kept.has_started_empty() || is_given_up || host.may_succeed(kept.cluster));
         (has_own_history(host, &own, kept.voters.len())
             && (is_unrelated || data.conflicts_with(kept)))
         .then_some(Lead::History)

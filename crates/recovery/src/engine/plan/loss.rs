@@ -71,7 +71,12 @@ impl Planner<'_> {
             Kind::Rollback => return self.rollback_losses(),
             _ => return Ok(Vec::new()),
         };
-        let mut copies: Vec<_> = self.longest(others).into_iter().map(CopyId::Member).collect();
+        // A report has only a few facts about the data behind the fence of a replacement.
+        let mut set_aside = survey.select(|host| {
+            host.is_being_replaced() && host.data.is_none() && !host.writes.is_empty()
+        });
+        set_aside.splice(..0, self.longest(others));
+        let mut copies: Vec<_> = set_aside.into_iter().map(CopyId::Member).collect();
         let kept = match kept {
             Some(at) => CopyId::Member(at),
             None if draft.source().is_some() => CopyId::Backup,
@@ -131,7 +136,8 @@ impl Planner<'_> {
         let with_data =
             hosts.into_iter().filter_map(|at| Some((at, self.survey.hosts[at].facts()?)));
         let mut hosts: Vec<_> = with_data.collect();
-        hosts.sort_by_key(|(_, data)| std::cmp::Reverse(data.revision));
+        let is_comparable = |at: usize| self.survey.hosts[at].features.compares;
+        hosts.sort_by_key(|(at, data)| std::cmp::Reverse((data.revision, is_comparable(*at))));
         let mut longest = Vec::<(usize, MemberData)>::new();
         for (at, data) in hosts {
             if !longest.iter().any(|(_, other)| other.shares_history(&data)) {
@@ -184,10 +190,15 @@ impl Planner<'_> {
                 describe(own, &format!("of {name}")),
                 describe(of_backup, "of the backup"),
             ),
-            (Relation::Unknown, _) if was_available && self.has_left_archive()? => format!(
-                "cannot tell which data is correct: {name} lacks writes of the backup. The cluster \
+            // Clients may have taken the cluster past the backup since the disk was read.
+            (Relation::Unknown | Relation::Behind, _)
+                if was_available && self.has_left_archive()? =>
+            {
+                format!(
+                    "cannot tell which data is correct: {name} lacks writes of the backup. The cluster \
                  was started empty or from older data"
-            ),
+                )
+            }
             (Relation::Unknown, _) if needs_proof => format!(
                 "cannot tell whether {name} is newer than the backup: {}",
                 if host.features.compares {

@@ -12,8 +12,9 @@ use crate::member::data_dir::DataDirState;
 use crate::member::{REPLACE_FENCE_PREFIX, StateAfterUndo};
 use crate::plan::recover::Voter;
 use crate::remedy::Action;
-use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::restore_job::EmptyStart;
 
 impl Planner<'_> {
     /// The repair of an available cluster that lacks members, unless the user wants other data.
@@ -51,10 +52,17 @@ impl Planner<'_> {
         let mut steps = Vec::new();
         // An interrupted recovery may have stopped some members, which a quorum has done without.
         let mut held = survey.select(|host| host.is_held() && !survey.is_activated());
-        // Nothing would lead to a stray member that keeps running after its removal.
-        let is_stray =
-            |at: &&usize| survey.hosts[**at].is_running && survey.is_stray(&survey.hosts[**at]);
-        held.extend(lost.iter().filter(is_stray).filter(|_| lost.len() > 1));
+        // Nothing would lead to a stray member that keeps running after its removal. Empty members
+        // can found a cluster as soon as this one no longer lists them.
+        let must_stop = |at: &&usize| {
+            let host = &survey.hosts[**at];
+            let can_found = host.fault_kind() == Some(FailureKind::NotFound)
+                && host.empty_start != Some(EmptyStart::Joins)
+                && host.fenced_by.is_none()
+                && host.was_running.is_none();
+            can_found || (host.is_running && survey.is_stray(host))
+        };
+        held.extend(lost.iter().filter(must_stop).filter(|_| lost.len() > 1));
         if !held.is_empty() {
             let state = |at| {
                 if lost.contains(&at) { StateAfterUndo::Stopped } else { StateAfterUndo::Started }
@@ -131,7 +139,7 @@ impl Planner<'_> {
         });
         // etcd itself rejects data that does not fit, so a start needs no comparison.
         Ok(is_usable
-            && !host.is_duplicate
+            && !host.is_duplicate()
             && self.lead_over_cluster(at)?.is_none_or(|lead| lead == super::Lead::Unknown))
     }
 
@@ -211,11 +219,7 @@ impl Planner<'_> {
     /// removed, because the cluster rejects a removed member ID forever.
     pub(super) fn rollback_replace(&self) -> Result<Draft, Stop> {
         let host = &self.survey.hosts[0];
-        let is_own = |id: &str| id.contains(&format!(".fenced-{REPLACE_FENCE_PREFIX}"));
-        if host.contents != Some(DataDirState::Fenced)
-            || host.fenced_by.is_some()
-            || !is_own(&host.set_aside.to_string_lossy())
-        {
+        if !host.is_being_replaced() {
             let message =
                 format!("{}: no unfinished replacement was found on this host", host.name);
             let remedy = remedy!["run ", Action::Check, " to see the state of the member"];

@@ -146,6 +146,10 @@ struct Planner<'a> {
 
 /// Plans the way from `survey` to `goal`. A refusal lists every statement that is missing.
 pub(crate) fn plan(survey: &Survey, goal: &Goal) -> Result<Plan, NoPlan> {
+    // The command in a refusal must concern the same hosts.
+    let are_found = goal.all_members() && goal.options.hosts.targets.is_empty();
+    let named = (are_found && survey.has_unlisted_host()).then(|| survey.with_present_hosts(goal));
+    let goal = named.as_ref().unwrap_or(goal);
     let mut shown = None;
     let mut objection = match (Planner { survey, goal }).decide(&mut shown) {
         Ok(draft) => return Ok(Plan(draft)),

@@ -4,7 +4,6 @@ use super::Planner;
 use crate::advice::flags::flag;
 use crate::engine::goal::{Goal, Intent, Statement};
 use crate::engine::survey::{Answer, Commits, Question, Survey, UnreachedHost};
-use crate::member::HostReport;
 use crate::plan::members::is_quorum;
 use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
 use crate::plan::recover::Voter;
@@ -215,13 +214,7 @@ impl Planner<'_> {
         }
         let mut flags =
             Vec::from_iter(member.map(|name| format!("--from {}", quote_for_display(name))));
-        // The next survey may not find a host that the cluster does not list.
-        let is_unlisted = |host: &HostReport| {
-            Some(&*host.name) == member && self.survey.cluster.member_at(&host.peer_urls).is_none()
-        };
-        let named = (self.survey.cluster.id.is_some() && self.survey.reports().any(is_unlisted))
-            .then(|| self.survey.with_present_hosts(goal));
-        let mut restore = named.as_ref().unwrap_or(goal).with_source(member);
+        let mut restore = goal.with_source(member);
         if !goal.options.allow_healthy_cluster && !self.survey.is_unavailable(goal) {
             flags.push("--allow-healthy-cluster".to_owned());
             restore = restore.arg("--allow-healthy-cluster");

@@ -144,6 +144,13 @@ impl Planner<'_> {
             },
         ));
         warnings.extend(self.doubts());
+        // It may also be a proxy or a host that is gone, so it is no objection.
+        let is_unknown = |url: &&String| {
+            survey.are_all_stopped(goal) && survey.reports().all(|it| !it.client_urls.contains(url))
+        };
+        warnings.extend(survey.cluster.silent.iter().filter(is_unknown).map(|url| {
+            format!("{url} does not answer. If it is a member that this plan lacks, add its host with --host")
+        }));
         if survey.backup().is_some_and(|backup| backup.compact_revision.is_some()) {
             let old = self.cannot_compact();
             warnings.extend(
@@ -218,7 +225,9 @@ impl Planner<'_> {
     /// Whether a draft that restores nothing sets intact data aside, or a copy may have other writes.
     fn may_lose(&self, draft: &Draft) -> bool {
         let has_writes = |at: &usize| {
-            self.survey.hosts[*at].facts().is_some_and(|it| it.is_intact && it.revision > 1)
+            let host = &self.survey.hosts[*at];
+            host.evidence().is_some_and(|own| own.revision > 1)
+                && host.facts().map_or(host.is_being_replaced(), |data| data.is_intact)
         };
         let is_contained =
             |loss: &Loss| matches!(loss.comparison.relation, Relation::Same | Relation::Behind);
@@ -409,6 +418,9 @@ impl Planner<'_> {
                 Step::Replace(at) if survey.member_of(*at).is_some_and(|it| it.is_named_corrupt) => {
                     (at, "will be replaced, because etcd's CORRUPT alarm names it".to_owned())
                 }
+                Step::Replace(at) if survey.hosts[*at].is_being_replaced() => {
+                    (at, format!("its unfinished replacement will be continued. {OWN_WRITES}"))
+                }
                 Step::Replace(at) => (at, survey.hosts[*at].fault_message().map_or_else(
                     || format!("will be replaced, because its data does not belong to the cluster. {OWN_WRITES}"),
                     |fault| format!("will be replaced ({fault})"),
@@ -496,12 +508,8 @@ impl Planner<'_> {
             };
             let _ = writeln!(text, "  {} ({}): {action}", host.name, host.data_dir.display());
         }
-        text.extend(
-            self.survey
-                .unreached(self.goal)
-                .iter()
-                .map(|host| format!("  warning: {}\n", host.describe())),
-        );
+        let unreached = self.survey.unreached(self.goal).into_iter().map(|host| host.describe());
+        text.extend(unreached.chain(self.doubts()).map(|doubt| format!("  warning: {doubt}\n")));
         text
     }
 }

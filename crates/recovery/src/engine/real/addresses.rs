@@ -1,7 +1,7 @@
 //! Compares the hosts' present addresses with those in the stored member lists.
 
 use crate::member::HostReport;
-use crate::member::addresses::{listening, resolve};
+use crate::member::addresses::{OldAddress, listening, resolve};
 use crate::plan::recover::Voter;
 
 /// Whether the host's data lists its member only at addresses that the host no longer has. A name
@@ -11,14 +11,17 @@ pub(super) fn has_moved(report: &HostReport) -> bool {
     share_address(&stored.peer_urls, &report.peer_urls) == Some(false)
 }
 
-/// Whether a stopped host's data may be a copy, because its member may still run at the other address that
-/// it lists. Only a refused connection, or the user's `--exclude-member`, says that it does not.
-pub(super) fn is_duplicate(report: &HostReport) -> bool {
-    let Some(stored) = stored_elsewhere(report).filter(|_| !report.is_running) else {
-        return false;
-    };
-    listening(&stored.peer_urls)
-        .unwrap_or_else(|| share_address(&stored.peer_urls, &report.peer_urls) != Some(true))
+/// Probes the other address that the host's data lists for its member.
+pub(super) fn old_address(report: &HostReport) -> OldAddress {
+    let Some(stored) = stored_elsewhere(report) else { return OldAddress::Unused };
+    match listening(&stored.peer_urls) {
+        // A running etcd may answer at both addresses itself.
+        Some(true) if !report.is_running => OldAddress::InUse,
+        None if share_address(&stored.peer_urls, &report.peer_urls) != Some(true) => {
+            OldAddress::Silent
+        }
+        _ => OldAddress::Unused,
+    }
 }
 
 /// Whether two lists of URLs resolve to a common address. `None` if one of them cannot be resolved.

@@ -107,8 +107,7 @@ impl Request {
             newest: (current.cluster == self.live.id).then_some((revision.get(), time)),
         };
         let _ = partial.send(Ok(archived.clone()));
-        archived.continued =
-            continued.map(|end| (end, Write::last_in(&archive, end).map_err(Failure::from)));
+        archived.continued = continued.map(|end| (end, Write::last_in(&archive, end)));
         Ok(archived)
     }
 }

@@ -108,7 +108,7 @@ impl Transport {
         self.expects_heartbeats.fetch_and(report.features.frames, Ordering::Relaxed);
         self.relays.store(report.features.relays, Ordering::Relaxed);
         report.has_moved = addresses::has_moved(&report);
-        report.is_duplicate = addresses::is_duplicate(&report);
+        report.old_address = addresses::old_address(&report);
         for suggestion in report.obstacles.iter_mut().flat_map(|it| &mut it.suggestions) {
             *suggestion = self.host(0).locate(suggestion.clone());
         }
@@ -495,7 +495,13 @@ mod tests {
     }
 
     fn fence(id: &str) -> HostStep {
-        HostStep::Fence { id: id.to_owned(), chosen: None, point: None, prepared: false }
+        HostStep::Fence {
+            id: id.to_owned(),
+            chosen: None,
+            point: None,
+            participants: None,
+            prepared: false,
+        }
     }
 
     #[test]

@@ -559,8 +559,9 @@ impl Model {
             Some(("--from", name)) if name.starts_with('m') => {
                 self.has_best_copy(name[1..].parse().unwrap())
             }
-            Some(("--from", "start")) if message.contains("keeping the data of m") => {
-                let is_kept = |at: &usize| message.contains(&format!("keeping the data of m{at} "));
+            Some(("--from", "start")) if message.contains("correct: the data of m") => {
+                let is_kept =
+                    |at: &usize| message.contains(&format!("correct: the data of m{at} "));
                 (0..self.machines.len()).filter(is_kept).any(|at| self.has_best_copy(at))
             }
             Some(("--from", "start")) => {
@@ -568,6 +569,11 @@ impl Model {
             }
             Some(("--from", "backup")) => self.archived_part() == self.best_copy(|_| true),
             _ if word == "--allow-live-peers" => false,
+            _ if word.starts_with("data.fenced-") => {
+                let is_holder =
+                    |it: &Machine| it.fence.as_ref().is_some_and(|id| word.ends_with(id));
+                self.select(is_holder).into_iter().any(|at| self.has_best_copy(at))
+            }
             _ if word != "--accept-loss" || line.iter().any(|it| it == word) => true,
             _ if line.iter().any(|it| it == "--rollback") => {
                 let id = line.iter().find_map(|it| it.strip_prefix("--resume="));

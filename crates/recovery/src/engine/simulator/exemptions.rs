@@ -21,7 +21,7 @@ pub(super) enum Exemption {
     /// The administrator confirms the restore of a member's data, although the plan says that a copy could
     /// not be compared with it and may have other writes.
     UncomparedSource,
-    /// The real cluster starts while an emptied member serves alone on a host that could not be asked.
+    /// The real cluster starts while emptied members serve as a cluster of their own, on hosts that could not be asked.
     UnreachableStray,
     /// A recovery succeeds, and its plan says that a newer copy could not be compared. The seed continues.
     UncomparedCopy,

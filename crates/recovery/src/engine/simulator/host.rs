@@ -71,6 +71,7 @@ pub(super) struct Operation {
     /// The directory that was moved aside, which may be empty. `None` if there is none.
     pub set_aside: Option<Option<Data>>,
     pub chosen_backup: Option<String>,
+    pub participants: Option<String>,
     pub received: Option<Point>,
     pub staged: Option<Data>,
     /// The ID of the restored cluster.
@@ -124,6 +125,11 @@ impl Machine {
         let set_aside = self.operations.get(id).and_then(|operation| operation.set_aside.as_ref());
         let is_readable = self.fence.as_ref().is_none_or(|own| own == id) && !self.is_unreadable;
         set_aside.unwrap_or(&self.data).as_ref().filter(|_| is_readable)
+    }
+
+    /// The ID of an unfinished replacement, or else `id`.
+    pub(super) fn holder<'a>(&'a self, id: &'a str) -> &'a str {
+        self.fence.as_deref().filter(|other| can_take_over(other)).unwrap_or(id)
     }
 
     fn stop(&mut self) {
@@ -203,6 +209,9 @@ impl Model {
             return report;
         }
         let in_place = machine.data.as_ref();
+        let holder = machine.holder(id);
+        let own = machine.old_data(holder);
+        report.participants.clone_from(&operation.participants);
         (report.features.relays, report.is_left_out) = (true, machine.is_left_out);
         report.features.compares = true;
         report.client_urls = vec![client_url(at)];
@@ -227,7 +236,7 @@ impl Model {
             .flat_map(|(_, it)| it.set_aside.iter().flatten())
             .map(|it| it.cluster)
             .collect();
-        report.set_aside = format!("data.fenced-{id}").into();
+        report.set_aside = format!("data.fenced-{holder}").into();
         let last = own.and_then(|data| Some((data.writes.len() as i64 + 1, *data.writes.last()?)));
         report.writes = Vec::from_iter(last.map(|(revision, digest)| Write {
             revision,

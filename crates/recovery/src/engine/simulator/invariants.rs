@@ -93,10 +93,14 @@ impl Model {
                 && at_start.iter().any(|it| it.is_protected && it.continues(quorum))
                 && !after.iter().any(|it| it.continues(quorum))
         };
+        let is_hidden = |at: &usize| {
+            let command = &self.command;
+            let is_unasked = command.missed_hosts.contains(at) && !command.inspected.contains(at);
+            is_unasked || !self.reaches(command.here, *at)
+        };
         let is_hidden_stray = |quorum: &&Quorum| {
-            let (at, command) = (quorum.machines[0], &self.command);
-            let is_unasked = command.missed_hosts.contains(&at) && !command.inspected.contains(&at);
-            !quorum.is_protected && (is_unasked || !self.reaches(command.here, at))
+            let is_emptied = self.true_part(&self.data(quorum.machines[0]).writes) == 0;
+            (!quorum.is_protected || is_emptied) && quorum.machines.iter().all(is_hidden)
         };
         let most = before.len().max(at_start.len()).max(1);
         if after.len() > most && after.len() - after.iter().filter(is_hidden_stray).count() == 1 {
@@ -154,7 +158,8 @@ impl Model {
             Intent::Recover if restored(self).is_some() => restored(self),
             _ if !has_succeeded => None,
             Intent::Rollback => {
-                let returned = before.select(|it| it.is_opened(&goal.id));
+                let mut returned = before.select(|it| it.is_opened(&goal.id));
+                returned.retain(|at| self.command.inspected.contains(at));
                 let old = returned.iter().flat_map(|at| &self.machines[*at].data);
                 old.max_by_key(|data| data.writes.len()).map(|data| data.writes.clone())
             }

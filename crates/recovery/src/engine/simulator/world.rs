@@ -179,16 +179,13 @@ impl SimulatedWorld<'_> {
         input: Option<&Path>,
     ) -> Result<Vec<u8>, Failure> {
         match step {
-            HostStep::Fence { id, chosen, prepared, .. } => {
+            HostStep::Fence { id, chosen, participants, prepared, .. } => {
                 let truth = model.truth.clone();
                 model.earlier_truth.entry(id.clone()).or_insert(truth);
                 model.fence_step(at, id)?;
-                model.machines[at]
-                    .operations
-                    .entry(id.clone())
-                    .or_default()
-                    .chosen_backup
-                    .clone_from(chosen);
+                let operation = model.machines[at].operations.entry(id.clone()).or_default();
+                operation.chosen_backup.clone_from(chosen);
+                operation.participants.clone_from(participants);
                 if let Some(from) = chosen.as_ref().filter(|_| *prepared) {
                     return Ok(serde_json::to_vec(&model.adopt_step(at, id, from)).unwrap());
                 }
@@ -266,6 +263,13 @@ impl Model {
     fn point(&self, source: &Path) -> Result<Point, Failure> {
         if let Ok(number) = source.to_str().unwrap().parse::<usize>() {
             return Ok(self.files[number].clone());
+        }
+        if let Some(id) = source.to_str().unwrap().strip_prefix("data.fenced-") {
+            let holders = self.machines.iter().filter(|it| it.operations.contains_key(id));
+            let data = { holders }.find_map(|it| it.old_data(id)).cloned();
+            let data = data.ok_or_else(|| Failure::new(Code::NotFound, "there is no data"))?;
+            let (cluster, writes, members) = (data.cluster, data.writes, data.members);
+            return Ok(Point { cluster, writes, members, time: self.clock });
         }
         let points = self.archive.as_deref().unwrap_or_default();
         let number = source
@@ -501,7 +505,7 @@ impl World for SimulatedWorld<'_> {
                 voters: VoterSets { likely, learners, ..VoterSets::default() },
             }
         };
-        let latest = model.point(Path::new(ARCHIVE))?;
+        let latest = model.point(Path::new(ARCHIVE)).unwrap_or_else(|_| point.clone());
         let later = latest.writes.len() - shared_part(&latest.writes, &point.writes);
         let later_changes = Vec::from_iter(
             (later > 0).then(|| format!("{later} revisions in the archive will be lost")),
@@ -531,7 +535,7 @@ impl World for SimulatedWorld<'_> {
                 let model = self.ask_host(host.connection)?;
                 let machine = &model.machines[host.connection];
                 let data = match copy {
-                    DataCopy::Member(_) => machine.old_data(&self.goal.id),
+                    DataCopy::Member(_) => machine.old_data(machine.holder(&self.goal.id)),
                     _ => machine.data.as_ref(),
                 };
                 let data = data.filter(|data| !data.is_corrupt);

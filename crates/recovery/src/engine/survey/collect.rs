@@ -92,6 +92,7 @@ impl Survey {
         Self {
             hosts: Vec::new(),
             unreached: Vec::new(),
+            half_replaced: Vec::new(),
             learners: Vec::new(),
             first_cluster: cluster.clone(),
             rival: ClusterView::default(),

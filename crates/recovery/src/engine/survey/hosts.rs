@@ -6,7 +6,7 @@ use crate::engine::backup::Backup;
 use crate::engine::goal::Goal;
 use crate::engine::world::{Host, Target, World, for_each};
 use crate::etcd_calls::MemberState;
-use crate::member::{Availability, HostReport, MemberDataReport, REPLACE_FENCE_PREFIX};
+use crate::member::{Availability, HostReport, MemberDataReport};
 use crate::plan::members::share_url;
 use crate::plan::recover::{MemberData, Voter};
 use rekindle_ops::runtime::error::{Failure, FailureKind};
@@ -219,15 +219,12 @@ impl Survey {
     }
 
     /// Excludes the members that were being replaced in a cluster that has no quorum, or will be replaced.
-    /// Their data has been given up, and their replacements can continue only afterwards.
+    /// Their replacements can continue only afterwards.
     pub(super) fn exclude_half_replaced(&mut self, goal: &mut Goal) {
-        let is_half_replaced = |host: &SurveyedHost| {
-            host.fenced_by.as_ref().is_some_and(|id| id.starts_with(REPLACE_FENCE_PREFIX))
-        };
         let has_no_cluster = goal.options.allow_healthy_cluster || self.is_unavailable(goal);
-        if has_no_cluster && !self.hosts.iter().all(is_half_replaced) {
-            let excluded = self.hosts.extract_if(.., |host| is_half_replaced(host));
-            goal.half_replaced.extend(excluded.map(|host| host.report.name));
+        if has_no_cluster && !self.hosts.iter().all(SurveyedHost::is_being_replaced) {
+            self.half_replaced = self.hosts.extract_if(.., |it| it.is_being_replaced()).collect();
+            goal.half_replaced.extend(self.half_replaced.iter().map(|host| host.name.clone()));
         }
     }
 
@@ -248,7 +245,10 @@ impl Survey {
             None => {
                 let is_silent =
                     host.availability == Some(Availability::Silent) && host.proof.is_none();
-                is_silent || !voters.iter().any(|it| host.has(it))
+                // The list of a corrupt WAL ends at the damage.
+                let may_know_more = host.evidence().is_some_and(|own| own.voters > voters.len())
+                    || self.reports().any(|it| it.fault_kind() == Some(FailureKind::CorruptWal));
+                is_silent || may_know_more || !voters.iter().any(|it| host.has(it))
             }
         };
         let hosts = self.select(|host| {

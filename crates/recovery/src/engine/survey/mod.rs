@@ -16,7 +16,9 @@ use super::backup::Backup;
 use super::goal::Goal;
 use super::world::Host;
 use crate::etcd_calls::{ClusterView, MemberState, MemberView};
-use crate::member::{HostReport, MemberDataReport};
+use crate::member::addresses::OldAddress;
+use crate::member::data_dir::DataDirState;
+use crate::member::{HostReport, MemberDataReport, REPLACE_FENCE_PREFIX};
 use crate::plan::recover::{HostFacts, MemberData, Voter};
 pub(super) use archives::{ArchiveComparison, Commits};
 pub(super) use collect::{Relay, look_step};
@@ -34,6 +36,8 @@ pub(crate) struct Survey {
     /// The hosts that take part.
     pub hosts: Vec<SurveyedHost>,
     unreached: Vec<UnreachedHost>,
+    /// The hosts that take no part, because their replacements are unfinished.
+    pub half_replaced: Vec<SurveyedHost>,
     /// The members that do not vote, in the newest known member list.
     pub learners: Vec<Voter>,
     pub cluster: ClusterView,
@@ -93,7 +97,25 @@ impl SurveyedHost {
 
     /// Whether the host is this member's machine.
     pub(super) fn has(&self, member: &Voter) -> bool {
-        member.is_at(&self.peer_urls, self.data.as_ref().map(|it| it.member), self.is_duplicate)
+        member.is_at(&self.peer_urls, self.data.as_ref().map(|it| it.member), self.is_duplicate())
+    }
+
+    /// Whether the host's data is a copy of that of a running member.
+    pub(super) fn is_duplicate(&self) -> bool {
+        self.old_address == OldAddress::InUse
+    }
+
+    /// Whether an unfinished replacement has moved the member's data aside.
+    pub(super) fn is_being_replaced(&self) -> bool {
+        // `replace` reports that fence as its own.
+        let is_own = || {
+            self.contents == Some(DataDirState::Fenced)
+                && self
+                    .set_aside
+                    .to_string_lossy()
+                    .contains(&format!(".fenced-{REPLACE_FENCE_PREFIX}"))
+        };
+        self.fenced_by.as_ref().map_or_else(is_own, |id| id.starts_with(REPLACE_FENCE_PREFIX))
     }
 
     /// Whether the member's data lists no other member. Learners are known only if the data was read.
@@ -159,6 +181,14 @@ impl Survey {
         self.unreached.iter().filter(|host| !is_gone(host)).collect()
     }
 
+    /// Whether every known member is on one of the hosts, and is stopped.
+    pub(super) fn are_all_stopped(&self, goal: &Goal) -> bool {
+        goal.all_members()
+            && goal.options.lost.excluded.is_empty()
+            && self.unreached(goal).is_empty()
+            && self.reports().all(|host| !host.is_running)
+    }
+
     /// The listed members that are down, and whose hosts should have taken part. Each has the reason.
     pub(super) fn absent_down(&self, goal: &Goal) -> Vec<(&Voter, String)> {
         let unreached = self.unreached(goal);
@@ -183,6 +213,28 @@ impl Survey {
         members.iter().filter(|member| !self.hosts.iter().any(|host| host.has(member))).collect()
     }
 
+    /// The `members` that may run on a machine which is none of the hosts.
+    pub(super) fn possibly_elsewhere<'a>(&self, members: &'a [Voter]) -> Vec<&'a Voter> {
+        let is_on = |member: &Voter, host: &SurveyedHost| {
+            member.has_any_url(&host.peer_urls)
+                || (host.has(member) && host.old_address == OldAddress::Unused)
+        };
+        members.iter().filter(|member| !self.hosts.iter().any(|host| is_on(member, host))).collect()
+    }
+
+    /// Whether a member list lacks one of the hosts. The next survey may follow that list, and miss the host.
+    pub(super) fn has_unlisted_host(&self) -> bool {
+        let is_unlisted = |host: &SurveyedHost| {
+            let lacks_it = |data: &MemberDataReport| {
+                !data.members.is_empty()
+                    && !data.members.iter().chain(&data.learners).any(|it| host.has(it))
+            };
+            (self.cluster.id.is_some() && self.cluster.member_at(&host.peer_urls).is_none())
+                || self.reports().flat_map(|it| &it.data).any(lacks_it)
+        };
+        self.hosts.iter().filter(|host| !host.host.is_local()).any(is_unlisted)
+    }
+
     /// The endpoints of the members whose data stands for the cluster.
     pub(super) fn healthy_endpoints(&self) -> Vec<String> {
         self.cluster.healthy().filter_map(|member| member.endpoint.clone()).collect()
@@ -197,9 +249,12 @@ impl Survey {
     /// of its own.
     pub(super) fn is_stray(&self, host: &SurveyedHost) -> bool {
         let cluster = &self.cluster;
+        let has_no_learners = host.data.is_some() || host.is_founded_alone;
         let is_missed = |member: &MemberView| {
             cluster.voters().count() > 1
-                || (cluster.members.len() > 1 && member.state == MemberState::Down)
+                || (cluster.members.len() > 1
+                    && has_no_learners
+                    && member.state == MemberState::Down)
         };
         host.is_alone() && cluster.member_at(&host.peer_urls).is_some_and(is_missed)
     }

@@ -37,6 +37,7 @@ impl Survey {
         self.roster_with(goal, self.backup())
     }
 
+    /// The members whose hosts are searched for.
     pub(super) fn roster_or_peers(
         &self,
         world: &dyn World,
@@ -47,7 +48,29 @@ impl Survey {
         if roster.voters.is_empty() {
             roster.voters = world.recorded_peers().into_iter().map(voter_at).collect();
         }
+        // This host's data may not list the other hosts of a recovery that has begun.
+        if self.cluster.id.is_none() || self.cluster.id != self.restored_cluster() {
+            let listed = || roster.voters.iter().chain(&roster.learners);
+            let mut unlisted = self.participants();
+            unlisted.retain(|member| !listed().any(|it| it.has_any_url(&member.peer_urls)));
+            roster.voters.extend(unlisted);
+        }
         roster
+    }
+
+    /// The members that this recovery has stopped, if a host has recorded them.
+    pub(crate) fn participants(&self) -> Vec<Voter> {
+        let recorded = self.reports().find_map(|report| report.participants.as_deref());
+        let mut members = Vec::<Voter>::new();
+        for (name, url) in
+            recorded.unwrap_or_default().split(',').filter_map(|it| it.split_once('='))
+        {
+            match members.last_mut().filter(|member| member.name == name) {
+                Some(member) => member.peer_urls.push(url.to_owned()),
+                None => members.push(Voter { name: name.to_owned(), ..voter_at(url.to_owned()) }),
+            }
+        }
+        members
     }
 
     pub(super) fn roster_with(&self, goal: &Goal, backup: Option<&Backup>) -> Roster {

@@ -5,6 +5,7 @@ use super::super::lead::Lead;
 use super::super::{
     Draft, Kind, Loss, Objection, Planner, Source, Step, Stop, member_source_label,
 };
+use super::half_replaced;
 use super::serving::{cluster_does_not_serve, restored_cluster_has_no_writes, unknown_service};
 use crate::advice::flags::flag;
 use crate::engine::goal::{Intent, Statement};
@@ -39,6 +40,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
                 backup_has_no_other_history(planner, draft, Some("start"))?;
             }
             started_history_is_the_only_one(planner, draft)?;
+            half_replaced::none_is_ahead(planner, draft)?;
             backup_has_no_other_history(planner, draft, Some("start"))
         }
         Kind::Restore(source) => {
@@ -49,6 +51,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             }
             no_source_may_be_newer(planner, source)?;
             every_disk_was_read(planner)?;
+            half_replaced::none_is_ahead(planner, draft)?;
             if !goal.accepts_loss()
                 && goal.chosen_source().is_none()
                 && !survey.is_backup_chosen(goal)
@@ -111,6 +114,7 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     if survey.holds_any_host() || !has_served {
         return Ok(());
     }
+    let again = goal.same_hosts().purpose(Action::Recover.purpose());
     // An emptied member founds another cluster in the place of the restored one.
     let clusters: BTreeSet<_> = survey.reports().filter_map(|it| it.restored_cluster).collect();
     let has_failed = if clusters.len() > 1 {
@@ -119,7 +123,11 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
         lacks_archived_writes(planner)?.is_some()
     } else if let Ok(Service::Unknown(silent)) = survey.service(goal) {
         planner.ask(Question::Service)?;
-        let remedy = "check those hosts, wait a minute, and run this command again";
+        let remedy = advice!(
+            "check those hosts, wait a minute, and run this command again. If the members stay \
+             silent, start a new recovery with ",
+            again
+        );
         return Err(unknown_service(&silent).remedy(remedy).into());
     } else {
         survey.is_unavailable(goal)
@@ -127,7 +135,6 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     if !has_failed {
         return Ok(());
     }
-    let again = goal.same_hosts().purpose(Action::Recover.purpose());
     let failure = Failure::refused(format!(
         "cannot resume {}: that recovery has finished, and its cluster has failed again since",
         goal.id
@@ -279,11 +286,13 @@ fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Re
             is_quorum(sharing.count(), data.voters.len())
         })
     };
+    // The data of a removed member ends at its removal, which may be long ago.
+    let is_removed = kept.learners == 0 && !kept.voters.contains(&kept.member);
     let [mut own, mut other] = [at, rival].map(|at| &survey.hosts[*at]);
     if kept.voters.len() == 1 && kept.has_started_empty() {
         // A member that starts empty and alone needs no quorum to accept writes.
         (own, other) = (other, own);
-    } else if is_own_quorum(other) && !is_own_quorum(own) {
+    } else if is_own_quorum(other) && !is_own_quorum(own) && !is_removed {
         return Ok(());
     }
     let choose = |host: &SurveyedHost| {
@@ -315,6 +324,9 @@ fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Re
 fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection {
     let source = member_source_label(&host.name);
     let objection = match lead {
+        Lead::Revision { .. } | Lead::History if host.is_being_replaced() => {
+            half_replaced::objection(planner, host)
+        }
         Lead::Revision { own, cluster }
             if is_corrupt(host) && planner.goal.intent != Intent::Replace =>
         {
@@ -447,10 +459,7 @@ fn no_server_is_left_out(
 /// A server that waits for its first quorum tells neither its members nor its revision.
 fn no_starting_server_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
-    let is_complete = goal.all_members()
-        && goal.options.lost.excluded.is_empty()
-        && survey.unreached(goal).is_empty();
-    if !is_complete || survey.reports().any(|host| host.is_running) {
+    if !survey.are_all_stopped(goal) {
         return Ok(());
     }
     let starting = survey.cluster.proofs.iter().find(|(_, proof)| *proof == Proof::Starting);

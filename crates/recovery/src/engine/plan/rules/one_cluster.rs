@@ -35,13 +35,19 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             no_quorum_is_left_out(planner, &planner.voter_sets(source))?;
             no_member_is_left_out(planner)?;
         }
+        // The survey has preferred another member list, so the available members may be a second cluster.
+        Kind::Repair if goal.intent == Intent::Recover => {
+            let mut members = survey.unreached(goal).into_iter().flat_map(|host| &host.member);
+            if members.any(|member| survey.cluster.member_at(&member.peer_urls).is_none()) {
+                return Err(planner.unreached_objection().into());
+            }
+        }
         Kind::Rollback if survey.restored_from().is_some() && survey.later_recovery.is_none() => {
             // A host that was not asked may have moved the restored data into place.
-            let restored = Some(survey.restored_voters()).filter(|voters| !voters.is_empty());
-            no_quorum_is_left_out(
-                planner,
-                &[restored.unwrap_or_else(|| survey.roster(goal).voters)],
-            )?;
+            let lists =
+                [survey.restored_voters(), survey.participants(), survey.roster(goal).voters];
+            let restored = lists.into_iter().find(|voters| !voters.is_empty());
+            no_quorum_is_left_out(planner, restored.as_slice())?;
         }
         _ => {}
     }
@@ -55,6 +61,7 @@ fn started_hosts(planner: Planner<'_>, draft: &Draft) -> Vec<usize> {
         let recorded = host.data.as_ref().map(|data| data.members.len() + data.learners.len());
         let is_learner = survey.cluster.member_at(&host.peer_urls).is_some_and(|it| !it.is_voter);
         is_learner
+            || (host.is_unreadable() && survey.hosts.len() > 1)
             || recorded.or(host.evidence().map(|own| own.voters)).is_some_and(|members| members > 1)
     };
     let mut hosts = draft.replaced();
@@ -139,7 +146,7 @@ fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
 fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     for voters in sets {
-        let mut absent = survey.absent(voters);
+        let mut absent = survey.possibly_elsewhere(voters);
         let could_serve = is_quorum(absent.len(), voters.len());
         absent.retain(|voter| !goal.is_excluded(voter));
         if !is_quorum(absent.len(), voters.len()) {
@@ -158,6 +165,12 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
             names.join(", ")
         ));
         let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
+        if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
+            failure = failure.append(
+                "a host at a new address may be a clone, because its old address does not answer. \
+                 --exclude-member states that the old machine is off, and keeps the new one",
+            );
+        }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
             failure = failure.append(
                 "the member list is uncertain: the data directories and the backup indicate several \
@@ -196,7 +209,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
 fn excluded_quorum_commits_nothing(planner: Planner<'_>, voters: &[Voter]) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     let Some(evidence) = planner.live_quorum().map_err(Stop::Ask)? else { return Ok(()) };
-    let mut names: Vec<_> = survey.absent(voters).into_iter().map(Voter::label).collect();
+    let mut names: Vec<_> =
+        survey.possibly_elsewhere(voters).into_iter().map(Voter::label).collect();
     names.sort_unstable();
     let failure = Failure::refused(format!(
         "risk of two clusters: {evidence}. This host may be cut off from {}",

@@ -160,7 +160,8 @@ impl Facts {
         report.client_urls = vec![host.client_url()];
         report.spare_bytes = Some(u64::MAX);
         report.empty_start = Some(EmptyStart::Joins);
-        report.set_aside = format!("{DATA_DIR}.fenced-{id}").into();
+        let holder = host.fenced.as_deref().unwrap_or(id);
+        report.set_aside = format!("{DATA_DIR}.fenced-{holder}").into();
         report.contents = Some(match host {
             _ if host.is_fenced() => DataDirState::Fenced,
             _ if host.unreadable => DataDirState::Unreadable,
