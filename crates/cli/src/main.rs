@@ -175,6 +175,7 @@ fn dispatch(
         Command::Doctor(args) => commands::doctor::run(context, &args),
         Command::Replace(args) => commands::replace::run(context, &args),
         Command::Reconfigure(args) => commands::reconfigure::run(context, &args),
+        Command::Rebuild(args) => commands::rebuild::run(context, &args),
         Command::Recover(args) => commands::recover::run(context, &args),
         Command::Salvage(args) => commands::salvage::run(context, &args),
         Command::OnHost(args) => commands::on_host::run(context, &args),

@@ -2,7 +2,7 @@
 //!
 //! - [`health`] queries and evaluates the members. [`host`] stops and starts this host's etcd, and
 //!   [`member`] has the steps that run on one host.
-//! - `engine` surveys, plans and executes for [`recover`] and [`replace`]. [`doctor`] and [`check`] advise
+//! - `engine` surveys, plans and executes for [`recover`], [`replace`] and [`rebuild`]. [`doctor`] and [`check`] advise
 //!   from its planner. Those two and [`runbook`] change nothing.
 //! - [`auto_recovery`] and [`reconfigure`] act without a coordinating host. [`plan`] has their pure decisions.
 //! - [`volume_restore`] has the tasks of the operator's restore Jobs.
@@ -34,3 +34,5 @@ mod test_history;
 #[cfg(test)]
 mod test_host;
 pub mod volume_restore;
+
+pub use engine::{RebuildOptions, RebuildReport, rebuild};

@@ -19,18 +19,26 @@ pub const EARLIER_TIME: &str = "Return the cluster to an earlier time";
 pub const MEMBER_DOWN: &str = "A member is down";
 pub const QUORUM_LOST: &str = "The quorum is lost";
 pub const WILL_NOT_START: &str = "etcd will not start";
+pub const ALL_HOSTS_GONE: &str = "All hosts are gone";
+pub const ROLL_BACK: &str = "Roll back a recovery";
+
+/// Headings of docs/restore-host.md.
 pub const HOST_FILES: &str = "Restore the host's files";
 pub const KUBELET_CERTIFICATE: &str = "Create the kubelet's certificate";
 pub const HOST_DATA: &str = "Restore the data";
 pub const KUBELET_ROTATION: &str = "Use the kubelet's rotated certificate";
 pub const RESUME_BACKUPS: &str = "Resume backups";
-pub const ROLL_BACK: &str = "Roll back a recovery";
 
 /// Returns the commands of a section of docs/incident.md in order, with the `(from, to)`
 /// replacements in `words` applied. Fails unless there are exactly `N`, so that a command that is
 /// added to the section cannot go untested.
 pub fn commands<const N: usize>(heading: &str, words: &[(&str, &str)]) -> Result<[String; N]> {
     section_commands("incident", heading, words)
+}
+
+/// Like [`commands`], for docs/restore-host.md.
+pub fn by_hand<const N: usize>(heading: &str, words: &[(&str, &str)]) -> Result<[String; N]> {
+    section_commands("restore-host", heading, words)
 }
 
 /// Like [`commands`], for the text of `docs/PAGE.md` from `heading` to the next heading. An empty

@@ -34,6 +34,7 @@ impl RejectedFlags {
                 Some(Self { command: "recover", unusable })
             }
             Command::OnHost(_) => Some(Self { command: "recover", unusable: Some(OFFLINE_ONLY) }),
+            Command::Rebuild(_) => Some(Self { command: "rebuild", unusable: None }),
             Command::Reconfigure(_) => Some(Self { command: "reconfigure", unusable: None }),
             _ => None,
         }

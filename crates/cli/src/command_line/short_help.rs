@@ -8,9 +8,9 @@ use clap::{Arg, Command};
 use std::ffi::OsString;
 
 /// The commands that the top-level help lists without `--all`.
-const COMMON_COMMANDS: [&str; 12] = [
-    "init", "agent", "save", "undo", "restore", "recover", "replace", "status", "drill", "archive",
-    "check", "doctor",
+const COMMON_COMMANDS: [&str; 13] = [
+    "init", "agent", "save", "undo", "restore", "recover", "replace", "rebuild", "status", "drill",
+    "archive", "check", "doctor",
 ];
 
 /// The flags that `-h` leaves out, unless the command requires them or its examples use them. Each

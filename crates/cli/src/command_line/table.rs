@@ -58,6 +58,7 @@ pub(super) const COMMANDS: &[Row] = &[
         .archive(IfBackupIsChosen)
         .traits(&[ReadsBackup]),
     Row::listed("replace", RESTORE, "Replace this host's failed member"),
+    Row::listed("rebuild", RESTORE, "Rebuild a lost site on fresh hosts").archive(Only),
     Row::listed("salvage", RESTORE, "Recover what is readable from a corrupt database"),
     Row::listed("put-back", RESTORE, "Restore single objects or keys into a running cluster")
         .archive(BeforeOptionalKey)

@@ -19,6 +19,7 @@ pub(crate) mod on_host;
 pub(crate) mod operator;
 pub(crate) mod prune_snapshots;
 pub(crate) mod put_back;
+pub(crate) mod rebuild;
 pub(crate) mod reconfigure;
 pub(crate) mod records;
 pub(crate) mod recover;
@@ -51,6 +52,7 @@ use on_host::OnHostArgs;
 use operator::OperatorArgs;
 use prune_snapshots::PruneSnapshotsArgs;
 use put_back::PutBackArgs;
+use rebuild::RebuildArgs;
 use reconfigure::ReconfigureArgs;
 use records::RecordsArgs;
 use recover::RecoverArgs;
@@ -111,6 +113,7 @@ pub(crate) enum Command {
     Replace(Box<ReplaceArgs>),
     Reconfigure(Box<ReconfigureArgs>),
     Recover(Box<RecoverArgs>),
+    Rebuild(Box<RebuildArgs>),
     Salvage(Box<SalvageArgs>),
     #[command(hide = true)]
     OnHost(Box<OnHostArgs>),

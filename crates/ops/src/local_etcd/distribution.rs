@@ -22,7 +22,7 @@ pub struct Distribution {
     /// The distribution's own restore procedure.
     pub procedure: Option<&'static Procedure>,
     /// Paths of which at least one exists on the distribution's hosts.
-    pub(super) markers: &'static [&'static str],
+    pub(crate) markers: &'static [&'static str],
     /// Parts of paths that identify an etcd as this distribution's, if its settings have one.
     pub(super) signatures: &'static [&'static str],
     /// The program that runs etcd inside itself or as a child.

@@ -39,9 +39,10 @@ pub use export::{EXPORT_FILE, EXPORT_VAR, export, exports_are_equal};
 pub(crate) use host::unit_properties;
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
 pub use procedure::Procedure;
-pub use select::{LOCAL_ETCD_VAR, Selector, discover, moved_manifest, read_unit, selected};
-pub(crate) use select::{
-    NO_SEARCH, from_manifest, member_unit, read_named, search_host, unit_names,
+pub use select::{
+    LOCAL_ETCD_VAR, Selector, discover, member_unit, moved_manifest, read_unit, selected,
+    unit_names,
 };
+pub(crate) use select::{NO_SEARCH, from_manifest, read_named, search_host};
 pub use settings::{Mismatch, SettingSource};
 pub(crate) use unit::split_words;

@@ -111,12 +111,12 @@ pub fn read_unit(unit: &str) -> Result<LocalEtcd, Failure> {
 }
 
 /// The names of the units that may run etcd. `None` if systemd does not run.
-pub(crate) fn unit_names() -> Option<BTreeSet<String>> {
+pub fn unit_names() -> Option<BTreeSet<String>> {
     unit::list(&Host::local())
 }
 
 /// The settings of a unit, if it runs an etcd member itself.
-pub(crate) fn member_unit(name: &str) -> Option<LocalEtcd> {
+pub fn member_unit(name: &str) -> Option<LocalEtcd> {
     let host = Host::local();
     let unit = unit::read(&host, name).ok()?;
     let is_member = match unit.program {

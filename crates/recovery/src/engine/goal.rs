@@ -49,6 +49,8 @@ pub(crate) struct Goal {
     pub was_serving: bool,
     /// Whether standard output is kept for a report, so that the text goes to standard error.
     pub prints_report: bool,
+    /// Whether this is the restore of a rebuild. That has its own plan and result, and is never rolled back.
+    pub is_rebuild: bool,
     /// The configured interval at which continuous backup writes to an archive.
     pub flush_interval: Option<Duration>,
     /// Whether this host has a member that takes part.

@@ -1,4 +1,4 @@
-//! The recovery engine: one survey, one planner and one executor for `recover`, `replace`, resume and
+//! The recovery engine: one survey, one planner and one executor for `recover`, `replace`, `rebuild`, resume and
 //! rollback. `doctor` and `check` advise from the same planner.
 //!
 //! The [`survey`] collects facts through a [`World`]. The [`plan`]ner is a pure function of that survey
@@ -11,6 +11,7 @@ mod goal;
 mod options;
 mod plan;
 mod real;
+mod rebuild;
 #[cfg(test)]
 mod simulator;
 mod survey;
@@ -24,6 +25,7 @@ pub use options::{
 };
 use plan::{NoPlan, Outcome, Plan, PlanReport, Refusal};
 pub(crate) use real::{RealWorld, probe_hosts, recall, with_other_members};
+pub use rebuild::{RebuildOptions, RebuildReport, rebuild};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::report::{Field, Report};

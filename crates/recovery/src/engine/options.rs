@@ -13,7 +13,7 @@ use rekindle_ops::runtime::options::{
 use std::path::PathBuf;
 use std::time::Duration;
 
-const DEFAULT_SSH: &str = "ssh -o BatchMode=yes";
+pub(super) const DEFAULT_SSH: &str = "ssh -o BatchMode=yes";
 pub(super) const DEFAULT_REMOTE_COMMAND: &str = "rekindle --config /etc/rekindle/config.yaml";
 /// The default of `--ready-timeout`.
 const DEFAULT_READY_TIMEOUT: Duration = Duration::from_mins(2);

@@ -95,7 +95,7 @@ fn find_force_new_cluster(text: &str, source: &str, depth: usize) -> Option<Stri
 }
 
 /// Runs a command and returns its standard output. `text` names the command in errors.
-pub(super) fn run(
+pub(crate) fn run(
     mut command: Command,
     text: &str,
     timeout: Duration,

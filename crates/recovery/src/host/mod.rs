@@ -11,7 +11,7 @@ mod systemd;
 mod unit;
 
 pub(crate) use api_server::{Readiness, wait_until_ready};
-pub(crate) use command::{passes_flag, source_of_force_new_cluster};
+pub(crate) use command::{passes_flag, run as run_command, source_of_force_new_cluster};
 pub(crate) use join::is_plain_value;
 pub use rekindle_config::etcd_flags::{
     Flags, StartSettings, env_var_name, flags_from_args, flags_from_env, forces_new_cluster,

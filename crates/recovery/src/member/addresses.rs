@@ -42,6 +42,15 @@ pub(crate) fn accepts_connections(urls: &[String]) -> bool {
     listening(urls) == Some(true)
 }
 
+/// Those of the URLs that are seen to accept connections. All are tried at the same time.
+pub(crate) fn listening_among(urls: &[String]) -> Vec<String> {
+    std::thread::scope(|threads| {
+        let probe = |url| threads.spawn(move || accepts_connections(url).then(|| url.concat()));
+        let probes: Vec<_> = urls.chunks(1).map(probe).collect();
+        probes.into_iter().filter_map(|probe| probe.join().ok()?).collect()
+    })
+}
+
 pub(crate) fn resolve(urls: &[String]) -> Vec<SocketAddr> {
     urls.iter().filter_map(|url| authority(url).to_socket_addrs().ok()).flatten().collect()
 }

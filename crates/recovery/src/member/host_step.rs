@@ -179,6 +179,8 @@ pub enum HostStep {
     },
     /// Copy framed data from standard input to standard output, to test the connection
     Echo,
+    /// Answer the request of a rebuild on standard input. Older releases do not know this step.
+    Rebuild,
     /// Restart the kubelet, and print as JSON whether this host has one that runs
     RestartKubelet,
     /// Wait until this host's kube-apiserver is ready, and print its state as JSON
@@ -267,6 +269,7 @@ impl ToArgs for HostStep {
                 args.arg("undo").flag("--id", id).flag("--then", then.as_str())
             }
             Self::Echo => args.arg("echo"),
+            Self::Rebuild => args.arg("rebuild"),
             Self::RestartKubelet => args.arg("restart-kubelet"),
             Self::Readyz { ready_timeout } => {
                 args.arg("readyz").duration("--ready-timeout", Some(*ready_timeout))
@@ -387,6 +390,10 @@ pub fn run_step(
     input: impl Read,
     output: impl Write,
 ) -> Result<(), Failure> {
+    if let HostStep::Rebuild = step {
+        // The host may have no member yet.
+        return super::rebuild::answer(context, input);
+    }
     let local = member.resolve(context, connect, "recover")?;
     // A transfer changes no member, and blocks for good if its coordinator loses power.
     let is_transfer =
@@ -467,6 +474,7 @@ pub fn run_step(
         HostStep::Echo => {
             echo(input, output).map_err(|error| Failure::new(Code::Failed, error.to_string()))
         }
+        HostStep::Rebuild => Ok(()),
         // A reply is an object or an array.
         HostStep::RestartKubelet => print_reply(context, &[host::restart_kubelet()?]),
         HostStep::Readyz { ready_timeout } => {
@@ -492,7 +500,7 @@ fn write_data(
     frames.finish().map(drop).map_err(failed)
 }
 
-fn print_reply(context: &Context, reply: &impl Serialize) -> Result<(), Failure> {
+pub(super) fn print_reply(context: &Context, reply: &impl Serialize) -> Result<(), Failure> {
     let line = serde_json::to_string(reply);
     let line = line.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
     context.print_data(&format!("{line}\n"))

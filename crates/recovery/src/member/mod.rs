@@ -17,6 +17,7 @@ pub(crate) mod join;
 pub(crate) mod known_peers;
 mod obstacles;
 pub(crate) mod raft_log;
+pub(crate) mod rebuild;
 mod record;
 pub(crate) mod recorded_peers;
 mod report;

@@ -391,7 +391,7 @@ fn predecessors(local: &LocalMember) -> Vec<u64> {
 /// A warning about the data that the last replacement has moved aside. It may be the newest copy that is left.
 fn replaced_data(local: &LocalMember) -> Option<Obstacle> {
     let (path, wal) = super::known_peers::data_directories(local).into_iter().nth(1)?;
-    path.to_string_lossy().contains(&format!(".fenced-{}", REPLACE_FENCE_PREFIX)).then_some(())?;
+    path.to_string_lossy().contains(&format!(".fenced-{REPLACE_FENCE_PREFIX}")).then_some(())?;
     let revision = evidence::of_data_dir(&path, Some(&wal))?.revision;
     let message = format!(
         "{}: a replacement has left data up to revision {revision} in {}",

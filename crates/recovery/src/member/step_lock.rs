@@ -19,8 +19,16 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) fn acquire(context: &Context, local: &LocalMember) -> Result<HostLock, Failure> {
     let mut hasher = DefaultHasher::new();
     (&local.paths.data_dir, &local.peer_urls).hash(&mut hasher);
-    let name = format!("step-{:016x}", hasher.finish());
-    if let Some(lock) = HostLock::try_exclusive(&name) {
+    acquire_named(context, &format!("step-{:016x}", hasher.finish()), &local.name)
+}
+
+/// Like [`acquire`], for the lock with this `name`. `subject` is what the steps change.
+pub(super) fn acquire_named(
+    context: &Context,
+    name: &str,
+    subject: &str,
+) -> Result<HostLock, Failure> {
+    if let Some(lock) = HostLock::try_exclusive(name) {
         return Ok(lock);
     }
     let deadline = Instant::now() + TIMEOUT;
@@ -31,11 +39,11 @@ pub(super) fn acquire(context: &Context, local: &LocalMember) -> Result<HostLock
             next_notice += NOTICE_INTERVAL;
         }
         std::thread::sleep(POLL_INTERVAL);
-        if let Some(lock) = HostLock::try_exclusive(&name) {
+        if let Some(lock) = HostLock::try_exclusive(name) {
             return Ok(lock);
         }
     }
-    let message = format!("an earlier recovery step is still running for {}", local.name);
+    let message = format!("an earlier recovery step is still running for {subject}");
     Err(Failure::new(Code::Transient, message)
         .remedy("wait for the `rekindle on-host` process on that host, or end it. Then try again"))
 }

@@ -662,12 +662,27 @@ impl<'a> RunbookFacts<'a> {
         if lines.is_empty() {
             return String::new();
         }
+        let mut rebuild = String::new();
+        for source in self.sources.iter().filter(|it| it.has_host_files && self.procedure.is_none())
+        {
+            let _ = writeln!(
+                rebuild,
+                "    {}",
+                source.command("rebuild").inputs(source.identity.clone())
+            );
+        }
+        if !rebuild.is_empty() {
+            rebuild = format!(
+                "\n## All hosts are lost\n\n{rebuild}\nRun it on any machine. It lists what the new hosts need, \
+                 and prints the command that rebuilds the cluster on them.\n"
+            );
+        }
         let host = input::SAVED_HOST.name;
         format!(
             "\n## A host is lost: restore certificates, manifests and \
              configuration\n\n{lines}\n{host} is the name under which the host saved its files. \
              Omit `--host` and `--to` to list the hosts that have backups. Use `--diff` instead \
-             of `--to` to show the differences.\n"
+             of `--to` to show the differences.\n{rebuild}"
         )
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 
-use super::lab::{HOSTS, Lab, address};
+use super::lab::{HOSTS, Lab};
 use super::manual::{AGENT, Administrator};
 
 /// The replicas of the Deployment `web` between scenarios: one on each node.
@@ -40,7 +40,7 @@ pub fn cluster_works(admin: &Administrator, before: &BTreeSet<String>) -> Result
     for host in HOSTS {
         let find = "find /var/lib /etc/kubernetes -maxdepth 2 -name '*.staged-*' -o -path '*/rekindle-held/*'";
         for file in lab.query(host, find)?.lines() {
-            admin.report(format!("{file} was left on cp{host}"));
+            admin.report(format!("{file} was left on host {host}"));
         }
     }
     Ok(())
@@ -64,7 +64,7 @@ pub fn wait_for_control_plane(admin: &Administrator) -> Result<()> {
 }
 
 pub fn wait_for_api_servers(lab: &Lab) -> Result<()> {
-    let servers = HOSTS.map(|host| format!("--server https://{}:6443", address(host)));
+    let servers = HOSTS.map(|host| format!("--server https://{}:6443", lab.address(host)));
     // Without --server, kubectl uses the load balancer.
     for server in servers.iter().map(String::as_str).chain([""]) {
         lab.wait_for(&format!("kubectl {server} finds a ready API server"), || {
@@ -88,12 +88,12 @@ pub fn wait_for_pods(lab: &Lab, replicas: usize) -> Result<BTreeSet<String>> {
         let mut containers = BTreeSet::new();
         for host in HOSTS {
             let tasks = lab.query(host, "ctr --namespace k8s.io tasks list | grep RUNNING")?;
-            let own = pods.lines().filter(|pod| pod.starts_with(&format!("cp{host} ")));
+            let own = pods.lines().filter(|pod| pod.starts_with(&format!("{} ", lab.name(host))));
             let ids = own.filter_map(|pod| Some(pod.split_once("://")?.1.trim().to_owned()));
             let running: Vec<_> = ids.filter(|id| tasks.contains(id)).collect();
             ensure!(
                 running.len() == replicas / HOSTS.len(),
-                "cp{host} runs {running:?} of:\n{pods}"
+                "host {host} runs {running:?} of:\n{pods}"
             );
             containers.extend(running);
         }
@@ -118,10 +118,10 @@ fn api_servers_agree(lab: &Lab) -> Result<()> {
         };
         let expected = versions(&format!("get --raw {path}"))?;
         for host in HOSTS {
-            let server = format!("--server https://{}:6443", address(host));
+            let server = format!("--server https://{}:6443", lab.address(host));
             let cached = versions(&format!("{server} get --raw '{path}?resourceVersion=0'"))?;
             let differing: Vec<_> = cached.symmetric_difference(&expected).collect();
-            ensure!(differing.is_empty(), "cp{host} differs in {path}: {differing:?}");
+            ensure!(differing.is_empty(), "host {host} differs in {path}: {differing:?}");
         }
     }
     Ok(())

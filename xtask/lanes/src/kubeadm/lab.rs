@@ -1,4 +1,4 @@
-//! The three hosts of `lab.sh`: starting them, running commands on them, and stopping them.
+//! The hosts of `lab.sh`: starting them, running commands on them, and stopping them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -20,8 +20,12 @@ pub const HOSTS: [Host; 3] = [1, 2, 3];
 /// The network between the hosts. Clients that run there survive the loss of any host.
 pub const OUTSIDE: Host = 0;
 
+/// A host that can join the cluster.
+pub const SPARE: Host = 4;
+/// An administrator's machine, without etcd or Kubernetes.
+pub const BASTION: Host = 9;
+
 pub const KUBERNETES: &str = "kubernetes-1.34";
-const TOOLS: [&str; 3] = [KUBERNETES, "etcd-3.6", "minio"];
 const SCRIPTS: [(&str, &str); 3] = [
     ("lab.sh", include_str!("lab.sh")),
     ("past.sh", include_str!("past.sh")),
@@ -38,10 +42,6 @@ const STORAGE: [&str; 3] = [
 const WITHIN: Duration = Duration::from_secs(420);
 /// A poll starts processes, which take CPU from the cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-pub fn address(host: Host) -> String {
-    format!("192.168.77.1{host}")
-}
 
 /// The result of a shell command.
 pub struct Outcome {
@@ -61,6 +61,20 @@ pub struct Lab {
 impl Lab {
     /// Creates a cluster, or uses the one that runs in `keep`.
     pub fn open(keep: Option<&Path>, interrupt: Interrupt) -> Result<Self> {
+        Self::start("up", &[KUBERNETES, "etcd-3.6", "minio"], keep, interrupt)
+    }
+
+    /// Creates only the network, for hosts that have the tool `etcd` instead of Kubernetes.
+    pub fn open_plain(etcd: &str, keep: Option<&Path>, interrupt: Interrupt) -> Result<Self> {
+        Self::start("up_plain", &[etcd, "minio"], keep, interrupt)
+    }
+
+    fn start(
+        command: &str,
+        names: &[&str],
+        keep: Option<&Path>,
+        interrupt: Interrupt,
+    ) -> Result<Self> {
         let (directory, temporary) = if let Some(directory) = keep {
             fs::create_dir_all(directory)?;
             (fs::canonicalize(directory)?, None)
@@ -78,16 +92,43 @@ impl Lab {
             fs::write(lab.path(name), text)?;
             fs::set_permissions(lab.path(name), fs::Permissions::from_mode(0o755))?;
         }
-        let mut path = TOOLS.into_iter().map(tools::folder).collect::<Result<Vec<_>>>()?;
+        let mut path = names.iter().copied().map(tools::folder).collect::<Result<Vec<_>>>()?;
         path.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
         eprintln!("creating the cluster in {}", lab.directory.display());
-        checkout::run_quietly(lab.script(&["up"]).env("PATH", env::join_paths(path)?))?;
+        checkout::run_quietly(lab.script(&[command]).env("PATH", env::join_paths(path)?))?;
         Ok(lab)
     }
 
     /// The path of a file in the lab's directory, which [`OUTSIDE`] sees too.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
+    }
+
+    /// Whether the hosts have their second names and addresses.
+    fn has_moved(&self) -> bool {
+        self.path("moved").exists()
+    }
+
+    pub fn name(&self, host: Host) -> String {
+        format!("{}{host}", if self.has_moved() { "node" } else { "cp" })
+    }
+
+    /// The address of the API servers' load balancer.
+    pub fn balancer(&self) -> &'static str {
+        if self.has_moved() { "192.168.77.2" } else { "192.168.77.1" }
+    }
+
+    pub fn address(&self, host: Host) -> String {
+        format!("{}{host}", self.balancer())
+    }
+
+    /// Discards these hosts, if they exist, and boots fresh ones.
+    pub fn replace(&self, hosts: &[Host]) -> Result<()> {
+        let numbers: Vec<_> = hosts.iter().map(Host::to_string).collect();
+        numbers.iter().try_for_each(|number| self.control(&["wipe", number]))?;
+        self.control(&Vec::from_iter(
+            ["boot"].into_iter().chain(numbers.iter().map(String::as_str)),
+        ))
     }
 
     fn script(&self, words: &[&str]) -> Command {
@@ -112,7 +153,7 @@ impl Lab {
     /// Runs a shell command as root, and records it in the transcript.
     pub fn attempt(&self, host: Host, line: &str) -> Result<Outcome> {
         self.interrupt.check()?;
-        self.note(&format!("cp{host}# {line}"));
+        self.note(&format!("{}# {line}", self.name(host)));
         let output = self.shell(host, &format!("exec 2>&1; {line}")).output()?;
         let printed =
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -123,7 +164,7 @@ impl Lab {
     /// Like [`Self::attempt`], but fails unless the command exits with `code`. Returns its output.
     pub fn expect(&self, code: i32, host: Host, line: &str) -> Result<String> {
         let Outcome { code: found, printed } = self.attempt(host, line)?;
-        ensure!(found == Some(code), "`{line}` on cp{host} exited with {found:?}:\n{printed}");
+        ensure!(found == Some(code), "`{line}` on host {host} exited with {found:?}:\n{printed}");
         Ok(printed)
     }
 

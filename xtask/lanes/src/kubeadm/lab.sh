@@ -2,13 +2,16 @@
 # lab.sh COMMAND: three hosts for kubeadm, on one machine. Each has its own root directory, namespaces and cgroups, and
 # runs systemd, sshd, containerd and a kubelet. The hosts are cp1 to cp3, at 192.168.77.11 to 192.168.77.13.
 # Host 0 is the network between them, with HAProxy and MinIO at 192.168.77.1. It has no route to the machine.
+# Hosts 4 to 8 are spares, and host 9 has no container runtime.
 #
 #   up           start the network and the hosts, create the cluster with kubeadm, and give it a past (see past.sh)
+#   up_plain     start only the network. The hosts will have etcd's binaries, and nothing of Kubernetes.
+#   move         hosts that boot from now on are nodeN at 192.168.77.2N, behind HAProxy at 192.168.77.2
 #   on N CMD...  run CMD as root on host N
 #   join N VIA   run kubeadm join --control-plane on host N, with a token from host VIA. The host must have the files
 #                that the API server's edited manifest names.
 #   wipe N       power host N off, and discard its disk
-#   boot N       power host N on. A host without a disk gets a new one.
+#   boot N...    power these hosts on. A host without a disk gets a new one.
 #   down         stop everything
 #
 # All state is in the script's directory. `up` takes the binaries of Kubernetes, etcd and MinIO from PATH.
@@ -18,9 +21,17 @@ lab=${self%/*}
 NET=192.168.77
 HOST_PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 # These are only unpacked, because an installation would start their services on the machine.
-PACKAGES=(containerd runc containernetworking-plugins iptables haproxy)
+PACKAGES=(containerd runc containernetworking-plugins iptables haproxy jq)
 
 fail() { echo "$*" >&2; exit 1; }
+
+site() { if [ -e "$lab/moved" ]; then echo 2; else echo 1; fi; }
+
+name_of() { if [ -e "$lab/moved" ]; then echo "node$1"; else echo "cp$1"; fi; }
+
+address_of() { echo "$NET.$(site)$1"; }
+
+is_node() { [ "$1" != 9 ] && [ -e "$lab/usr/local/bin/kubeadm" ]; }
 
 wait_for() { # SECONDS CMD...
   local end=$((SECONDS + $1))
@@ -78,13 +89,18 @@ remove_cgroup() { [ ! -d "$1" ] || wait_for 30 find "$1" -depth -type d -exec rm
 # Fills $lab/usr, which every host sees on top of the machine's /usr.
 unpack_programs() {
   local deb name missing
-  mkdir -p "$lab/debs" "$lab/usr/local/bin"
+  mkdir -p "$lab/debs"
   apt-get install --simulate "${PACKAGES[@]}" >/dev/null 2>&1 || apt-get update --quiet
   mapfile -t missing < <(apt-get install --simulate --no-install-recommends "${PACKAGES[@]}" | awk '/^Inst/ {print $2}')
   [ ${#missing[@]} = 0 ] || (cd "$lab/debs" && apt-get download --quiet "${missing[@]}" && for deb in *.deb; do dpkg-deb -x "$deb" .; done)
   for name in usr/. bin sbin lib; do [ ! -d "$lab/debs/$name" ] || cp -a "$lab/debs/$name" "$lab/usr/"; done
   rm -r "$lab/debs"
-  for name in kubeadm kubectl kubelet etcdctl etcdutl minio; do cp "$(command -v $name)" "$lab/usr/local/bin/"; done
+  copy_programs kubeadm kubectl kubelet etcdutl
+}
+
+copy_programs() {
+  local name
+  for name; do cp "$(command -v "$name")" "$lab/usr/local/bin/"; done
 }
 
 version() { "$lab/usr/local/bin/kubeadm" version -o short; }
@@ -96,7 +112,7 @@ reference() { "$lab/usr/local/bin/kubeadm" config images list --kubernetes-versi
 create_disk() {
   local n=$1 root=$lab/n$1/root name
   mkdir -p "$root"/{usr,proc,sys,dev,run,tmp,root/.ssh,home,mnt,images,var/{lib,log/journal,tmp}} \
-    "$root"/etc/{ssh,ssl,cni/net.d,containerd,kubernetes/manifests} "$lab/n$n"/{upper,work}
+    "$root"/etc/{ssh,ssl} "$lab/n$n"/{upper,work}
   chmod 1777 "$root/tmp" "$root/var/tmp"
   chmod 700 "$root/root" "$root/root/.ssh"
   ln -s ../run "$root/var/run"
@@ -111,12 +127,15 @@ create_disk() {
     printf '%s\n' root:x:0: messagebus:x:102: nogroup:x:65534: >group
     echo 'root:*:20000::::::' >shadow
     printf '%s: files\n' passwd group hosts >nsswitch.conf
-    echo "cp$n" >hostname
+    name_of "$n" >hostname
     : >resolv.conf
     tr -d - </proc/sys/kernel/random/uuid >machine-id
-    printf '%s\n' '127.0.0.1 localhost' "$NET.11 cp1" "$NET.12 cp2" "$NET.13 cp3" >hosts
+    echo '127.0.0.1 localhost' >hosts
+    for name in {1..9}; do echo "$(address_of "$name") $(name_of "$name")"; done >>hosts
     cp "$lab/ssh/host" ssh/ssh_host_ed25519_key
     printf '%s\n' 'HostKey /etc/ssh/ssh_host_ed25519_key' 'PasswordAuthentication no' 'Subsystem sftp internal-sftp' >ssh/sshd_config
+    is_node "$n" || exit 0
+    mkdir -p cni/net.d containerd kubernetes/manifests
     # Without CAP_SYS_RESOURCE, a container's oom_score_adj cannot be below that of containerd.
     cat >containerd/config.toml <<END
 version = 2
@@ -135,10 +154,10 @@ END
   cp "$lab/ssh/user" "$root/root/.ssh/id_ed25519"
   cp "$lab/ssh/user.pub" "$root/root/.ssh/authorized_keys"
   echo "* $(cat "$lab/ssh/host.pub")" >"$root/root/.ssh/known_hosts"
-  (create_units "$root/etc/systemd")
+  (create_units "$root/etc/systemd" "$n")
 }
 
-create_units() {
+create_units() { # DIRECTORY N
   local unit
   mkdir -p "$1/system/multi-user.target.wants"
   cd "$1/system"
@@ -152,6 +171,8 @@ create_units() {
   done
   # The units have no Limit settings, which would need CAP_SYS_RESOURCE.
   printf '%s\n' '[Service]' RuntimeDirectory=sshd 'ExecStart=/usr/sbin/sshd -D' >ssh.service
+  ln -s ../ssh.service multi-user.target.wants/
+  is_node "$2" || return 0
   printf '%s\n' '[Service]' Type=notify ExecStart=/usr/bin/containerd Delegate=yes KillMode=process Restart=always \
     TasksMax=infinity >containerd.service
   cat >kubelet.service <<'END'
@@ -166,7 +187,7 @@ RestartSec=10
 [Install]
 WantedBy=multi-user.target
 END
-  for unit in ssh containerd kubelet; do ln -s ../$unit.service multi-user.target.wants/; done
+  for unit in containerd kubelet; do ln -s ../$unit.service multi-user.target.wants/; done
 }
 
 boot() {
@@ -175,9 +196,12 @@ boot() {
   [ -d "$lab/n$n" ] || { create_disk "$n"; is_new=yes; }
   setsid "$self" _power_on "$n" </dev/null >"$lab/$n.log" 2>&1 &
   wait_for 60 running "$n"
-  on 0 ip link add "v$n" type veth peer name eth0 netns "$(running "$n")"
+  # A new host keeps the MAC address, because the others have cached it.
+  on 0 ip link add "v$n" type veth peer name eth0 address "02:00:00:00:0$(site):0$n" netns "$(running "$n")"
   on 0 ip link set "v$n" master br0 up
   wait_for 120 grep -qx systemd "/proc/$(running "$n")/comm"
+  wait_for 120 on "$n" ssh localhost true
+  is_node "$n" || return 0
   wait_for 120 on "$n" systemctl is-active containerd
   [ -z "$is_new" ] || for archive in "$lab"/images/*.tar; do
     on "$n" ctr -n k8s.io images import --all-platforms "/images/${archive##*/}" >/dev/null
@@ -222,9 +246,9 @@ run_host() {
     [ ! -e "proc/sys/$name" ] || mount --bind "$file" "proc/sys/$name"
   done
   wait_for 60 ip link show eth0
-  hostname "cp$n"
+  hostname "$(name_of "$n")"
   ip link set lo up
-  ip addr add "$NET.1$n/24" dev eth0
+  ip addr add "$(address_of "$n")/24" dev eth0
   ip link set eth0 up
   ip route add default via $NET.1
   echo 1 >proc/sys/net/ipv4/ip_forward
@@ -240,14 +264,14 @@ run_host() {
 
 # Runs the bridge, the load balancer of the API servers, and the object storage. Runs as PID 1 of host 0.
 run_network() {
-  local cgroup n
+  local cgroup n site
   record 0
   for cgroup in $(cgroups); do
     [ ! -e "$cgroup/cpu.shares" ] || { create_cgroup "$cgroup/n0"; echo 0 >"$cgroup/n0/cgroup.procs"; }
   done
   ip link set lo up
-  ip link add br0 type bridge
-  ip addr add $NET.1/24 dev br0
+  ip link add br0 address 02:00:00:00:00:01 type bridge
+  for site in 1 2; do ip addr add $NET.$site/24 dev br0; done
   ip link set br0 up
   cat >"$lab/haproxy.cfg" <<END
 global
@@ -258,13 +282,14 @@ defaults
   timeout client 1h
   timeout server 1h
   option redispatch
-listen api
-  bind $NET.1:6443
   option httpchk GET /healthz
 END
-  for n in 1 2 3; do echo "  server cp$n $NET.1$n:6443 check check-ssl verify none inter 3s rise 1"; done >>"$lab/haproxy.cfg"
+  for site in 1 2; do
+    printf '%s\n' "listen site$site" "  bind $NET.$site:6443"
+    for n in 1 2 3; do echo "  server host$n $NET.$site$n:6443 check check-ssl verify none inter 3s rise 1"; done
+  done >>"$lab/haproxy.cfg"
   PATH=$lab/usr/local/bin:$lab/usr/sbin:$HOST_PATH
-  LD_LIBRARY_PATH=$(echo "$lab"/usr/lib/*-linux-gnu) haproxy -db -f "$lab/haproxy.cfg" &
+  is_node 1 && LD_LIBRARY_PATH=$(echo "$lab"/usr/lib/*-linux-gnu) haproxy -db -f "$lab/haproxy.cfg" &
   mkdir -p "$lab/minio/bucket"
   env -i HOME="$lab" MINIO_ROOT_USER=labuser MINIO_ROOT_PASSWORD=labpassword MINIO_UPDATE=off MINIO_BROWSER=off \
     "$lab/usr/local/bin/minio" server --quiet --address $NET.1:9000 "$lab/minio" &
@@ -284,7 +309,7 @@ skipPhases: [addon]
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $(version)
-controlPlaneEndpoint: $NET.1:6443
+controlPlaneEndpoint: $NET.$(site):6443
 controllerManager: {extraArgs: $leases}
 scheduler: {extraArgs: $leases}
 etcd: {local: {extraArgs: [{name: heartbeat-interval, value: "250"}, {name: election-timeout, value: "2500"}]}}
@@ -315,19 +340,18 @@ join() {
   on "$n" sh -c "$command --control-plane --certificate-key $key --patches /tmp/patches --ignore-preflight-errors=SystemVerification"
 }
 
-up() {
-  local file name path n pid key booting=()
+prepare() {
+  local file
   for file in /lib/systemd/systemd /usr/bin/{dbus-daemon,ssh,gcc,curl,pgrep,apt-get} /usr/sbin/{sshd,ip}; do
     [ -x "$file" ] || fail "$file is missing: the hosts need Debian with systemd, dbus, OpenSSH, iproute2, procps, curl and gcc"
   done
   [ -d /sys/fs/cgroup/unified ] || fail "the hosts need hybrid cgroups: version 1 controllers, and /sys/fs/cgroup/unified"
-  mkdir -p "$lab"/{images,ssh}
-  unpack_programs
-  # shellcheck source=xtask/lanes/src/images.sh
-  . "$lab/images.sh"
-  kubernetes_images "$lab/images"
-  # Its etcd only waits.
-  image "$lab/images" look-alike localhost/look-alike:pinned "" "$lab/images/pause=usr/local/bin/etcd"
+  mkdir -p "$lab"/{images,ssh,usr/local/bin}
+  copy_programs etcdctl minio
+}
+
+start_network() {
+  local name path
   for name in host user; do ssh-keygen -q -t ed25519 -N '' -C lab -f "$lab/ssh/$name"; done
   while IFS=: read -r _ name path; do
     name=${name#name=}
@@ -340,11 +364,34 @@ up() {
   done
   setsid unshare --net --pid --fork --kill-child "$self" _network </dev/null >"$lab/0.log" 2>&1 &
   wait_for 60 on 0 ip link show br0
-  for n in 1 2 3; do
-    boot $n &
+}
+
+boot_all() { # N...
+  local n pid booting=()
+  for n; do
+    boot "$n" &
     booting+=($!)
   done
   for pid in "${booting[@]}"; do wait "$pid"; done
+}
+
+up_plain() {
+  prepare
+  copy_programs etcd
+  start_network
+}
+
+up() {
+  local n key
+  prepare
+  unpack_programs
+  # shellcheck source=xtask/lanes/src/images.sh
+  . "$lab/images.sh"
+  kubernetes_images "$lab/images"
+  # Its etcd only waits.
+  image "$lab/images" look-alike localhost/look-alike:pinned "" "$lab/images/pause=usr/local/bin/etcd"
+  start_network
+  boot_all 1 2 3
   kubeadm_config >"$lab/n1/root/tmp/kubeadm.yaml"
   on 1 kubeadm init --config /tmp/kubeadm.yaml
   key=$(head -c 32 /dev/urandom | base64)
@@ -360,7 +407,9 @@ up() {
 }
 
 case ${1:-} in
-  up | on | join | boot) "$@" ;;
+  up | up_plain | on | join) "$@" ;;
+  boot) boot_all "${@:2}" ;;
+  move) touch "$lab/moved" ;;
   wipe)
     power_off "$2"
     on 0 ip link del "v$2" 2>/dev/null || true # The kernel may have removed it with the namespace.
@@ -368,7 +417,7 @@ case ${1:-} in
     rm -rf --one-file-system "$lab/n$2"
     ;;
   down)
-    for n in 1 2 3 0; do power_off $n; done
+    for n in {9..0}; do power_off "$n"; done
     [ ! -e "$lab/cgroups" ] || for cgroup in $(cgroups); do remove_cgroup "$cgroup"; done
     ;;
   _network) run_network ;;
@@ -380,5 +429,5 @@ case ${1:-} in
     exec unshare --mount --net --pid --uts --ipc --cgroup --fork --kill-child "$self" _host "$2"
     ;;
   _host) run_host "$2" ;;
-  *) fail "usage: lab.sh up | on N CMD... | join N VIA | wipe N | boot N | down" ;;
+  *) fail "usage: lab.sh up | up_plain | move | on N CMD... | join N VIA | wipe N | boot N... | down" ;;
 esac

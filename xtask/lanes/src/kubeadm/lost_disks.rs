@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::checks;
-use super::lab::{HOSTS, Host, Lab, address};
+use super::lab::{HOSTS, Host, Lab};
 use super::manual::{AGENT, Administrator, OTHER_MEMBERS, line_of};
 use crate::runbooks::{self, CONFIG};
 
@@ -81,6 +81,10 @@ pub fn two_with_new_kubelets(admin: &Administrator) -> Result<String> {
 
 pub fn three(admin: &Administrator) -> Result<String> {
     reset_first_manifest(admin, FirstNode::Fixed)?;
+    lose_all_and_recover(admin)
+}
+
+pub fn lose_all_and_recover(admin: &Administrator) -> Result<String> {
     lose_disks(admin.lab, &HOSTS)?;
     recover_quorum(admin, UNREACHABLE)
 }
@@ -116,8 +120,8 @@ fn lose_disks(lab: &Lab, hosts: &[Host]) -> Result<()> {
 /// Gives the first node the flags that kubeadm writes, which `recover` and `replace` change.
 fn reset_first_manifest(admin: &Administrator, first: FirstNode) -> Result<()> {
     let flags = match first {
-        FirstNode::Unchanged => initial_cluster(&[1]),
-        FirstNode::Fixed => format!("{}\\n    - {FIX}", initial_cluster(&[1])),
+        FirstNode::Unchanged => initial_cluster(admin.lab, &[1]),
+        FirstNode::Fixed => format!("{}\\n    - {FIX}", initial_cluster(admin.lab, &[1])),
     };
     let script = format!("/--initial-cluster-state/d; s|--initial-cluster=.*|{flags}|");
     edit_manifest(admin.lab, 1, &script)?;
@@ -127,11 +131,12 @@ fn reset_first_manifest(admin: &Administrator, first: FirstNode) -> Result<()> {
 /// Gives the second node the two members that kubeadm writes, so that etcd exits without data.
 /// With all three, it may instead get the data from a new leader, and need no repair.
 fn reset_second_manifest(lab: &Lab) -> Result<()> {
-    edit_manifest(lab, 2, &format!("s|--initial-cluster=.*|{}|", initial_cluster(&[2, 1])))
+    edit_manifest(lab, 2, &format!("s|--initial-cluster=.*|{}|", initial_cluster(lab, &[2, 1])))
 }
 
-fn initial_cluster(hosts: &[Host]) -> String {
-    let members = hosts.iter().map(|host| format!("cp{host}=https://{}:2380", address(*host)));
+fn initial_cluster(lab: &Lab, hosts: &[Host]) -> String {
+    let members =
+        hosts.iter().map(|host| format!("{}=https://{}:2380", lab.name(*host), lab.address(*host)));
     format!("--initial-cluster={}", members.collect::<Vec<_>>().join(","))
 }
 

@@ -3,13 +3,13 @@
 use anyhow::{Result, ensure};
 
 use super::checks;
-use super::lab::{HOSTS, Host};
+use super::lab::{HOSTS, Host, Lab};
 use super::manual::{AGENT, Administrator, OTHER_MEMBERS, RECOVERY_KEY, line_of};
 use crate::runbooks;
 
 const KUBELET_CONF: &str = "/etc/kubernetes/kubelet.conf";
 /// The link that the kubelet moves to each new client certificate.
-const ROTATED: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
+pub const ROTATED: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
 pub fn first(admin: &Administrator) -> Result<String> {
     replace_hosts(admin, &[AGENT])?;
@@ -22,7 +22,7 @@ pub fn first(admin: &Administrator) -> Result<String> {
 
 pub fn all(admin: &Administrator) -> Result<String> {
     replace_hosts(admin, &HOSTS)?;
-    let [mut restore] = runbooks::commands(runbooks::HOST_DATA, &[])?;
+    let [mut restore] = runbooks::by_hand(runbooks::HOST_DATA, &[])?;
     // The flags that a refusal prints are added on every host.
     for host in HOSTS {
         let mut plan = admin.lab.attempt(host, &format!("{restore} --dry-run"))?;
@@ -50,16 +50,13 @@ pub fn all(admin: &Administrator) -> Result<String> {
 /// Discards the hosts, and restores their files on new ones.
 fn replace_hosts(admin: &Administrator, hosts: &[Host]) -> Result<()> {
     let lab = admin.lab;
-    for host in hosts {
-        lab.control(&["wipe", &host.to_string()])?;
-    }
+    lab.replace(hosts)?;
     for &host in hosts {
-        lab.control(&["boot", &host.to_string()])?;
         admin.install(host)?;
         lab.upload(&lab.path(RECOVERY_KEY), host, RECOVERY_KEY)?;
-        let name = format!("cp{host}");
+        let name = lab.name(host);
         let [protect, list, restore, move_config, reload] =
-            runbooks::commands(runbooks::HOST_FILES, &[("node-1", &name)])?;
+            runbooks::by_hand(runbooks::HOST_FILES, &[("node-1", &name)])?;
         for command in [protect, list, restore] {
             admin.run(host, &command)?;
         }
@@ -68,7 +65,7 @@ fn replace_hosts(admin: &Administrator, hosts: &[Host]) -> Result<()> {
             lab.run(host, &move_config)?;
         }
         lab.run(host, &reload)?;
-        for command in runbooks::commands::<2>(runbooks::KUBELET_CERTIFICATE, &[])? {
+        for command in runbooks::by_hand::<2>(runbooks::KUBELET_CERTIFICATE, &[])? {
             lab.run(host, &command)?;
         }
     }
@@ -80,22 +77,27 @@ fn finish(admin: &Administrator, hosts: &[Host]) -> Result<()> {
     let lab = admin.lab;
     checks::wait_for_api_servers(lab)?;
     for &host in hosts {
-        let [exists, configure, restart] = runbooks::commands(runbooks::KUBELET_ROTATION, &[])?;
+        let [exists, configure, restart] = runbooks::by_hand(runbooks::KUBELET_ROTATION, &[])?;
         lab.wait_for("the kubelet has stored its certificate", || lab.query(host, &exists))?;
         lab.run(host, &configure)?;
         lab.run(host, &restart)?;
-        let users = "config view --raw --output jsonpath={.users[*].user}";
-        let users = lab.query(host, &format!("kubectl --kubeconfig {KUBELET_CONF} {users}"))?;
-        let expected = serde_json::json!({"client-certificate": ROTATED, "client-key": ROTATED});
-        let expected = expected.to_string();
-        ensure!(users == expected, "{KUBELET_CONF} does not use only {ROTATED}");
+        uses_rotated_certificate(lab, host)?;
     }
-    let [copy_key, init, check, list] = runbooks::commands(runbooks::RESUME_BACKUPS, &[])?;
+    let [copy_key, init, check, list] = runbooks::by_hand(runbooks::RESUME_BACKUPS, &[])?;
     lab.run(AGENT, &copy_key)?;
-    admin.start_agent(&admin.confirm(AGENT, &init)?)?;
+    admin.start_agent(AGENT, &admin.confirm(AGENT, &init)?)?;
     for host in hosts {
         lab.run(*host, &format!("rm {RECOVERY_KEY}"))?;
     }
     admin.run(AGENT, &check)?;
     admin.run(AGENT, &list).map(drop)
+}
+
+pub fn uses_rotated_certificate(lab: &Lab, host: Host) -> Result<()> {
+    let users = "config view --raw --output jsonpath={.users[*].user}";
+    let users = lab.query(host, &format!("kubectl --kubeconfig {KUBELET_CONF} {users}"))?;
+    let expected = serde_json::json!({"client-certificate": ROTATED, "client-key": ROTATED});
+    let expected = expected.to_string();
+    ensure!(users == expected, "{KUBELET_CONF} does not use only {ROTATED}");
+    Ok(())
 }

@@ -88,11 +88,11 @@ impl<'a> Administrator<'a> {
     }
 
     /// Runs the systemd commands in the output of `init`.
-    pub fn start_agent(&self, printed: &str) -> Result<()> {
+    pub fn start_agent(&self, host: Host, printed: &str) -> Result<()> {
         let commands =
             runbooks::between(printed, "As a systemd service:", "Or in the foreground:")?;
         for command in commands.trim().lines() {
-            self.lab.run(AGENT, command.trim())?;
+            self.lab.run(host, command.trim())?;
         }
         Ok(())
     }

@@ -6,14 +6,16 @@ mod checks;
 mod deletion;
 mod drill;
 mod earlier_time;
-mod lab;
+pub mod lab;
 mod lost_disks;
 mod lost_hosts;
+mod lost_site;
 mod maintenance;
-mod manual;
+pub mod manual;
 mod messages;
 mod past;
-mod probes;
+pub mod probes;
+pub mod rebuild;
 mod start;
 
 use std::fs;
@@ -57,9 +59,11 @@ order:
   rollback      a finished return to an earlier time is rolled back; a new pod starts on every node without further help
   certificates  kubeadm renews all certificates
   first-node    the first node is gone, with its agent
-  all-nodes     all nodes are gone
+  all-nodes     all nodes are gone, and are restored by hand
   rejoin        the first node runs kubeadm reset, and joins again
   undo          a namespace with running pods is deleted, a Deployment is deleted, and one is changed
+  same-site     all nodes are gone; measures the time until kubectl writes, with a script and then with `rekindle rebuild`
+  new-site      `rekindle rebuild` with new names, addresses and endpoint, killed three times. It must be the last scenario
 
 After each, no object is missing, a Deployment scales on every node, every API server gives the same answer, and backups
 have resumed. Except in before-fix, no member may answer from an empty cluster at any time.
@@ -78,7 +82,7 @@ const START: &str = "start";
 /// The only scenario in which a member starts an empty cluster.
 const BEFORE_FIX: &str = "before-fix";
 
-const SCENARIOS: [(&str, Scenario); 13] = [
+const SCENARIOS: [(&str, Scenario); 15] = [
     (BEFORE_FIX, lost_disks::all_before_fix),
     ("one-disk", lost_disks::one),
     ("two-disks", lost_disks::two),
@@ -93,6 +97,8 @@ const SCENARIOS: [(&str, Scenario); 13] = [
     // After the restore of the hosts, this also shows that kubeadm finds all its files.
     ("rejoin", maintenance::reset_and_join),
     ("undo", deletion::undo),
+    ("same-site", lost_site::with_same_names),
+    ("new-site", lost_site::with_new_names),
 ];
 
 fn run(mut args: Parser) -> Result<ExitCode> {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::lab::{HOSTS, OUTSIDE, address};
+use super::lab::{HOSTS, OUTSIDE};
 use super::manual::{AGENT, Administrator};
 use crate::runbooks::{ARCHIVE, CONFIG};
 
@@ -22,25 +22,26 @@ pub fn check(admin: &Administrator) -> Result<()> {
         "etcdctl --endpoints https://{}:2379 --cacert pki/etcd/ca.crt \
          --cert pki/apiserver-etcd-client.crt --key pki/apiserver-etcd-client.key \
          get /registry/secrets/shop/password",
-        address(AGENT)
+        lab.address(AGENT)
     );
     let stored = lab.query(OUTSIDE, &get)?;
     ensure!(stored.contains("k8s:enc:aescbc:v1:key1:"), "the Secret is not encrypted at rest");
     for host in HOSTS {
         lab.run(host, &format!("test -s {AUDIT_LOG}"))?;
+        let name = lab.name(host);
         let list =
-            format!("rekindle restore-files {ARCHIVE} --config {CONFIG} --host cp{host} --list");
+            format!("rekindle restore-files {ARCHIVE} --config {CONFIG} --host {name} --list");
         let listed = admin.run(AGENT, &format!("{list} --write-out json 2>/dev/null"))?;
         let listed: serde_json::Value = serde_json::from_str(&listed)?;
         let files = listed["files"].as_array().into_iter().flatten();
         let saved: Vec<_> = files.filter_map(|file| file["path"].as_str()).collect();
         for path in NEEDED.into_iter().filter(|path| !saved.contains(path)) {
-            admin.report(format!("the archive lacks {path} of cp{host}"));
+            admin.report(format!("the archive lacks {path} of {name}"));
         }
         // A host that was rebuilt has no such copy.
         let databases = lab.query(host, &format!("compgen -G '{OLD_DATABASE}' || true"))?;
         for path in databases.lines().chain([AUDIT_LOG]).filter(|path| saved.contains(path)) {
-            admin.report(format!("the archive has {path} of cp{host}, which no restore needs"));
+            admin.report(format!("the archive has {path} of {name}, which no restore needs"));
         }
     }
     Ok(())

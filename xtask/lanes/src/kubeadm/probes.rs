@@ -1,6 +1,7 @@
 //! Clients that observe the cluster while a scenario runs.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,13 +11,13 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use super::lab::{HOSTS, Lab, OUTSIDE, address};
+use super::lab::{HOSTS, Lab, OUTSIDE};
 
 /// The pause between two requests of a probe.
 const INTERVAL: Duration = Duration::from_millis(300);
 
 /// Runs `work`, and repeats `probe` meanwhile. Returns the probe's results too.
-fn observe<T, R: Send>(
+pub fn observe<T, R: Send>(
     probe: impl Fn() -> R + Sync,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<(T, Vec<R>)> {
@@ -48,13 +49,17 @@ pub fn empty_answers<T>(
 ) -> Result<(T, BTreeSet<String>)> {
     let key = BASE64_STANDARD.encode("/registry/namespaces/witness");
     let request = json!({"key": key, "count_only": true});
-    let urls = HOSTS.map(|host| format!("https://{}:2379/v3/kv/range", address(host))).join(" ");
-    let read = format!(
-        "curl --silent --parallel --parallel-immediate --max-time 1 --cacert pki/etcd/ca.crt \
+    // The hosts may move meanwhile.
+    let read = || {
+        let urls =
+            HOSTS.map(|host| format!("https://{}:2379/v3/kv/range", lab.address(host))).join(" ");
+        format!(
+            "curl --silent --parallel --parallel-immediate --max-time 1 --cacert pki/etcd/ca.crt \
          --cert pki/apiserver-etcd-client.crt --key pki/apiserver-etcd-client.key \
          --data '{request}' {urls} || true"
-    );
-    let (result, answers) = observe(|| lab.query(OUTSIDE, &read).unwrap_or_default(), work)?;
+        )
+    };
+    let (result, answers) = observe(|| lab.query(OUTSIDE, &read()).unwrap_or_default(), work)?;
     let answers = answers.iter().flat_map(|text| {
         serde_json::Deserializer::from_str(text).into_iter::<Value>().map_while(Result::ok)
     });
@@ -67,11 +72,7 @@ pub fn empty_answers<T>(
 /// Runs `work`, and returns the longest time between two successful writes of kubectl through the
 /// load balancer. `work` must start and end with a cluster that accepts writes.
 pub fn outage<T>(lab: &Lab, work: impl FnOnce() -> Result<T>) -> Result<(T, Duration)> {
-    let write = || {
-        let patch = r#""{\"metadata\": {\"annotations\": {\"time\": \"$EPOCHREALTIME\"}}}""#;
-        lab.kubectl(&format!("patch namespace witness --request-timeout 2s --patch {patch}"))?;
-        anyhow::Ok(Instant::now())
-    };
+    let write = || write(lab);
     let first = write()?;
     let ((result, last), writes) =
         observe(write, || Ok((work()?, lab.wait_for("kubectl can write", write)?)))?;
@@ -79,4 +80,22 @@ pub fn outage<T>(lab: &Lab, work: impl FnOnce() -> Result<T>) -> Result<(T, Dura
     times.sort();
     let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max();
     Ok((result, longest.context("kubectl wrote nothing")?))
+}
+
+/// Runs `work`, and returns the time from its start to kubectl's first write through the load balancer.
+pub fn first_write<T>(lab: &Lab, work: impl FnOnce() -> Result<T>) -> Result<(T, Duration)> {
+    let first = OnceLock::new();
+    let probe = || match first.get() {
+        Some(time) => Ok(*time),
+        None => write(lab).map(|time| *first.get_or_init(|| time)),
+    };
+    let ((began, result), _) = observe(probe, || Ok((Instant::now(), work()?)))?;
+    Ok((result, lab.wait_for("kubectl can write", probe)? - began))
+}
+
+/// Writes through the load balancer, and returns the time.
+fn write(lab: &Lab) -> Result<Instant> {
+    let patch = r#""{\"metadata\": {\"annotations\": {\"time\": \"$EPOCHREALTIME\"}}}""#;
+    lab.kubectl(&format!("patch namespace witness --request-timeout 2s --patch {patch}"))?;
+    Ok(Instant::now())
 }

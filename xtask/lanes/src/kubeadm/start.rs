@@ -52,7 +52,7 @@ fn follow_page(admin: &Administrator) -> Result<()> {
     lab.run(AGENT, &format!("systemd-run --unit rekindle-trial {agent}"))?;
     admin.wait_for_backup()?;
     lab.run(AGENT, "systemctl stop rekindle-trial")?;
-    admin.start_agent(&printed)?;
+    admin.start_agent(AGENT, &printed)?;
 
     for command in [check, list, verify] {
         admin.run(AGENT, &command)?;

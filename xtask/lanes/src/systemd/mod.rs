@@ -6,12 +6,14 @@
 pub mod deployment;
 mod init;
 pub mod layouts;
+mod lost_site;
 pub mod machine;
 mod recover;
 mod start;
 mod steps;
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
@@ -30,7 +32,7 @@ use steps::Trial;
 pub const COMMAND: Command = Command {
     name: "systemd",
     help: "
-Usage: cargo xtask systemd [--start | --layouts]
+Usage: cargo xtask systemd [--start | --layouts | --rebuild] [--rekindle FILE] [--keep DIR]
 
 Requires root and access to Debian packages. The first run creates a root filesystem with mmdebstrap. It is cached in
 $REKINDLE_MACHINES, or by default next to the tools of `cargo xtask tools`.
@@ -46,7 +48,12 @@ etcd's password and certificates. Every job must still succeed. --start runs onl
 Then boots one machine for each unit layout in docs/deployments.md, and backs up and recovers its etcd without flags.
 --layouts runs only this part.
 
-Uses the newest pinned etcd. The etcd that the agent backs up runs outside the machine, on a free port of 127.0.0.1.",
+Then loses three hosts of etcd 3.4 with TLS, and rebuilds them: at the same addresses, at new ones with the command
+killed twice, and on one host. --rebuild runs only this part. It has the requirements of `cargo xtask kubeadm`, and its --keep.
+
+--rekindle tests FILE instead of building a binary.
+
+The other parts use the newest pinned etcd. The etcd that the agent backs up runs outside the machine, on a free port of 127.0.0.1.",
     run,
 };
 
@@ -58,31 +65,34 @@ enum Part {
     Units,
     Start,
     Layouts,
+    Rebuild,
 }
 
 fn run(mut args: Parser) -> Result<ExitCode> {
-    let mut only = None;
+    let (mut only, mut rekindle, mut keep) = (None, None, None);
     while let Some(arg) = args.next()? {
         match arg {
             Arg::Long("layouts") => only = Some(Part::Layouts),
             Arg::Long("start") => only = Some(Part::Start),
+            Arg::Long("rebuild") => only = Some(Part::Rebuild),
+            Arg::Long("rekindle") => rekindle = Some(fs::canonicalize(args.value()?)?),
+            Arg::Long("keep") => keep = Some(PathBuf::from(args.value()?)),
             other => return Err(other.unexpected().into()),
         }
     }
     let interrupt = Interrupt::listen()?;
-    let root = machine::root()?;
     let etcd = tools::folder(ETCD.tool_name())?;
-    let rekindle = checkout::build_workspace("rekindle")?;
+    let rekindle = rekindle.map_or_else(|| checkout::build_workspace("rekindle"), Ok)?;
     interrupt.check()?;
     let boot = || -> Result<Machine> {
-        let machine = Machine::boot(&root, &interrupt)?;
+        let machine = Machine::boot(&machine::root()?, &interrupt)?;
         fs::copy(&rekindle, machine.path("/usr/local/bin/rekindle"))?;
         Ok(machine)
     };
     let mut has_passed = true;
     let runs = |part| only.is_none_or(|only| only == part);
     if runs(Part::Units) {
-        let trial = Trial::begin(Machine::boot(&root, &interrupt)?, &etcd, &rekindle);
+        let trial = Trial::begin(Machine::boot(&machine::root()?, &interrupt)?, &etcd, &rekindle);
         has_passed &= report(&trial.machine, trial.run())?;
     }
     if runs(Part::Start) {
@@ -97,6 +107,9 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         let printed = result.map(|line| println!("{:<12} {line}", layout.name));
         has_passed &=
             report(&machine, printed.with_context(|| format!("layout `{}`", layout.name)))?;
+    }
+    if runs(Part::Rebuild) {
+        lost_site::run(rekindle, keep.as_deref(), interrupt)?;
     }
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

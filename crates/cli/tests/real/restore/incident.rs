@@ -1,4 +1,4 @@
-//! Runs the commands of docs/incident.md on a host without systemd, which is a set of namespaces.
+//! Runs the commands of docs/incident.md and docs/restore-host.md on a host without systemd, which is a set of namespaces.
 //! The `systemd` and `kubeadm` lanes run the sections on `replace` and `recover`.
 
 use crate::harness::{BINARY, CleanEnv, told};
@@ -31,7 +31,7 @@ start; etcdctl put /app/a one
 
 /// The commands under a heading, up to the next heading. Those that ask get `--yes`.
 fn commands<const N: usize>(heading: &str) -> [String; N] {
-    let page = read_page("docs/incident.md");
+    let page = read_page("docs/incident.md") + "\n##" + &read_page("docs/restore-host.md");
     let (_, rest) = page.split_once(&format!("# {heading}\n")).unwrap();
     let words = [("s3://bucket/etcd", "$PWD/archive")];
     let lines = code_lines(rest.split("\n##").next().unwrap(), "sh", &words);
@@ -172,6 +172,29 @@ start; has /app/a one; etcdctl put /app/b two
 {list}
 test \"$(rekindle get $PWD/archive /app/b --identity recovery-key.txt)\" = two
 "
+    ));
+}
+
+/// The lanes run a whole rebuild, which needs systemd.
+#[test]
+fn a_rebuild_lists_the_old_hosts_and_leaves_a_used_one_alone() {
+    let [list, _] = commands("All hosts are gone");
+    run_on_host(&format!(
+        r#"
+mkdir -p /etc/systemd/system
+printf '%s\n' '[Service]' EnvironmentFile=/etc/etcd.env "ExecStart=$(command -v etcd)" >/etc/systemd/system/etcd.service
+rekindle init $PWD/archive --yes --listen=off
+mv /etc/rekindle/recovery-key.txt .
+{list} >listed; cat listed
+grep 'all host files' listed; grep 'node-1=ADDRESS' listed
+{list} -w json | grep '"deployment": *"systemd"'
+fails() {{ code=0; {list} --yes --host $2 2>error || code=$?; cat error; test $code = $1; grep "$3" error; }}
+fails 2 node-1=ADDRESS 'replace ADDRESS'
+fails 2 node-1=-oProxyCommand=x 'ssh destination'
+fails 2 node-1=a,node-2=a twice
+fails 4 node-1=here 'is not fresh'
+has /app/a one; test ! -e /var/lib/rekindle-rebuild.json
+"#
     ));
 }
 

@@ -7,7 +7,6 @@ use crate::local_etcd::hold::{self, HOLD_DROP_IN, lacks_data};
 use crate::local_etcd::manifest::{KUBEADM_PATH, Manifest};
 use crate::local_etcd::process::etcd_processes;
 use crate::local_etcd::{LocalEtcd, from_manifest, member_unit, unit_names};
-use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_config::static_pod::held_path;
@@ -81,10 +80,11 @@ impl Holds {
         Ok(())
     }
 
-    /// Releases each etcd that has data with the restored settings, and reports the others.
-    pub(super) fn finish(&self, context: &Context) -> Result<(), Failure> {
-        let report = |how: String| {
-            context.info(format!(
+    /// Releases each etcd that has data with the restored settings, and returns a sentence for each other one.
+    pub(super) fn finish(&self) -> Result<Vec<String>, Failure> {
+        let mut held = Vec::new();
+        let mut report = |how: String| {
+            held.push(format!(
                 "etcd has no data on this host, and would start an empty cluster, so {how}. \
                  `rekindle replace`, `rekindle recover` and `rekindle restore` release it"
             ));
@@ -98,7 +98,7 @@ impl Holds {
             }
         }
         if self.units.is_empty() {
-            return Ok(());
+            return Ok(held);
         }
         hold::reload_units()?;
         for unit in &self.units {
@@ -109,7 +109,7 @@ impl Holds {
                 hold::release_unit(&unit.name)?;
             }
         }
-        hold::reload_units()
+        hold::reload_units().map(|()| held)
     }
 }
 

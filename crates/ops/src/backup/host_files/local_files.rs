@@ -11,6 +11,7 @@ use crate::local_etcd::{Selector, discover};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::format_bytes;
+use rekindle_archive::format::files::HostFilesBackup;
 use rekindle_archive::format::files::{MAX_FILES_BYTES, Note};
 use rekindle_protocol::exit::Code;
 use std::path::Path;
@@ -25,6 +26,19 @@ pub(super) struct LocalFiles {
     /// The selected files that a component needs.
     needed: Vec<String>,
     required: RequiredFiles,
+}
+
+/// The files that `save-files` saves by default, and those of `paths` that exist.
+pub fn read_local(context: &Context, host: &str, paths: &[String]) -> HostFilesBackup {
+    let (needs, etcd) = (Needs::of(&LocalTree), find_etcd(context));
+    let (mut selection, _) = default_files(context, etcd.as_ref(), &needs);
+    let existing = paths.iter().filter(|path| path.starts_with('/') && Path::new(path).exists());
+    selection.listed.extend(existing.cloned());
+    selection.listed.sort();
+    selection.listed.dedup();
+    let mut files = collect(host, &selection).files;
+    local_member::record(&mut files, &needs, etcd.as_ref(), None);
+    files
 }
 
 impl LocalFiles {

@@ -51,7 +51,7 @@ fn local_members<'a>(
 
 /// Whether `host` is an address of this host, or resolves to one. No packet is sent to it. Binding
 /// would prove nothing, because hosts with a virtual IP address may bind to any address.
-fn is_local_address(host: &str) -> bool {
+pub fn is_local_address(host: &str) -> bool {
     let is_source = |address: SocketAddr| {
         let socket = match address {
             SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),

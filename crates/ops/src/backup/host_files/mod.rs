@@ -15,16 +15,20 @@ mod needs;
 mod read_back;
 mod restore;
 mod save;
+mod site;
 mod tree;
 mod write;
 
 pub use certificates::certificates_in_file;
 pub(crate) use defaults::has_etcd_files;
-pub use needs::MemberIdentity;
+pub use local_files::read_local;
+pub use local_member::is_local_address;
+pub use needs::{EtcdUnit, MemberIdentity};
 pub(crate) use read_back::summary;
 pub use read_back::{check_configured, gap_advice};
-pub use restore::{RestoreFilesOptions, restore};
+pub use restore::{RestoreFilesOptions, install_files, restore};
 pub use save::{SaveFilesOptions, save};
+pub use site::{OldHost, Site, SiteObjects};
 
 /// This machine's host name, under which its files are saved by default.
 pub fn local_hostname() -> String {

@@ -478,14 +478,8 @@ fn write_files(
     let options = FileRestoreOptions { root: &to, replace, backup_suffix: &suffix };
     let is_this_host = to.canonicalize().is_ok_and(|root| root == Path::new("/"));
     let RestoredFiles { written, unchanged, renamed, chown_failures } = if is_this_host {
-        let holds = Holds::plan(files)?;
-        // A conflict must leave the host unchanged, at either path of a manifest.
-        for files in [files, &holds.files] {
-            check_conflicts(files, options).map_err(restore_failure)?;
-        }
-        holds.begin(&suffix)?;
-        let restored = restore_files(&holds.files, options).map_err(restore_failure)?;
-        holds.finish(context)?;
+        let (restored, holds) = write_to_this_host(files, options)?;
+        holds.iter().for_each(|hold| context.info(hold));
         restored
     } else {
         restore_files(files, options).map_err(restore_failure)?
@@ -498,6 +492,30 @@ fn write_files(
         root: to,
         chown_failures,
     }))
+}
+
+/// Writes `files` to this host, and holds an etcd without data. Files that differ are renamed with `suffix`.
+///
+/// # Errors
+/// A file cannot be written, or a unit cannot be held.
+pub fn install_files(files: &HostFilesBackup, suffix: &str) -> Result<(), Failure> {
+    let options = FileRestoreOptions { root: Path::new("/"), replace: true, backup_suffix: suffix };
+    write_to_this_host(files, options).map(drop)
+}
+
+/// Also returns a sentence for each etcd that is held.
+fn write_to_this_host(
+    files: &HostFilesBackup,
+    options: FileRestoreOptions<'_>,
+) -> Result<(RestoredFiles, Vec<String>), Failure> {
+    let holds = Holds::plan(files)?;
+    // A conflict must leave the host unchanged, at either path of a manifest.
+    for files in [files, &holds.files] {
+        check_conflicts(files, options).map_err(restore_failure)?;
+    }
+    holds.begin(options.backup_suffix)?;
+    let restored = restore_files(&holds.files, options).map_err(restore_failure)?;
+    Ok((restored, holds.finish()?))
 }
 
 fn restore_failure(error: FileRestoreError) -> Failure {

@@ -10,6 +10,7 @@ mod files;
 mod paths;
 mod plan;
 mod report;
+mod service;
 mod sharing;
 mod storage;
 mod systemd;
@@ -21,6 +22,7 @@ use crate::runtime::report::Output;
 use clap::Args;
 use plan::SetupPlan;
 use rekindle_archive::Recipient;
+pub use service::{agent_inputs, prepare_service};
 use std::path::PathBuf;
 
 /// Default path of the configuration file.

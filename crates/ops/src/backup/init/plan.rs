@@ -247,7 +247,7 @@ impl SetupPlan {
             self.keys.iter().take(1).chain(&self.files).filter(|it| it.mode == PRIVATE_MODE);
         let access = ServiceAccess {
             paths: &self.paths,
-            archive: directory_of(&self.location),
+            archives: Vec::from_iter(directory_of(&self.location)),
             secrets: private.map(|file| file.path.as_path()).collect(),
             inputs: inputs.iter().map(PathBuf::as_path).collect(),
             host_files: self.host_files,

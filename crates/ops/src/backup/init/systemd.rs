@@ -46,8 +46,8 @@ impl InstalledService {
 /// The files that the agent must have access to.
 pub(super) struct ServiceAccess<'a> {
     pub paths: &'a SetupPaths,
-    /// The archive, if it is a local directory.
-    pub archive: Option<&'a Path>,
+    /// The archives that are local directories.
+    pub archives: Vec<&'a Path>,
     /// Private files that `init` creates for the agent.
     pub secrets: Vec<&'a Path>,
     /// Existing files, whose owner must not change.
@@ -77,7 +77,9 @@ pub(super) fn plan_service(
     if !installed.has_user {
         commands.push("useradd --system --user-group rekindle".to_owned());
     }
-    commands.push(run("chown", &["rekindle:"], &access.secrets));
+    if !access.secrets.is_empty() {
+        commands.push(run("chown", &["rekindle:"], &access.secrets));
+    }
     commands.push(run("chown", &["-R", "rekindle:"], &access.writable()));
     let program = installed.unit_program.as_deref().unwrap_or(Path::new(UNIT_PROGRAM));
     if installed.unit_program.is_none() && program != installed.program {
@@ -106,7 +108,7 @@ pub(super) fn plan_service(
 
 impl ServiceAccess<'_> {
     fn writable(&self) -> Vec<&Path> {
-        [self.paths.state.as_path()].into_iter().chain(self.archive).collect()
+        [&[self.paths.state.as_path()], &self.archives[..]].concat()
     }
 
     /// The text of the drop-in for the unit. `None` if the unit works unchanged.
@@ -174,7 +176,7 @@ mod tests {
         let (archive, secrets) = (archive.map(Path::new), vec![identity.as_path()]);
         let access = ServiceAccess {
             paths: &paths,
-            archive,
+            archives: Vec::from_iter(archive),
             secrets,
             inputs: inputs.to_vec(),
             host_files: false,

@@ -7,7 +7,10 @@ mod accept;
 mod history;
 mod kubernetes;
 mod members;
+mod rebuild;
 mod restore;
+
+pub(super) use rebuild::rebuild;
 
 use super::goal::{Goal, Intent, Statement};
 use super::plan::{Expected, Kind, Outcome, Plan, Source, Step};
@@ -222,6 +225,7 @@ impl Executor<'_> {
         for step in first {
             let done = self.run_step(plan, step, &mut expected, &mut unverified);
             done.map_err(|failure| match (step, &plan.kind) {
+                _ if self.goal.is_rebuild => failure,
                 (_, Kind::Restore(_))
                     if failure.code != Code::BadData || self.phase < Phase::Activated =>
                 {
@@ -451,6 +455,9 @@ impl Executor<'_> {
 
     /// Adds to a failure how far the run has come, and how to resume it or roll it back.
     fn with_way_out(&self, failure: Failure) -> Failure {
+        if self.goal.is_rebuild {
+            return failure;
+        }
         let last_step = self.last_step.as_deref();
         if let (Intent::Replace, Code::Interrupted, Some(step)) =
             (self.goal.intent, failure.code, last_step)
@@ -511,6 +518,9 @@ impl Executor<'_> {
     }
 
     fn print(&self, text: &str) -> Result<(), Failure> {
+        if self.goal.is_rebuild {
+            return Ok(());
+        }
         if !self.goal.prints_report {
             return self.ui.print(text);
         }

@@ -73,6 +73,24 @@ struct MemberReport {
 }
 
 impl Outcome {
+    /// The cluster's ID. If etcd requires a login to tell it, that of the `plan`.
+    pub(crate) fn cluster(&self, plan: &PlanReport) -> Option<u64> {
+        u64::from_str_radix(self.cluster_id.as_ref().or(plan.expected.cluster_id.as_ref())?, 16)
+            .ok()
+    }
+
+    /// The state of etcd and the API servers, for people.
+    pub(crate) fn text(&self) -> String {
+        let serving = self.members.iter().filter(|member| member.is_serving).count();
+        let mut text = match self.members.len() {
+            0 => "etcd runs on all hosts, and the cluster is available.\n".to_owned(),
+            all => format!("{serving} of {all} etcd members are available.\n"),
+        };
+        text.extend(self.unverified.iter().map(|why| format!("  not verified: {why}\n")));
+        text.extend(self.api_servers.iter().map(ApiServers::text));
+        text
+    }
+
     pub(crate) fn of(survey: &Survey, unverified: Vec<String>) -> Self {
         let cluster = &survey.cluster;
         let members = cluster.members.iter().map(|member| MemberReport {

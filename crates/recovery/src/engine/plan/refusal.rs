@@ -3,7 +3,7 @@
 use super::Planner;
 use crate::advice::flags::flag;
 use crate::engine::goal::{Goal, Intent, Statement};
-use crate::engine::survey::{Answer, Commits, Question, Survey, UnreachedHost};
+use crate::engine::survey::{Answer, Question, Survey, UnreachedHost};
 use crate::plan::members::is_quorum;
 use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
 use crate::plan::recover::Voter;
@@ -137,11 +137,8 @@ impl Planner<'_> {
             return Ok(None);
         }
         let answer = survey.answer(&Question::Commits).ok_or(Question::Commits)?;
-        let Ok(Answer::Commits(Commits { cluster, from, to })) = answer else { return Ok(None) };
-        Ok(Some(format!(
-            "cluster {cluster:x} is still committing writes, so it has a quorum. Its archive advanced \
-             from revision {from} to {to} while this command ran"
-        )))
+        let Ok(Answer::Commits(commits)) = answer else { return Ok(None) };
+        Ok(Some(commits.to_string()))
     }
 
     /// Withdraws the offer to exclude members that form a live quorum.

@@ -6,6 +6,7 @@ mod backup;
 mod broadcast;
 mod deadlines;
 mod interrupts;
+mod new_hosts;
 mod peers;
 mod record;
 mod routes;
@@ -69,6 +70,8 @@ pub(crate) struct RealWorld {
     client: Mutex<Arc<Client>>,
     /// Whether the settings name no other endpoint than that of this host's member.
     knows_only_itself: bool,
+    /// See [`Self::of_new_hosts`].
+    is_rebuild: bool,
     /// The last observation that this host made itself.
     observed: Mutex<ObservedCluster>,
     /// The ID with which the plan has named the directory for the old data, until that is moved there.
@@ -111,6 +114,9 @@ impl RealWorld {
             self.calls.check_interrupted()?;
             let request = serde_json::to_string(request).unwrap_or_default();
             return self.transport(host).run_json(&HostStep::Etcd { request });
+        }
+        if self.is_rebuild {
+            return self.call_from_new_host(request);
         }
         let client = Arc::clone(&self.client.lock());
         let within = match request {
@@ -363,6 +369,8 @@ impl World for RealWorld {
     fn note(&self, note: Note<'_>) -> bool {
         let Self { context, options, .. } = self;
         match note {
+            // The hosts have the record of a rebuild, and register its cluster.
+            Note::Begun(_) | Note::Recovered if self.is_rebuild => return false,
             Note::Begun(goal) => return record::store(context, goal, options),
             Note::Ended => record::remove(context, &self.id),
             Note::Decided(decision, Some(archive), urls) => {
@@ -432,6 +440,10 @@ impl World for RealWorld {
     }
 
     fn on_interrupt(&self, reaction: OnInterrupt) {
+        // A rebuild can stop after any step.
+        if self.is_rebuild {
+            return;
+        }
         self.announcer.set(&self.context, &self.calls, reaction);
         if reaction == OnInterrupt::Finish {
             self.calls.ignore_stop();

@@ -159,6 +159,12 @@ impl Routes {
         })
     }
 
+    /// The first way to run Rekindle on `target`, which is not tried yet.
+    pub(super) fn first(&self, target: &str) -> Option<Transport> {
+        let (route, _) = self.candidates(target).into_iter().next()?;
+        Some(Transport::new(&self.context, route, self.ready_timeout))
+    }
+
     fn candidates(&self, target: &str) -> Vec<(Route, &'static [Code])> {
         if target == LOCAL_HOST {
             return vec![(self.local.clone(), &[])];

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 impl RealWorld {
-    fn new(
+    pub(super) fn new(
         context: &Context,
         goal: &Goal,
         local: Option<LocalMember>,
@@ -38,6 +38,7 @@ impl RealWorld {
             calls: context.calls()?,
             client: Arc::new(client).into(),
             knows_only_itself: false,
+            is_rebuild: false,
             observed: Default::default(),
             replacement_id: Default::default(),
             began: Instant::now(),

@@ -19,6 +19,7 @@ use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -102,8 +103,7 @@ impl Transport {
     pub(super) fn look(&self, step: &HostStep) -> Result<HostReport, Failure> {
         let printed = self.run(step, None)?;
         let mut report: HostReport = self.parse(&printed)?;
-        // A terminal adds a carriage return to each line.
-        report.has_terminal = printed.windows(3).any(|bytes| bytes == b"}\r\n");
+        report.has_terminal = has_terminal(&printed);
         self.is_framed.store(!self.is_local() && report.features.frames, Ordering::Relaxed);
         self.expects_heartbeats.fetch_and(report.features.frames, Ordering::Relaxed);
         self.relays.store(report.features.relays, Ordering::Relaxed);
@@ -192,6 +192,24 @@ impl Transport {
         activity: &Activity,
     ) -> Result<Vec<u8>, Failure> {
         self.execute(step, stdin, activity, read_all)
+    }
+
+    /// Sends a request of a rebuild through standard input, and parses the reply.
+    pub(super) fn exchange<T: DeserializeOwned>(
+        &self,
+        request: &impl Serialize,
+    ) -> Result<T, Failure> {
+        self.is_framed.store(!self.is_local(), Ordering::Relaxed);
+        let line = serde_json::to_string(request).map_err(|error| self.failure(error))? + "\n";
+        let (reader, mut writer) = std::io::pipe().map_err(|error| self.failure(error))?;
+        // A host that stops reading reports the cause itself.
+        std::thread::spawn(move || writer.write_all(line.as_bytes()));
+        let printed = self.run_with(&HostStep::Rebuild, reader.into(), &Activity::new())?;
+        if has_terminal(&printed) {
+            let message = format!("{}: a terminal cannot carry keys or a database", self.name());
+            return Err(Failure::refused(message).remedy("remove -t from --ssh"));
+        }
+        self.parse(&printed)
     }
 
     /// Fails unless every byte value reaches the host, and comes back unchanged.
@@ -426,6 +444,11 @@ impl Transport {
             }
         })
     }
+}
+
+/// A terminal adds a carriage return to each line of a reply.
+fn has_terminal(printed: &[u8]) -> bool {
+    printed.windows(3).any(|bytes| bytes == b"}\r\n")
 }
 
 /// Kills a step with its descendants.

@@ -205,9 +205,13 @@ impl Model {
             data.members.push(Voter { id: u64::MAX, ..Voter::default() });
         }
         report.has_moved = report.data.is_some() && own.is_some_and(|data| data.has_moved_to(at));
-        if machine.is_released {
-            return report;
-        }
+        if machine.is_released { report } else { self.with_new_fields(report, at, id) }
+    }
+
+    /// Adds what a released binary does not report.
+    fn with_new_fields(&self, mut report: HostReport, at: usize, id: &str) -> HostReport {
+        let (machine, is_activated) = (&self.machines[at], report.is_activated);
+        let operation = machine.operations.get(id).cloned().unwrap_or_default();
         let in_place = machine.data.as_ref();
         let holder = machine.holder(id);
         let own = machine.old_data(holder);

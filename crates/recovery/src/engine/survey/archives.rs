@@ -41,11 +41,26 @@ pub(crate) struct Commits {
     pub to: i64,
 }
 
+impl std::fmt::Display for Commits {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { cluster, from, to } = self;
+        write!(
+            formatter,
+            "cluster {cluster:x} is still committing writes, so it has a quorum. Its archive advanced \
+             from revision {from} to {to} while this command ran"
+        )
+    }
+}
+
 impl Survey {
     pub(super) fn compare_with_archives(
         &mut self,
         world: &dyn World,
     ) -> Result<ArchiveComparison, Failure> {
+        if self.cluster.healthy().count() == 0 {
+            self.add_doubt(NOT_COMPARED, "no member has answered this host");
+            return Ok(ArchiveComparison::default());
+        }
         let disks = self.reports().filter_map(HostReport::evidence);
         let members = evidence::with_running(disks, &self.cluster);
         let archives = world.read_archives(&self.cluster, &members, self.backup());
@@ -103,7 +118,7 @@ impl Survey {
 
     /// Watches the archives for revisions of this cluster that were committed since the survey began. It
     /// waits only while the cluster's backups are so recent that the next may still come.
-    pub(super) fn watch_commits(
+    pub(in crate::engine) fn watch_commits(
         &mut self,
         world: &dyn World,
         goal: &Goal,

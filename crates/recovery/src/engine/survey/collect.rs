@@ -88,7 +88,7 @@ impl Survey {
         Ok(survey)
     }
 
-    fn of_cluster(world: &dyn World, cluster: ClusterView) -> Self {
+    pub(in crate::engine) fn of_cluster(world: &dyn World, cluster: ClusterView) -> Self {
         Self {
             hosts: Vec::new(),
             unreached: Vec::new(),

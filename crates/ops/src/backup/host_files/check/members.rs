@@ -19,7 +19,9 @@ impl MemberIdentity {
     /// name or its address.
     pub(crate) fn describes(&self, member: &Self) -> bool {
         let is_shared = |own: &str| member.addresses().any(|other| other.eq_ignore_ascii_case(own));
-        (self.name.is_empty() || self.name == member.name)
+        // A backup of etcd 3.5.1 to 3.5.19 may lack the name.
+        let is_unnamed = member.name.is_empty() && !self.peer_urls.is_empty();
+        (self.name.is_empty() || self.name == member.name || is_unnamed)
             && (self.peer_urls.is_empty() || self.addresses().any(is_shared))
     }
 
@@ -69,18 +71,27 @@ pub(super) struct Assignment<'a> {
     anonymous: BTreeSet<&'a str>,
 }
 
-/// Gives each member the host that describes it and has saved last.
+/// The last of the `hosts` that describes `member`.
+pub(in super::super) fn host_of_member<'a>(
+    hosts: &'a [SavedHost],
+    member: &MemberIdentity,
+) -> Option<&'a SavedHost> {
+    let by_settings =
+        hosts.iter().rfind(|host| identities(host).iter().any(|it| it.describes(member)));
+    let by_name = hosts.iter().rfind(|host| {
+        identities(host).iter().all(|it| it.peer_urls.is_empty())
+            && member.is_named_after(&host.name)
+    });
+    by_settings.or(by_name)
+}
+
+/// Gives each member its host.
 pub(super) fn assign<'a>(hosts: &'a [SavedHost], members: &'a [MemberIdentity]) -> Assignment<'a> {
-    let known: Vec<_> = hosts.iter().rev().map(|host| (host, identities(host))).collect();
     let mut assigned = BTreeSet::new();
     let mut unassigned = Vec::new();
     for member in members {
-        let by_settings = known.iter().find(|(_, own)| own.iter().any(|it| it.describes(member)));
-        let by_name = known.iter().find(|(host, own)| {
-            own.iter().all(|it| it.peer_urls.is_empty()) && member.is_named_after(&host.name)
-        });
-        match by_settings.or(by_name) {
-            Some((host, _)) => _ = assigned.insert(host.name.as_str()),
+        match host_of_member(hosts, member) {
+            Some(host) => _ = assigned.insert(host.name.as_str()),
             None => unassigned.push(member),
         }
     }

@@ -55,7 +55,7 @@ impl Scan<'_> {
                 }
             }
             None if value_of(&fields, "initialadvertisepeerurls").is_some() => {
-                self.add_member(&fields);
+                self.add_member(&fields, origin);
             }
             _ => {}
         }

@@ -114,6 +114,26 @@ impl MemberIdentity {
     }
 }
 
+/// The settings of one etcd.
+#[derive(Debug, Default)]
+pub(super) struct EtcdSettings {
+    pub settings: Vec<Setting>,
+    /// The data directory on the host.
+    pub data_dir: Option<PathBuf>,
+    pub unit: Option<EtcdUnit>,
+}
+
+/// A systemd unit that runs etcd.
+#[derive(Clone, Debug)]
+pub struct EtcdUnit {
+    /// The full name, such as `etcd.service`.
+    pub name: String,
+    /// The program that it starts, which may be a wrapper.
+    pub program: String,
+    /// The user that it runs as, unless that is root.
+    pub user: Option<String>,
+}
+
 /// What a host's settings name.
 #[derive(Debug, Default)]
 pub(super) struct Needs {
@@ -126,6 +146,9 @@ pub(super) struct Needs {
     pub manifest_dirs: BTreeSet<PathBuf>,
     pub key_pairs: Vec<KeyPair>,
     pub members: Vec<MemberIdentity>,
+    pub etcds: Vec<EtcdSettings>,
+    /// The directories that must exist for a static pod to start.
+    pub mounted: BTreeSet<PathBuf>,
     /// The CA file that the controller manager publishes in every namespace.
     pub root_ca: Option<PathBuf>,
     /// The key prefix of the host's API server, if it has one.
@@ -159,7 +182,7 @@ fn setting(name: &str, value: &str) -> Setting {
 }
 
 /// The last value of a setting.
-fn value_of<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
+pub(super) fn value_of<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
     settings.iter().rfind(|(found, _)| found == name).map(|(_, value)| value.as_str())
 }
 
@@ -323,7 +346,7 @@ impl Scan<'_> {
         self.add_flags(&settings, origin);
         let value = |name| value_of(&settings, name);
         match program {
-            "etcd" => self.add_member(&settings),
+            "etcd" => self.add_member(&settings, origin),
             "kube-apiserver" => {
                 let prefix = value("etcdprefix").unwrap_or("registry").trim_matches('/');
                 self.needs.etcd_prefix = Some(format!("/{prefix}"));
@@ -342,7 +365,9 @@ impl Scan<'_> {
         }
     }
 
-    fn add_member(&mut self, settings: &[Setting]) {
+    fn add_member(&mut self, settings: &[Setting], origin: Origin<'_>) {
+        let data_dir = value_of(settings, "datadir").and_then(|it| locate(Path::new(it), origin));
+        self.needs.etcds.push(EtcdSettings { settings: settings.to_vec(), data_dir, unit: None });
         let peer_urls = value_of(settings, "initialadvertisepeerurls");
         self.needs.members.extend(MemberIdentity::new(value_of(settings, "name"), peer_urls));
     }

@@ -48,6 +48,9 @@ impl Scan<'_> {
             let path: PathBuf = volume.path.components().collect();
             let is_output = self.needs.outputs.iter().any(|output| output.starts_with(&path));
             let is_named = self.needs.files.keys().any(|file| file.starts_with(&path));
+            if volume.kind.as_deref() == Some("Directory") && !is_system(&path) {
+                self.needs.mounted.insert(path.clone());
+            }
             if is_output || is_system(&path) {
                 continue;
             }

@@ -2,7 +2,7 @@
 //! because a backup has no systemd to ask.
 
 use super::paths::is_volatile;
-use super::{Importance, Origin, Scan, flags_of};
+use super::{EtcdUnit, Importance, Origin, Scan, flags_of};
 use crate::backup::host_files::tree::file_name;
 use crate::local_etcd::{parse_env_file, split_words};
 use rekindle_config::etcd_flags::is_etcd;
@@ -75,7 +75,8 @@ impl Scan<'_> {
         let main = in_all(format!("{name}.service")).into_iter().find_map(with_text);
         let mut unit = Unit::default();
         for (path, text) in main.into_iter().chain(drop_ins.into_values().filter_map(with_text)) {
-            unit.add(path, &text);
+            // Debian's unit reads `/etc/default/%p`.
+            unit.add(path, &text.replace("/%p", &format!("/{}", name.trim_end_matches('@'))));
         }
         unit
     }
@@ -100,7 +101,17 @@ impl Scan<'_> {
             && MOUNT_SETTINGS.iter().all(|setting| unit.values(setting).is_empty());
         let origin = Origin::on_host(file, importance);
         let origin = if is_direct { origin } else { origin.optional() };
+        let known = self.needs.etcds.len();
         self.add_component(component, &flags_of(&expand(&words, &variables)), &variables, origin);
+        let user = unit.values("User").last().map(|(user, _)| user.clone());
+        let own = EtcdUnit {
+            name: format!("{name}.service"),
+            program: words.first().cloned().unwrap_or_default(),
+            user: user.filter(|user| user != "root" && unit.values("DynamicUser").is_empty()),
+        };
+        for etcd in self.needs.etcds.iter_mut().skip(known).filter(|_| component == "etcd") {
+            etcd.unit = Some(own.clone());
+        }
     }
 
     /// Records a unit's environment files, and returns its variables.

@@ -1,0 +1,196 @@
+//! Executes the plan of a rebuild. Each host records how far it has come, so nothing is rolled back.
+
+use super::Permit;
+use crate::engine::plan::ApiServers;
+use crate::engine::rebuild::{Observed, Plan, Step};
+use crate::engine::world::{World, for_each};
+use crate::engine::{self, RealWorld, RecoveryReport};
+use crate::etcd_calls::ClusterView;
+use crate::member::rebuild::{AgentStart, AgentState, Files, Progress, Request, Stage};
+use rekindle_archive::{Identity, Recipient, RekeyRequest};
+use rekindle_ops::access::archive::open_archive;
+use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice;
+use rekindle_protocol::exit::Code;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+/// One run of a rebuild, on the coordinating host.
+struct Rebuild<'a> {
+    world: &'a RealWorld,
+    ui: &'a Context,
+    plan: &'a Plan<'a>,
+    /// The ID of the rebuilt cluster.
+    cluster: Option<u64>,
+    observed: Observed,
+}
+
+pub(in crate::engine) fn rebuild(
+    world: &RealWorld,
+    ui: &Context,
+    plan: &Plan<'_>,
+) -> Result<Observed, Failure> {
+    let began = world.elapsed();
+    let mut run = Rebuild { world, ui, plan, cluster: None, observed: Observed::default() };
+    let done = plan.steps.iter().zip(1..).try_for_each(|(step, number): (_, u32)| {
+        ui.info(format!("step {number} of {}: {}", plan.steps.len(), plan.describe(*step)));
+        run.step(*step)
+    });
+    done.and_then(|()| run.accept()).map_err(|failure| {
+        let first = failure.remedy.clone().map(|remedy| advice!(remedy, ". Then "));
+        let remedy = advice!(
+            first.unwrap_or_default(),
+            "run the same `rekindle rebuild` command again. It continues the rebuild"
+        );
+        failure.remedy(remedy).with_progress("the rebuild has not finished")
+    })?;
+    Ok(Observed { took: world.elapsed().saturating_sub(began), ..run.observed })
+}
+
+impl Rebuild<'_> {
+    fn step(&mut self, step: Step) -> Result<(), Failure> {
+        let plan = self.plan;
+        let hosts = &plan.survey.hosts;
+        match step {
+            Step::InstallFiles => {
+                let key = Identity::generate();
+                let requests: Result<Vec<_>, _> =
+                    (0..hosts.len()).map(|at| plan.installation(at, &key)).collect();
+                let requests = requests?;
+                self.advance(|at| {
+                    (!hosts[at].has_reached(Stage::Installed))
+                        .then(|| Request::Install(requests[at].clone().into()))
+                })
+            }
+            Step::Restore => self.restore(),
+            Step::RegisterNodes => self.advance(|at| {
+                Some(Request::AdoptNode {
+                    api: plan.api(at)?,
+                    old_name: plan.survey.old_host(&hosts[at]).node_name(),
+                })
+            }),
+            Step::RetireNodes => {
+                self.advance(|at| plan.retirement().filter(|_| at == 0).map(Request::Retire))
+            }
+            Step::StartControllers => self.advance(|_| Some(Request::StartControllers)),
+            Step::ResumeBackups => self.resume_backups(),
+        }
+    }
+
+    /// Sends each host its request, if it has one, and returns the replies.
+    fn ask<T: DeserializeOwned + Send>(
+        &self,
+        request: impl Fn(usize) -> Option<Request>,
+    ) -> Result<Vec<T>, Failure> {
+        self.world.pause(Duration::ZERO)?;
+        let hosts = self.plan.survey.hosts.iter().enumerate();
+        let requests: Vec<_> =
+            hosts.filter_map(|(at, new)| Some((&new.host, request(at)?))).collect();
+        let replies = for_each(self.world, &requests, |(host, request)| {
+            self.world.change_new_host(&Permit(()), host, request)
+        });
+        replies.into_iter().collect()
+    }
+
+    fn advance(&mut self, request: impl Fn(usize) -> Option<Request>) -> Result<(), Failure> {
+        let replies = self.ask::<Progress>(request)?;
+        self.observed
+            .recipients
+            .extend(replies.into_iter().filter_map(|progress| progress.recipient));
+        Ok(())
+    }
+
+    fn restore(&mut self) -> Result<(), Failure> {
+        let goal = self.plan.recovery();
+        let RecoveryReport { plan, outcome, .. } =
+            engine::run(&RealWorld::of_new_hosts(self.ui, &goal)?, self.ui, goal)?;
+        self.cluster =
+            outcome.as_ref().zip(plan).and_then(|(outcome, plan)| outcome.cluster(&plan));
+        self.advance(|_| Some(Request::Reach(Stage::Restored)))?;
+        let unready = outcome
+            .as_ref()
+            .and_then(|it| it.api_servers.as_ref())
+            .filter(|it| it.is_any_unready());
+        if let Some(text) = unready.map(ApiServers::text) {
+            return Err(Failure::new(
+                Code::Failed,
+                format!("etcd is available, but Kubernetes is not: {}", text.trim_end()),
+            ));
+        }
+        self.observed.etcd = outcome;
+        Ok(())
+    }
+
+    /// The cluster is available by now, so a problem here becomes part of the result.
+    fn resume_backups(&mut self) -> Result<(), Failure> {
+        let Plan { survey, options, choices, .. } = self.plan;
+        let files: Vec<[Files; 1]> = self.ask(|at| {
+            let (new, place) = (&survey.hosts[at], &choices.hosts[at]);
+            let old = survey.old_host(new);
+            // The operator saves the files under the Node's name.
+            let host = if old.node_name() == place.name { old.name() } else { &new.facts.hostname };
+            Some(Request::ReadFiles {
+                host: host.to_owned(),
+                paths: old.files.requested_paths().map(str::to_owned).collect(),
+            })
+        })?;
+        self.observed
+            .archive_problems
+            .extend(self.write_to_archive(&files).err().map(|failure| failure.message));
+        // One backup proves the way to the archive.
+        for turn in 0..survey.hosts.len() {
+            let backs_up = !self
+                .observed
+                .agents
+                .iter()
+                .any(|agent| agent.is_configured && agent.problem.is_none());
+            let start = AgentStart {
+                archive: survey.old.location.clone(),
+                backs_up,
+                timeout: options.ready_timeout,
+            };
+            let state = self
+                .ask::<AgentState>(|at| (at == turn).then(|| Request::StartAgent(start.clone())))?;
+            self.observed.agents.extend(state);
+        }
+        Ok(())
+    }
+
+    /// Adds the agents' key, and the files of every host. Some hosts may have no agent that would save them.
+    fn write_to_archive(&self, files: &[[Files; 1]]) -> Result<(), Failure> {
+        let Plan { survey, options, .. } = self.plan;
+        let archive = unlock(
+            self.ui,
+            open_archive(self.ui, &survey.old.location, &options.store)?,
+            &options.keys,
+        )?;
+        let keys = self.observed.recipients.iter().filter_map(|key| key.parse::<Recipient>().ok());
+        let add: Vec<_> = keys.filter(|key| !archive.recipients().contains(key)).collect();
+        if !add.is_empty() {
+            archive.rekey(
+                &archive.plan_rekey(&RekeyRequest { add, ..RekeyRequest::default() })?,
+                self.world.now(),
+            )?;
+        }
+        for [Files(files)] in files {
+            archive.add_host_files(files, self.world.now())?;
+        }
+        Ok(())
+    }
+
+    /// Checks the controllers, and reads from the archive whether it has the new cluster.
+    fn accept(&mut self) -> Result<(), Failure> {
+        let plan = self.plan;
+        self.observed.nodes = self.ask(|at| plan.api(at).map(Request::CheckNode))?;
+        let cluster = ClusterView { id: self.cluster, is_restored: true, ..ClusterView::default() };
+        let archives = self.world.read_archives(&cluster, &[], Some(&plan.survey.old.backup));
+        self.observed.archived_revision =
+            archives.iter().flatten().filter_map(|it| Some(it.newest?.0)).max();
+        if plan.is_complete(&self.observed) {
+            self.advance(|_| Some(Request::Reach(Stage::Finished)))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! The way to the hosts of a rebuild, which have no member yet.
+
+use super::RealWorld;
+use super::routes::{LocalSettings, Routes, forwarded_etcd};
+use crate::engine::execute::Permit;
+use crate::engine::world::Host;
+use crate::engine::{Goal, RecoverOptions};
+use crate::etcd_calls::{self, ClusterView, Query, Reply};
+use crate::member::rebuild::{Facts, Greeting, Progress, Questions, Request};
+use rekindle_client::{Client, Config};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_protocol::exit::Code;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
+impl RealWorld {
+    /// A world in which only the hosts ask etcd. This machine has none of the cluster's certificates, and
+    /// its own etcd is unrelated.
+    pub(in crate::engine) fn of_new_hosts(context: &Context, goal: &Goal) -> Result<Self, Failure> {
+        let RecoverOptions { member, connect, hosts, ready_timeout, .. } = &goal.options;
+        let settings = LocalSettings {
+            member,
+            connect,
+            resolved: None,
+            forwarded_etcd: forwarded_etcd(connect),
+        };
+        let mut routes = Routes::new(&context.without_config(), hosts, settings)?;
+        routes.ready_timeout = *ready_timeout;
+        let unused = Client::new(Config::new(["http://unused.invalid:2379"]))?;
+        Ok(Self {
+            routes: Some(routes),
+            is_rebuild: true,
+            ..Self::new(context, goal, None, unused)?
+        })
+    }
+
+    /// This machine can ask etcd only if it is one of the new hosts.
+    pub(super) fn call_from_new_host(
+        &self,
+        request: &etcd_calls::Request,
+    ) -> Result<Reply, Failure> {
+        let hosts =
+            Vec::from_iter(self.transports.lock().iter().enumerate().map(|(at, it)| it.host(at)));
+        let reply = match hosts.iter().find(|host| host.is_local()) {
+            Some(here) => self.call(Some(here), request),
+            None => Err(Failure::new(Code::Transient, "none of the hosts can reach etcd")),
+        };
+        match (reply, request) {
+            // The survey then asks the other hosts.
+            (Err(failure), etcd_calls::Request::Query(_, Query::Observe(_)))
+                if failure.code != Code::Interrupted =>
+            {
+                Ok(Reply::Cluster(ClusterView::default()))
+            }
+            (reply, _) => reply,
+        }
+    }
+
+    /// Connects to a host, and returns how far a rebuild has come there.
+    pub(in crate::engine) fn greet(
+        &self,
+        target: &str,
+    ) -> Result<(Host, Option<Progress>), Failure> {
+        const VERSION: &str = env!("CARGO_PKG_VERSION");
+        let transport = self.routes.as_ref().and_then(|routes| routes.first(target));
+        let transport =
+            transport.ok_or_else(|| Failure::new(Code::Failed, format!("{target}: no command")))?;
+        let other = |version: &str| {
+            Failure::refused(format!("{}: the host has {version} of Rekindle", transport.name()))
+                .remedy("install this machine's rekindle binary on every host")
+        };
+        let Greeting { version, progress } = match transport.exchange(&Request::Greet) {
+            Err(failure) if failure.code == Code::Usage => return Err(other("an older version")),
+            greeting => greeting?,
+        };
+        if version != VERSION {
+            return Err(other(&format!("version {version} instead of {VERSION}")));
+        }
+        let mut transports = self.transports.lock();
+        let host = transport.host(transports.len());
+        transports.push(Arc::new(transport));
+        Ok((host, progress))
+    }
+
+    pub(in crate::engine) fn inspect_new_host(
+        &self,
+        host: &Host,
+        questions: Questions,
+    ) -> Result<Facts, Failure> {
+        self.transport(host).exchange(&Request::Inspect(questions.into()))
+    }
+
+    pub(in crate::engine) fn change_new_host<T: DeserializeOwned>(
+        &self,
+        _: &Permit,
+        host: &Host,
+        request: &Request,
+    ) -> Result<T, Failure> {
+        self.transport(host).exchange(request)
+    }
+}

@@ -1,0 +1,63 @@
+//! The goal of `rekindle rebuild`: the cluster of an archive, on fresh hosts.
+//!
+//! A fresh host has no member that the engine's usual survey could describe. A rebuild therefore has a [`survey`]
+//! and a pure [`plan`] for the hosts. Once they have their files, the members are restored as in any recovery.
+
+mod addresses;
+mod agents;
+mod certificates;
+mod checks;
+mod files;
+mod kubeadm;
+mod next_steps;
+mod old_site;
+mod options;
+mod plan;
+mod report;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub(super) use next_steps::Observed;
+pub use options::RebuildOptions;
+pub(super) use plan::{Plan, Step};
+pub use report::RebuildReport;
+pub(super) use survey::SiteSurvey;
+
+use super::{Goal, RealWorld, execute};
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_os::text::escape_controls_in_lines;
+
+/// Rebuilds the cluster after confirmation. Without hosts, only describes the old ones. With `prints_report`,
+/// the plan goes to standard error.
+///
+/// # Errors
+/// The rebuild is unsafe, is declined, or a step fails. The same command then continues it.
+pub fn rebuild(
+    context: &Context,
+    options: &RebuildOptions,
+    prints_report: bool,
+) -> Result<RebuildReport, Failure> {
+    options.validate()?;
+    let goal = Goal { options: options.for_recovery(), ..Goal::default() };
+    let world = RealWorld::of_new_hosts(context, &goal)?;
+    let survey = SiteSurvey::take(&world, context, options)?;
+    if options.hosts.is_empty() {
+        return Ok(RebuildReport::of_site(&survey, context.suggest(options.template(&survey.old))));
+    }
+    let plan = plan::plan(&survey, options)?;
+    if prints_report {
+        context.show(&escape_controls_in_lines(&plan.text()));
+    } else {
+        context.print(&plan.text())?;
+    }
+    if options.dry_run || plan.steps.is_empty() {
+        return Ok(RebuildReport::of_plan(&plan, None));
+    }
+    if !options.yes {
+        context.confirm("The cluster will be rebuilt as shown above. You confirm that the old hosts will never start again.")?;
+    }
+    let observed = execute::rebuild(&world, context, &plan)?;
+    Ok(RebuildReport::of_plan(&plan, Some(observed)))
+}

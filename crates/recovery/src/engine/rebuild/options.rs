@@ -1,0 +1,167 @@
+//! The inputs of a rebuild.
+
+use super::old_site::OldSite;
+use crate::engine::options::DEFAULT_SSH;
+use crate::engine::{HostOptions, RecoverOptions};
+use clap::Args;
+use rekindle_archive::UsersSource;
+use rekindle_config::parse_duration;
+use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{
+    PointOptions, ReadKeyOptions, StorageOptions, users_source_parser,
+};
+use rekindle_os::command::{Input, ShellCommand};
+use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
+use std::time::Duration;
+
+pub(super) const PROGRAM: &str = "rekindle";
+const ADDRESS: Input = Input::new("ADDRESS", "the ssh destination of the new host");
+
+/// The inputs of [`rebuild`](super::rebuild).
+#[derive(Clone, Debug, Default, Args)]
+pub struct RebuildOptions {
+    /// Archive to rebuild from: ARCHIVE[@POINT]
+    pub archive: String,
+    /// An old host's name, and the ssh destination of the fresh host that takes its place. Repeat it for each host
+    #[arg(long = "host", value_name = "OLD=TARGET", value_delimiter = ',', value_parser = parse_pair, help_heading = "Hosts")]
+    pub hosts: Vec<(String, String)>,
+    /// kubeadm: the new address of the API servers' load balancer [default: the old endpoint]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_endpoint, help_heading = "Hosts")]
+    pub control_plane_endpoint: Option<String>,
+    /// Command that connects to the hosts
+    #[arg(long, value_name = "COMMAND", default_value = DEFAULT_SSH, help_heading = "Hosts")]
+    pub ssh: String,
+    /// Rekindle command to run on the hosts, such as `sudo rekindle`
+    #[arg(long, value_name = "COMMAND", default_value = PROGRAM, help_heading = "Hosts")]
+    pub remote_command: String,
+    /// Continue although a server answers at an old member's address, or the archive still receives writes. Use it
+    /// only if those belong to another cluster
+    #[arg(long, help_heading = "Hosts")]
+    pub allow_live_peers: bool,
+    /// Restore only the current version of each key. Kubernetes data is always restored this way
+    #[arg(long)]
+    pub compact: bool,
+    /// Increase the revision by this amount; use with --mark-compacted [default: as in the agent's old settings; for
+    /// Kubernetes data, a multiple of 1000000000]
+    #[arg(long, value_name = "AMOUNT", requires = "mark_compacted", value_parser = clap::value_parser!(u64).range(1..))]
+    pub bump_revision: Option<u64>,
+    /// Mark all revisions before the bumped revision as compacted, so that watchers reload their data
+    #[arg(long, requires = "bump_revision")]
+    pub mark_compacted: bool,
+    /// Which users, roles and passwords to restore: `point` or `latest`. Required if the restore would give back
+    /// access that was later revoked
+    #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
+    pub accept_auth_from: Option<UsersSource>,
+    /// Timeout for each component to become ready, including the download of its image
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
+    pub ready_timeout: Duration,
+    /// Check the hosts, print the plan and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation. You confirm that the old hosts will never start again
+    #[arg(long)]
+    pub yes: bool,
+    /// Settings for object storage.
+    #[command(flatten)]
+    pub store: StorageOptions,
+    /// The recovery key.
+    #[command(flatten)]
+    pub keys: ReadKeyOptions,
+    /// The restore point, as an alternative to `@POINT`.
+    #[command(flatten)]
+    pub point: PointOptions,
+}
+
+fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').map(|(old, target)| (old.trim(), target.trim()));
+    match pair {
+        Some((_, target)) if target == ADDRESS.name => {
+            Err("replace ADDRESS with the address of the new host")
+        }
+        // ssh would take a dash for an option.
+        Some((old, target))
+            if !old.is_empty() && !target.is_empty() && !target.starts_with('-') =>
+        {
+            Ok((old.to_owned(), target.to_owned()))
+        }
+        _ => Err("expected an old host's name and an ssh destination, as in cp1=10.1.0.11"),
+    }
+}
+
+fn parse_endpoint(text: &str) -> Result<String, &'static str> {
+    let (host, port) = super::addresses::split_endpoint(text);
+    let is_name = host.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+        && host.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-".contains(letter));
+    let is_port = port.is_none_or(|port| port.parse::<std::num::NonZeroU16>().is_ok());
+    if (is_name || host.parse::<Ipv6Addr>().is_ok()) && is_port {
+        Ok(text.to_lowercase())
+    } else {
+        Err("expected a name or an address with an optional port, as in k8s.example.com:6443")
+    }
+}
+
+impl RebuildOptions {
+    pub(super) fn validate(&self) -> Result<(), Failure> {
+        let (old, new): (BTreeSet<_>, BTreeSet<_>) = self.hosts.iter().cloned().unzip();
+        if old.len() == self.hosts.len() && new.len() == self.hosts.len() {
+            return Ok(());
+        }
+        Err(Failure::usage("--host names a host twice")
+            .remedy("give each old host a new host of its own"))
+    }
+
+    /// The options that open the backup and reach the hosts.
+    pub(super) fn for_recovery(&self) -> RecoverOptions {
+        RecoverOptions {
+            hosts: HostOptions {
+                ssh: self.ssh.clone(),
+                remote_command: self.remote_command.clone(),
+                ..HostOptions::default()
+            },
+            compact: self.compact,
+            bump_revision: self.bump_revision,
+            mark_compacted: self.mark_compacted,
+            accept_auth_from: self.accept_auth_from,
+            ready_timeout: self.ready_timeout,
+            store: self.store.clone(),
+            keys: self.keys.clone(),
+            ..RecoverOptions::default()
+        }
+    }
+
+    /// The archive's location, and the text that selects the restore point.
+    pub(super) fn location_and_point(&self) -> (&str, String) {
+        let parts =
+            self.archive.rsplit_once('@').filter(|_| !std::path::Path::new(&self.archive).exists());
+        let (location, point) = parts.unwrap_or((&self.archive, ""));
+        (location, format!("{point}{}", self.point.suggested_flags().join(" ")))
+    }
+
+    /// This command for all old hosts, with a placeholder for each new one.
+    pub(super) fn template(&self, old: &OldSite) -> ShellCommand {
+        let command = ShellCommand::rekindle("rebuild")
+            .location(&self.archive)
+            .args(self.point.suggested_flags())
+            .optional_flag("--control-plane-endpoint", self.control_plane_endpoint.as_ref());
+        let pairs =
+            old.site.hosts.iter().map(|host| ADDRESS.between(&format!("{}=", host.name()), ""));
+        pairs.fold(self.with_access(command), |command, pair| command.input_flag("--host", pair))
+    }
+
+    /// Adds the flags that reach the archive and the hosts.
+    pub(super) fn with_access(&self, command: ShellCommand) -> ShellCommand {
+        self.with_archive_access(command)
+            .args(self.accept_auth_from.suggested_flags())
+            .optional_flag("--ssh", Some(&self.ssh).filter(|ssh| *ssh != DEFAULT_SSH))
+            .optional_flag(
+                "--remote-command",
+                Some(&self.remote_command).filter(|it| *it != PROGRAM),
+            )
+    }
+
+    pub(super) fn with_archive_access(&self, command: ShellCommand) -> ShellCommand {
+        command.args(self.store.suggested_flags()).args(self.keys.suggested_flags())
+    }
+}

@@ -1,0 +1,337 @@
+//! Decides whether and how a site is rebuilt. Pure.
+
+use super::RebuildOptions;
+use super::addresses::{Moves, is_ip, join_endpoint, split_endpoint};
+use super::checks::Checks;
+use super::kubeadm::{self, Kubeadm};
+use super::old_site::{addresses, unit_name};
+use super::survey::{NewHost, SiteSurvey};
+use crate::engine::options::DEFAULT_REMOTE_COMMAND;
+use crate::engine::{Goal, RecoverOptions};
+use crate::member::rebuild::{Api, Choices, Placement, Retire, Stage};
+use rekindle_config::static_pod::KUBEADM_PATH;
+use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::exit::Code;
+use serde::Serialize;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// A rebuild that has passed all checks.
+pub(crate) struct Plan<'a> {
+    pub survey: &'a SiteSurvey,
+    pub options: &'a RebuildOptions,
+    /// Its hosts are in the order of the survey's.
+    pub choices: Choices,
+    /// The steps that are left. There are none if an earlier run has finished.
+    pub steps: Vec<Step>,
+    pub(super) moves: Moves,
+    /// kubeadm's configuration for the new hosts.
+    pub(super) kubeadm: Option<Kubeadm>,
+}
+
+/// One step for all hosts. The names are a released interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Step {
+    InstallFiles,
+    Restore,
+    RegisterNodes,
+    RetireNodes,
+    StartControllers,
+    ResumeBackups,
+}
+
+/// Plans the rebuild. A refusal lists every reason.
+pub(super) fn plan<'a>(
+    survey: &'a SiteSurvey,
+    options: &'a RebuildOptions,
+) -> Result<Plan<'a>, Failure> {
+    let old = &survey.old;
+    if old.kubeadm.is_none() && options.control_plane_endpoint.is_some() {
+        return Err(Failure::usage(
+            "--control-plane-endpoint applies only to a kubeadm cluster with stacked etcd",
+        )
+        .remedy("remove that flag"));
+    }
+    let hosts = survey.hosts.iter().map(|new| place(survey, new)).collect();
+    let choices = Choices {
+        hosts,
+        endpoint: options.control_plane_endpoint.clone(),
+        ..survey.choices.clone()
+    };
+    let mut plan = Plan {
+        survey,
+        options,
+        choices,
+        steps: Vec::new(),
+        moves: Moves::default(),
+        kubeadm: None,
+    };
+    let moves = plan
+        .checks()
+        .flat_map(|it| it.lost_addresses().into_iter().map(|old| (old, it.place.address.clone())));
+    plan.moves = Moves(moves.collect());
+    plan.ensure_no_objection()?;
+    if let Some(kubeadm) = &old.kubeadm {
+        let invalid = || {
+            Failure::new(
+                Code::BadData,
+                "kubeadm's configuration is not valid with the new addresses",
+            )
+        };
+        plan.kubeadm =
+            Some(kubeadm.moved(&plan.moves, plan.given_endpoint().as_deref()).ok_or_else(invalid)?);
+    }
+    let all = |stage| survey.hosts.iter().all(|new| new.has_reached(stage));
+    let any = |stage| survey.hosts.iter().any(|new| new.has_reached(stage));
+    let is_kubeadm = old.kubeadm.is_some();
+    let steps = [
+        (Step::InstallFiles, !all(Stage::Installed)),
+        // A repetition only checks the cluster.
+        (Step::Restore, true),
+        (Step::RegisterNodes, is_kubeadm && !all(Stage::Registered)),
+        (Step::RetireNodes, is_kubeadm && !any(Stage::Retired)),
+        (Step::StartControllers, is_kubeadm && !all(Stage::Running)),
+        (Step::ResumeBackups, true),
+    ];
+    plan.steps.extend(
+        steps
+            .into_iter()
+            .filter(|(_, is_left)| *is_left && !all(Stage::Finished))
+            .map(|(step, _)| step),
+    );
+    Ok(plan)
+}
+
+/// The name and the address that `new` has in the cluster.
+fn place(survey: &SiteSurvey, new: &NewHost) -> Placement {
+    let (old, facts) = (survey.old_host(new), &new.facts);
+    let has_old_name = facts.hostname.eq_ignore_ascii_case(old.name());
+    let main = kubeadm::node_addresses(old).into_iter().chain(addresses(old)).next();
+    let kept = main.filter(|address| {
+        facts.own_addresses.contains(address) && (is_ip(address) || survey.old.kubeadm.is_none())
+    });
+    Placement {
+        old_host: old.name().to_owned(),
+        name: if has_old_name { old.node_name() } else { facts.hostname.to_lowercase() },
+        address: kept.or_else(|| facts.address.clone()).unwrap_or_default(),
+    }
+}
+
+impl Plan<'_> {
+    pub(super) fn checks(&self) -> impl Iterator<Item = Checks<'_>> + Clone {
+        let hosts = self.survey.hosts.iter().zip(&self.choices.hosts);
+        hosts.map(|(new, place)| Checks { survey: self.survey, new, place })
+    }
+
+    fn ensure_no_objection(&self) -> Result<(), Failure> {
+        let survey = self.survey;
+        let (mut reasons, mut remedies) = (Vec::new(), Vec::<Advice>::new());
+        let mut object = |found: Vec<String>, remedy: Advice| {
+            if !found.is_empty() && !remedies.iter().any(|it| it.to_string() == remedy.to_string())
+            {
+                remedies.push(remedy);
+            }
+            reasons.extend(found);
+        };
+        let alive = survey
+            .signs_of_life
+            .iter()
+            .map(|sign| format!("the old cluster may be running: {sign}"));
+        object(
+            alive.collect(),
+            advice!(
+                "while an old host is left, run `rekindle doctor` there. It advises `recover` or `replace`, which lose less. \
+             If that server belongs to another cluster, add --allow-live-peers"
+            ),
+        );
+        for failure in &survey.unchecked {
+            object(
+                vec![failure.message.clone()],
+                failure.remedy.clone().unwrap_or_else(|| "correct the fault on that host".into()),
+            );
+        }
+        let is_restored = survey.hosts.iter().any(|new| new.has_reached(Stage::Restored));
+        for checks in self.checks() {
+            let on_host = |text: String| format!("{}: {text}", checks.new.host.name());
+            let signs = match &checks.new.progress {
+                // The choices cannot be compared without all hosts.
+                Some(own) if own.choices == self.choices || !survey.unchecked.is_empty() => {
+                    Vec::new()
+                }
+                Some(own) if own.stage < Stage::Finished => {
+                    let reason = format!(
+                        "{} has begun there, with another archive, restore point, endpoint or list of hosts",
+                        own.choices.id
+                    );
+                    object(vec![on_host(reason)], self.earlier_command(&own.choices));
+                    continue;
+                }
+                Some(own) => vec![format!("it has the cluster of {}", own.choices.id)],
+                None if is_restored => {
+                    let reason =
+                        "the host is not part of the cluster that was rebuilt on the others"
+                            .to_owned();
+                    object(vec![on_host(reason)], "add that host with `rekindle replace` or `kubeadm join`, or install all hosts again".into());
+                    continue;
+                }
+                None => checks.signs_of_use(),
+            };
+            if !signs.is_empty() {
+                object(
+                    signs
+                        .iter()
+                        .map(|sign| on_host(format!("the host is not fresh: {sign}")))
+                        .collect(),
+                    advice!(
+                        "use freshly installed hosts. For a host that still has its member, use `rekindle recover`, or \
+                     `rekindle replace` if the other members have a quorum"
+                    ),
+                );
+            } else if !checks.new.has_reached(Stage::Installed) {
+                let missing = checks.missing().into_iter().chain(self.conflict(checks.place));
+                object(
+                    missing.map(on_host).collect(),
+                    "correct the new hosts, and run the same command again".into(),
+                );
+            }
+        }
+        let Some(remedy) = remedies.into_iter().reduce(|all, next| advice!(all, ". Also: ", next))
+        else {
+            return Ok(());
+        };
+        // Hosts that are still starting are no reason for a refusal.
+        let is_transient = reasons.len() == survey.unchecked.len()
+            && survey.unchecked.iter().all(|it| it.code == Code::Transient);
+        let code = if is_transient { Code::Transient } else { Code::Refused };
+        Err(Failure::new(code, format!("cannot rebuild the cluster:\n  {}", reasons.join("\n  ")))
+            .remedy(remedy))
+    }
+
+    fn earlier_command(&self, earlier: &Choices) -> Advice {
+        if earlier.archive != self.choices.archive {
+            return "continue that rebuild with its own archive, or install the hosts again".into();
+        }
+        let hosts = earlier
+            .hosts
+            .iter()
+            .map(|place| format!("--host={}={}", place.old_host, place.address));
+        let command = ShellCommand::rekindle("rebuild")
+            .location(format!("{}@{}", self.survey.old.location, earlier.point))
+            .args(hosts)
+            .optional_flag("--control-plane-endpoint", earlier.endpoint.as_ref());
+        advice!(
+            "continue it with ",
+            self.options.with_access(command).purpose("continue the rebuild"),
+            ", or install the hosts again"
+        )
+    }
+
+    /// A sentence if another machine has the name or the address of `place`.
+    fn conflict(&self, place: &Placement) -> Option<String> {
+        let mut others = self.choices.hosts.iter().filter(|other| other.old_host != place.old_host);
+        if others.clone().any(|other| other.address == place.address) {
+            return Some(format!("another new host has the address {} too", place.address));
+        }
+        let is_taken = others.any(|other| other.name == place.name)
+            || self.node_names(false).contains(&place.name);
+        (is_taken && self.survey.old.kubeadm.is_some())
+            .then(|| format!("another node has the name {} too. Change the host name", place.name))
+    }
+
+    /// The names of the old control-plane Nodes, or of the workers.
+    pub(super) fn node_names(&self, of_control_plane: bool) -> BTreeSet<String> {
+        let site = &self.survey.old.site;
+        let is_control_plane = |node: &Value| {
+            let Value::Object(labels) = &node["metadata"]["labels"] else { return false };
+            labels.contains_key("node-role.kubernetes.io/control-plane")
+                || site.hosts.iter().any(|host| node["metadata"]["name"] == host.node_name())
+        };
+        let nodes =
+            site.objects.nodes.iter().filter(|node| is_control_plane(node) == of_control_plane);
+        nodes.filter_map(|node| Some(node["metadata"]["name"].as_str()?.to_owned())).collect()
+    }
+
+    /// The control-plane Nodes whose names no new host has.
+    pub(super) fn retired_nodes(&self) -> Vec<String> {
+        let names = self.node_names(true).into_iter().filter(|_| self.survey.old.kubeadm.is_some());
+        names.filter(|name| self.choices.hosts.iter().all(|place| place.name != *name)).collect()
+    }
+
+    fn old_endpoint(&self) -> Option<String> {
+        let host = self.survey.old_host(self.survey.hosts.first()?);
+        Some(
+            self.survey
+                .old
+                .kubeadm
+                .as_ref()?
+                .endpoint(host, kubeadm::node_addresses(host).first()?),
+        )
+    }
+
+    /// `--control-plane-endpoint`, by default with the old port.
+    fn given_endpoint(&self) -> Option<String> {
+        let (host, port) = split_endpoint(self.choices.endpoint.as_ref()?);
+        let old = self.old_endpoint().unwrap_or_default();
+        Some(join_endpoint(host, port.or(split_endpoint(&old).1).unwrap_or("6443")))
+    }
+
+    pub(super) fn endpoint(&self) -> Option<String> {
+        let first = self.checks().next()?;
+        Some(self.kubeadm.as_ref()?.endpoint(self.survey.old_host(first.new), &first.place.address))
+    }
+
+    /// The old and the new endpoint, if they differ.
+    pub(super) fn endpoint_change(&self) -> Option<(String, String)> {
+        self.old_endpoint().zip(self.endpoint()).filter(|(old, new)| old != new)
+    }
+
+    /// The API server of the host at index `at`. `None` without kubeadm.
+    pub(crate) fn api(&self, at: usize) -> Option<Api> {
+        self.kubeadm.as_ref()?;
+        let place = &self.choices.hosts[at];
+        let server = kubeadm::server(self.survey.old_host(&self.survey.hosts[at]), place);
+        Some(Api { server, node: place.name.clone(), timeout: self.options.ready_timeout })
+    }
+
+    pub(crate) fn retirement(&self) -> Option<Retire> {
+        let (old, new) = self.survey.old.kubeadm.as_ref().zip(self.kubeadm.as_ref())?;
+        Some(Retire {
+            api: self.api(0)?,
+            nodes: self.retired_nodes(),
+            kubeadm_config: (old.text != new.text).then(|| new.text.clone()),
+            endpoint: self.endpoint_change().map(|(_, new)| new),
+        })
+    }
+
+    /// The goal that restores all members, or resumes that. It has the statements that this plan has checked.
+    pub(crate) fn recovery(&self) -> Goal {
+        let SiteSurvey { old, hosts, .. } = self.survey;
+        let source = Some(format!("{}@{}", old.location, self.choices.point).into());
+        let mut options = RecoverOptions { source, yes: true, ..self.options.for_recovery() };
+        options.hosts.targets = hosts.iter().map(|new| new.host.target.clone()).collect();
+        options.interrupted.id = Some(self.choices.id.clone());
+        options.data.from = Some("backup".to_owned());
+        options.lost.excluded = old.members().map(|member| format!("{:x}", member.id)).collect();
+        options.offline.allow_live_peers = true;
+        // The keys for encryption at rest that matter are those of the new hosts, not this one's.
+        options.data.accept_loss = true;
+        let etcd =
+            |new| unit_name(self.survey.old_host(new)).unwrap_or_else(|| KUBEADM_PATH.to_owned());
+        let mut etcds: BTreeSet<_> = hosts.iter().map(etcd).collect();
+        options.connect.local_etcd = etcds.pop_first().filter(|_| etcds.is_empty());
+        if let Some(cluster) = self.agent_cluster().filter(|_| options.bump_revision.is_none()) {
+            options.bump_revision = cluster.recover.bump_revision;
+            options.mark_compacted = cluster.recover.mark_compacted;
+        }
+        if options.hosts.remote_command == super::options::PROGRAM
+            && self.agents_have_client_certificate()
+        {
+            DEFAULT_REMOTE_COMMAND.clone_into(&mut options.hosts.remote_command);
+        }
+        Goal { id: self.choices.id.clone(), options, is_rebuild: true, ..Goal::default() }
+    }
+}

@@ -1,0 +1,254 @@
+//! What the coordinator of a rebuild and a new host tell each other. Both have the same version.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rekindle_archive::format::files::HostFilesBackup;
+use rekindle_config::static_pod::{KUBEADM_PATH, held_path};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The static pods that must not run until the Nodes are right.
+pub(crate) const CONTROLLERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
+pub(crate) const KUBELET_CONF: &str = "/etc/kubernetes/kubelet.conf";
+pub(crate) const KUBELET_PKI: &str = "/var/lib/kubelet/pki";
+
+/// The path of a component's manifest in the kubelet's directory.
+pub(crate) fn manifest_path(component: &str) -> PathBuf {
+    Path::new(KUBEADM_PATH).with_file_name(format!("{component}.yaml"))
+}
+
+/// Where a component's manifest waits. A restore releases those of etcd and the API server.
+pub(crate) fn waiting_path(component: &str) -> PathBuf {
+    let held = held_path(&manifest_path(component));
+    if CONTROLLERS.contains(&component) { held.with_added_extension("rebuild") } else { held }
+}
+
+/// One step on a new host. A step that changes the host replies with its [`Progress`].
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Replies with a [`Greeting`].
+    Greet,
+    /// Replies with [`Facts`].
+    Inspect(Box<Questions>),
+    Install(Box<Install>),
+    /// Waits for this host's Node, and gives it the labels, annotations and taints of the old one.
+    AdoptNode {
+        api: Api,
+        old_name: String,
+    },
+    Retire(Retire),
+    StartControllers,
+    /// Replies with a [`NodeState`].
+    CheckNode(Api),
+    /// Replies with the [`Files`] that `save-files` would save, and those at `paths`.
+    ReadFiles {
+        host: String,
+        paths: Vec<String>,
+    },
+    /// Replies with an [`AgentState`].
+    StartAgent(AgentStart),
+    /// Only records the stage.
+    Reach(Stage),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub version: String,
+    pub progress: Option<Progress>,
+}
+
+/// How far a rebuild has come on one host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Stage {
+    Begun,
+    /// The files are in place, and etcd is held.
+    Installed,
+    /// The restored etcd cluster has served requests.
+    Restored,
+    /// The host's Node is right.
+    Registered,
+    /// The old Nodes are deleted.
+    Retired,
+    /// The controllers are released.
+    Running,
+    Finished,
+}
+
+/// A host's record of a rebuild. It has no secrets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Progress {
+    pub choices: Choices,
+    pub stage: Stage,
+    /// The public key of this host's agent.
+    pub recipient: Option<String>,
+    pub data_dir: Option<PathBuf>,
+}
+
+/// What the first run has decided. A later run, on any machine, must continue with the same.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Choices {
+    pub id: String,
+    /// The ID of the archive.
+    pub archive: String,
+    /// The restore point as the user gave it, which may be a relative time.
+    pub given_point: String,
+    /// The text after `@` that selects exactly that point.
+    pub point: String,
+    pub endpoint: Option<String>,
+    pub hosts: Vec<Placement>,
+}
+
+/// The new host that takes the place of an old one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Placement {
+    pub old_host: String,
+    /// The new host name. With Kubernetes, it is the name of the Node.
+    pub name: String,
+    pub address: String,
+}
+
+/// What the plan needs to know about a new host.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Questions {
+    /// The addresses and names that may be this host's.
+    pub addresses: BTreeSet<String>,
+    /// The host in the ssh destination.
+    pub target: String,
+    /// The URLs of the old members.
+    pub peer_urls: Vec<String>,
+    /// The commands that print versions.
+    pub programs: Vec<Vec<String>>,
+    pub ports: BTreeSet<u16>,
+    pub runtime_socket: Option<PathBuf>,
+    pub user: Option<String>,
+    pub data_dir: Option<PathBuf>,
+    /// The paths whose existence matters.
+    pub paths: BTreeSet<PathBuf>,
+    /// The certificates and settings whose text matters.
+    pub texts: BTreeSet<PathBuf>,
+}
+
+/// The answers to [`Questions`].
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Facts {
+    pub hostname: String,
+    /// Those of the addresses that are this host's.
+    pub own_addresses: BTreeSet<String>,
+    /// The IP address at which the other hosts should reach this one.
+    pub address: Option<String>,
+    /// The peer URLs that accept connections from this host.
+    pub listening: Vec<String>,
+    /// What each installed program has printed.
+    pub versions: BTreeMap<String, String>,
+    /// The ports that a program other than etcd uses.
+    pub busy_ports: Vec<u16>,
+    pub has_runtime: bool,
+    pub has_systemd: bool,
+    pub has_kubelet_unit: bool,
+    pub has_swap: bool,
+    /// The user ID and the group ID of the user.
+    pub user: Option<(u32, u32)>,
+    pub free_bytes: Option<u64>,
+    /// A sentence for each reason why the host is not fresh.
+    pub in_use: Vec<String>,
+    /// Whether the host has an etcd that was never written to.
+    pub has_unused_etcd: bool,
+    pub existing: BTreeSet<PathBuf>,
+    pub texts: BTreeMap<PathBuf, String>,
+}
+
+/// Makes a fresh host a member's host without data.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Install {
+    pub progress: Progress,
+    pub files: Files,
+    /// etcd's unit. Without one, etcd is a static pod.
+    pub unit: Option<String>,
+    pub certificates: Option<Certificates>,
+}
+
+/// The host's own certificates and kubeconfigs, which kubeadm issues from the saved CAs.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Certificates {
+    pub kubeadm_config: String,
+    /// The files that kubeadm writes.
+    pub paths: Vec<PathBuf>,
+    /// Those of them that the old host did not have.
+    pub unwanted: Vec<PathBuf>,
+    /// The URL of this host's API server.
+    pub server: String,
+}
+
+/// A host's own API server, because the load balancer may not know the new hosts yet.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Api {
+    pub server: String,
+    pub node: String,
+    pub timeout: Duration,
+}
+
+/// Removes the lost hosts from Kubernetes's data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Retire {
+    pub api: Api,
+    /// The Nodes to delete, with their pods.
+    pub nodes: Vec<String>,
+    /// kubeadm's ClusterConfiguration, if it has changed.
+    pub kubeadm_config: Option<String>,
+    /// The control plane endpoint, if it has changed.
+    pub endpoint: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NodeState {
+    pub is_ready: bool,
+    /// Whether the control plane endpoint leads from this host to a ready API server.
+    pub reaches_endpoint: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AgentStart {
+    /// The location of the archive, as the coordinator reaches it.
+    pub archive: String,
+    /// Whether the agent must take a backup now.
+    pub backs_up: bool,
+    pub timeout: Duration,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AgentState {
+    pub is_configured: bool,
+    /// The secrets and certificates that the configuration names, and that the host lacks.
+    pub missing_files: Vec<PathBuf>,
+    /// The other archives of a running agent that its keys do not open.
+    pub locked_archives: Vec<String>,
+    /// Why the agent does not run, or has taken no backup.
+    pub problem: Option<String>,
+}
+
+/// Host files in the archive's format, whose parser rejects unsafe paths.
+#[derive(Clone)]
+pub(crate) struct Files(pub HostFilesBackup);
+
+impl Serialize for Files {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(self.0.encode()))
+    }
+}
+
+impl<'de> Deserialize<'de> for Files {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes =
+            STANDARD.decode(String::deserialize(deserializer)?).map_err(D::Error::custom)?;
+        HostFilesBackup::parse(&bytes).map(Self).map_err(D::Error::custom)
+    }
+}

@@ -1,0 +1,161 @@
+//! Rebuilds three members with TLS. They need addresses of their own, so they run on the hosts of the `kubeadm` lane.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use xtask::interrupt::Interrupt;
+use xtask::packages;
+
+use crate::kubeadm::lab::{BASTION, HOSTS, Host, Lab, OUTSIDE, SPARE};
+use crate::kubeadm::manual::{AGENT, Administrator, RECOVERY_KEY, line_of};
+use crate::kubeadm::{probes, rebuild};
+use crate::runbooks::{self, ARCHIVE};
+
+const DATA: &str = "/var/lib/etcd/default";
+
+pub fn run(rekindle: PathBuf, keep: Option<&Path>, interrupt: Interrupt) -> Result<()> {
+    packages::require_root("the test hosts require root")?;
+    let lab = Lab::open_plain("etcd-3.4", keep, interrupt)?;
+    fs::write(lab.path("members.sh"), include_str!("members.sh"))?;
+    lab.run(OUTSIDE, "bash members.sh issue client 127.0.0.2")?;
+    let admin = Administrator::new(&lab, rekindle);
+    let client =
+        || etcdctl(&lab, "put /busy/$RANDOM x").and_then(|_| etcdctl(&lab, "del --prefix /busy/1"));
+    let scenarios = || {
+        set_up(&admin)?;
+        println!("{:<12} {}", "same-site", at_same_addresses(&admin)?);
+        println!("{:<12} {}", "new-site", at_new_addresses(&admin)?);
+        println!("{:<12} {}", "one-host", on_this_host(&admin)?);
+        Ok(())
+    };
+    probes::observe(client, scenarios).inspect_err(|_| eprintln!("{}", lab.diagnostics()))?;
+    let faults = admin.faults.take();
+    ensure!(faults.is_empty(), "{}", faults.join("\n"));
+    Ok(())
+}
+
+fn etcdctl(lab: &Lab, arguments: &str) -> Result<String> {
+    let endpoints = HOSTS.map(|host| format!("https://{}:2379", lab.address(host))).join(",");
+    let tls = "--cacert ca.crt --cert client.crt --key client.key";
+    lab.query(OUTSIDE, &format!("etcdctl --endpoints {endpoints} {tls} {arguments}"))
+}
+
+/// Boots hosts with etcd's package, whose user gets the ID `user`.
+fn fresh_hosts(admin: &Administrator, hosts: &[Host], user: u32) -> Result<()> {
+    rebuild::fresh_hosts(admin, hosts)?;
+    for host in hosts {
+        admin.lab.run(OUTSIDE, &format!("bash members.sh install_package {host} {user}"))?;
+    }
+    Ok(())
+}
+
+fn configure(lab: &Lab, host: Host) -> Result<String> {
+    lab.run(OUTSIDE, &format!("bash members.sh configure {host} {}", lab.balancer()))
+}
+
+/// Starts the cluster, with an agent on every host.
+fn set_up(admin: &Administrator) -> Result<()> {
+    let lab = admin.lab;
+    fresh_hosts(admin, &HOSTS, 901)?;
+    for host in HOSTS {
+        configure(lab, host)?;
+        lab.run(
+            host,
+            &format!("systemctl stop etcd; rm -r {DATA}; systemctl start --no-block etcd"),
+        )?;
+    }
+    lab.wait_for("all members are healthy", || etcdctl(lab, "endpoint health"))?;
+    for host in HOSTS {
+        if host != AGENT {
+            lab.run(
+                host,
+                "mkdir /etc/rekindle; scp -p cp1:/etc/rekindle/identity.txt /etc/rekindle",
+            )?;
+        }
+        admin.start_agent(host, &admin.confirm(host, &format!("rekindle init {ARCHIVE}"))?)?;
+    }
+    let key =
+        lab.query(AGENT, &format!("cd /etc/rekindle; cat {RECOVERY_KEY}; rm {RECOVERY_KEY}"))?;
+    fs::write(lab.path(RECOVERY_KEY), key)?;
+    rebuild::prepare_bastion(admin)
+}
+
+/// Writes `mark`, and waits until the archive has it. It must still be there after `disaster`.
+fn keeps<T>(lab: &Lab, mark: &str, disaster: impl FnOnce() -> Result<T>) -> Result<T> {
+    etcdctl(lab, &format!("put /mark {mark}"))?;
+    let get = format!("rekindle get {ARCHIVE} /mark --identity {RECOVERY_KEY} | grep -x {mark}");
+    lab.wait_for("the archive has the write", || lab.query(BASTION, &get))?;
+    let result = disaster()?;
+    etcdctl(lab, &format!("get /mark | grep -x {mark}"))?;
+    Ok(result)
+}
+
+fn at_same_addresses(admin: &Administrator) -> Result<String> {
+    let lab = admin.lab;
+    let (command, printed) = keeps(lab, "first", || {
+        let command = rebuild::command(admin)?;
+        rebuild::is_refused(admin, &command, &["is not fresh", "the old cluster may be running"])?;
+        fresh_hosts(admin, &[SPARE], 902)?;
+        let beside =
+            format!("rekindle rebuild {ARCHIVE} --identity {RECOVERY_KEY} --host cp1=cp{SPARE}");
+        lab.run(SPARE, "etcdctl user add someone:password; systemctl stop etcd")?;
+        rebuild::is_refused(admin, &beside, &["a server answers at", "has etcd users"])?;
+        fresh_hosts(admin, &HOSTS, 902)?;
+        rebuild::finish(admin, &command).map(|printed| (command, printed))
+    })?;
+    check(admin, &command)?;
+    line_of(&printed, "Rebuilt the cluster").map(str::to_owned)
+}
+
+fn at_new_addresses(admin: &Administrator) -> Result<String> {
+    let lab = admin.lab;
+    let command = keeps(lab, "second", || {
+        lab.control(&["move"])?;
+        fresh_hosts(admin, &HOSTS, 903)?;
+        let command = rebuild::command(admin)?;
+        rebuild::is_refused(admin, &command, &["/etc/etcd/member.crt", "/etc/default/etcd"])?;
+        for host in HOSTS {
+            configure(lab, host)?;
+        }
+        rebuild::kill_when(admin, &command, "test -e /var/lib/rekindle-rebuild.json")?;
+        rebuild::kill_when(admin, &command, &format!("ls -d {DATA}.fenced-*"))?;
+        rebuild::finish(admin, &command).map(|_| command)
+    })?;
+    check(admin, &command)?;
+    Ok("with the files that the refusal listed, the same command continued after two kills"
+        .to_owned())
+}
+
+/// Only one new host is left, and the command runs on it.
+fn on_this_host(admin: &Administrator) -> Result<String> {
+    let lab = admin.lab;
+    keeps(lab, "third", || {
+        lab.replace(&HOSTS[1..])?;
+        fresh_hosts(admin, &[AGENT], 904)?;
+        lab.upload(&lab.path(RECOVERY_KEY), AGENT, RECOVERY_KEY)?;
+        let command = format!(
+            "chmod 600 {RECOVERY_KEY}; rekindle rebuild {ARCHIVE} --identity {RECOVERY_KEY} --host node1=here"
+        );
+        line_of(&admin.confirm(AGENT, &command)?, "Backups are running").map(str::to_owned)
+    })
+}
+
+/// The agents run, a member can join, and the cluster can be recovered from the new backups.
+fn check(admin: &Administrator, command: &str) -> Result<()> {
+    let lab = admin.lab;
+    rebuild::check_afterwards(admin, command)?;
+    for host in HOSTS {
+        lab.run(host, "pgrep --euid rekindle rekindle; systemctl is-enabled etcd")?;
+    }
+    admin.run(AGENT, "rekindle doctor")?;
+    let lose_disk = |host| lab.run(host, &format!("systemctl stop etcd; rm -r {DATA}/member"));
+    lose_disk(3)?;
+    let [_, replace, _] = runbooks::commands(runbooks::MEMBER_DOWN, &[])?;
+    admin.confirm(3, &replace)?;
+    keeps(lab, "rebuilt", || {
+        HOSTS.into_iter().try_for_each(|host| lose_disk(host).map(drop))?;
+        let [_, recover] = runbooks::commands(runbooks::QUORUM_LOST, &[])?;
+        admin.confirm(AGENT, &recover).map(drop)
+    })
+}
