@@ -2,7 +2,7 @@
 
 use super::{Draft, Kind, Loss, Planner, Source, Step};
 use crate::engine::backup::Backup;
-use crate::engine::survey::{Answer, CopyId, Question, SurveyedHost};
+use crate::engine::survey::{Answer, CopyId, Question, SurveyedHost, UnreachedHost};
 use crate::member::data_dir::DataDirState;
 use crate::member::{HostReport, Obstacle, StateAfterUndo};
 use crate::plan::members::is_quorum;
@@ -236,6 +236,7 @@ impl Planner<'_> {
             || draft.losses.iter().any(|loss| loss.copy == CopyId::Backup && !is_contained(loss))
             || draft.losses.iter().any(|loss| loss.lost().is_some())
             || self.doubts().next().is_some()
+            || matches!(self.survey.answer(&Question::Archived), Some(Ok(Answer::Archived(found))) if found.left.is_some())
     }
 
     fn start_text(&self, draft: &Draft) -> String {
@@ -508,7 +509,7 @@ impl Planner<'_> {
             };
             let _ = writeln!(text, "  {} ({}): {action}", host.name, host.data_dir.display());
         }
-        let unreached = self.survey.unreached(self.goal).into_iter().map(|host| host.describe());
+        let unreached = self.survey.unreached(self.goal).into_iter().map(UnreachedHost::describe);
         text.extend(unreached.chain(self.doubts()).map(|doubt| format!("  warning: {doubt}\n")));
         text
     }

@@ -88,10 +88,8 @@ fn serving_history_is_the_backups(planner: Planner<'_>) -> Result<(), Stop> {
     let Some(backup) = survey.backup().filter(|_| !survey.is_backup_chosen(goal)) else {
         return Ok(());
     };
-    if survey.reports().any(|host| !host.features.compares) {
-        // The data of such a host can be compared only while its etcd runs.
-        planner.has_left_archive()?;
-    }
+    // A disk may turn out not to be comparable, and etcd can be asked only while it runs.
+    planner.has_left_archive()?;
     let has_passed = |at: usize| {
         survey
             .member_of(at)
@@ -119,7 +117,9 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     let clusters: BTreeSet<_> = survey.reports().filter_map(|it| it.restored_cluster).collect();
     let has_failed = if clusters.len() > 1 {
         true
-    } else if survey.cluster.healthy().count() > 0 {
+    } else if survey.cluster.healthy().count() > 0
+        || matches!(survey.service(goal), Ok(Service::Serves(_)))
+    {
         lacks_archived_writes(planner)?.is_some()
     } else if let Ok(Service::Unknown(silent)) = survey.service(goal) {
         planner.ask(Question::Service)?;
@@ -142,16 +142,18 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     Err(failure.remedy(advice!("start a new recovery with ", again)).into())
 }
 
-/// How the available cluster relates to its backups. `recover` compares an opened backup with the members'
-/// disks instead, which shows more than etcd's API.
+/// How the available cluster relates to its backups. `recover` compares an opened backup with the disk of a
+/// serving member instead, if it has read one. That shows more than etcd's API.
 fn compare_with_backups(planner: Planner<'_>) -> Result<ArchiveComparison, Stop> {
-    if let Some(backup) = planner.survey.backup().filter(|_| !planner.survey.is_activated()) {
-        return Ok(ArchiveComparison { expected_revision: Some(backup.revision), left: None });
+    let opened = planner.survey.backup().filter(|_| !planner.survey.is_activated());
+    let mut found = ArchiveComparison::default();
+    if (opened.is_none() || planner.serving_host().is_none())
+        && let Answer::Archived(comparison) = planner.ask(Question::Archived)?
+    {
+        found = *comparison;
     }
-    Ok(match planner.ask(Question::Archived)? {
-        Answer::Archived(comparison) => *comparison,
-        _ => ArchiveComparison::default(),
-    })
+    found.expected_revision = opened.map(|backup| backup.revision).or(found.expected_revision);
+    Ok(found)
 }
 
 /// The objection to keeping an available cluster that lacks writes of its backups.
