@@ -56,8 +56,9 @@ pub use key_filter::KeyFilter;
 pub use keyspace::{Entry, Keyspace};
 pub use labels::{InvalidSelector, LabelSelector};
 pub use put_back::{
-    FIELD_MANAGER, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Revert, SkipReason,
-    field_managers, managers_patch, released_claim, skip_reason, without_server_fields,
+    Controllers, FIELD_MANAGER, KeptField, ObjectAction, ObjectRestore, ObjectStep, RestoreScope,
+    Revert, SkipReason, field_managers, has_ended, managers_patch, released_claim, skip_reason,
+    without_server_fields,
 };
 pub use selection::{Namespaces, Selection, Target};
 pub use text::{printable, printable_json, printable_text, unescape_key};

@@ -3,6 +3,7 @@
 //! Nothing is ever deleted. Only the selected objects and their prerequisites ([`ObjectRestore::prerequisites`])
 //! are written. Fields that the API server sets are neither compared nor written.
 
+mod controllers;
 mod managers;
 mod reason;
 mod revert;
@@ -15,9 +16,10 @@ use revert::Reverted;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use controllers::Controllers;
 pub use managers::field_managers;
-pub use reason::{SkipReason, skip_reason};
-pub use revert::Revert;
+pub use reason::{SkipReason, has_ended, skip_reason};
+pub use revert::{KeptField, Revert};
 
 /// Rekindle's field manager name, which the API server records for each field that it writes.
 pub const FIELD_MANAGER: &str = "rekindle";
@@ -33,6 +35,8 @@ pub struct ObjectRestore<'a> {
     pub scope: RestoreScope,
     /// The end of the period, if only what changed since the backup is reverted.
     pub revert: Option<&'a Revert>,
+    /// The cluster's controllers.
+    pub controllers: Controllers,
 }
 
 /// The part of a selection that is restored.
@@ -58,6 +62,8 @@ pub struct ObjectStep {
     /// For a revert of single fields, the paths of those that cannot be reverted. `merged_managers`
     /// then has the earlier managers.
     pub conflicts: Option<Vec<String>>,
+    /// The fields that a revert leaves to their managers.
+    pub kept: Vec<KeptField>,
 }
 
 /// The action that a [`ObjectStep`] takes for its object.
@@ -183,7 +189,13 @@ impl ObjectRestore<'_> {
             let mut object = without_server_fields(then);
             self.drop_missing_owners(&mut object, will_be);
             let live = now.get(key);
-            live.into_iter().for_each(|live| keep_autoscaled_replicas(&mut object, live));
+            // An autoscaler's count reflects the current load.
+            let scaled = live.filter(|live| self.controllers.have_scaled(live) == Some(true));
+            if let Some(count) = scaled.and_then(|live| live.value.pointer("/spec/replicas"))
+                && let Some(wanted) = object.value.pointer_mut("/spec/replicas")
+            {
+                wanted.clone_from(count);
+            }
             let act = match (left(then), live) {
                 (Some(reason), _) => ObjectAction::Skip(reason),
                 (None, None) => ObjectAction::Create,
@@ -199,6 +211,7 @@ impl ObjectRestore<'_> {
                 object,
                 action: act,
                 conflicts: None,
+                kept: Vec::new(),
             }
         };
         let mut steps: Vec<ObjectStep> = self.backed_up.iter().map(step).collect();
@@ -215,7 +228,8 @@ impl ObjectRestore<'_> {
     pub fn revert_step(&self, key: &ObjectKey, live: Option<&Object>) -> Option<ObjectStep> {
         let (revert, before) = (self.revert?, self.backed_up.get(key)?);
         let after = revert.changed.get(key)?.as_ref()?;
-        let Reverted { object, conflicts } = revert.apply(before, after, live.unwrap_or(after));
+        let Reverted { object, conflicts, kept } =
+            revert.apply([before, after, live.unwrap_or(after)], &self.controllers);
         let changes = |live| {
             object_changes(
                 &normalize(comparable(live)),
@@ -229,7 +243,7 @@ impl ObjectRestore<'_> {
             _ => ObjectAction::Skip(SkipReason::ChangedLater),
         };
         let (key, merged_managers) = (key.clone(), managed_fields(before));
-        Some(ObjectStep { key, object, merged_managers, action, conflicts: Some(conflicts) })
+        Some(ObjectStep { key, object, merged_managers, action, conflicts: Some(conflicts), kept })
     }
 
     /// Removes references to owners that will not exist, because the garbage collector would delete
@@ -441,18 +455,6 @@ fn choose_action(object: &Object, then: &Object, live: &Object) -> ObjectAction 
     if is_ours(live) && is_known { ObjectAction::RestoreManagers } else { ObjectAction::Unchanged }
 }
 
-/// Keeps the current replica count if an autoscaler set it, because that reflects the current load.
-fn keep_autoscaled_replicas(object: &mut Object, live: &Object) {
-    let is_autoscalers =
-        |it: &Value| it["subresource"] == "scale" && it["manager"] == "kube-controller-manager";
-    let wanted = object.value.pointer_mut("/spec/replicas");
-    if let Some((wanted, now)) = wanted.zip(live.value.pointer("/spec/replicas"))
-        && managed_fields(live).iter().any(is_autoscalers)
-    {
-        wanted.clone_from(now);
-    }
-}
-
 /// Normalises an object for comparison by removing its status, its owners' UIDs and null fields, on
 /// which API server versions disagree.
 fn normalize(mut object: Object) -> Object {
@@ -528,7 +530,13 @@ mod tests {
         then: impl IntoIterator<Item = (&'static str, Object)>,
     ) -> ObjectRestore<'_> {
         let then = then.into_iter().map(|(text, object)| (key(text), object)).collect();
-        ObjectRestore { resources, backed_up: then, scope: RestoreScope::Durable, revert: None }
+        ObjectRestore {
+            resources,
+            backed_up: then,
+            scope: RestoreScope::Durable,
+            revert: None,
+            controllers: Controllers::default(),
+        }
     }
 
     fn config_map(uid: &str, value: &str) -> Object {
@@ -625,9 +633,14 @@ mod tests {
                 json!({"metadata": {"managedFields": by}, "spec": {"replicas": replicas}}),
             )
         };
-        for (manager, stays) in [("kube-controller-manager", true), ("kubectl", false)] {
+        for (manager, stays) in
+            [("kube-controller-manager", true), ("k3s", true), ("kubectl", false)]
+        {
             let (then, live) = (scaled(3, "kubectl"), scaled(10, manager));
-            let put_back = make_restore(&[], [("deployments/shop/web", then)]);
+            let mut put_back = make_restore(&[], [("deployments/shop/web", then)]);
+            let status =
+                ["k3s", "kubectl"].map(|it| json!({"manager": it, "subresource": "status"}));
+            put_back.controllers.learn(&json!({"metadata": {"managedFields": status}}));
             let now = BTreeMap::from([(key("deployments/shop/web"), live.clone())]);
             assert_eq!(
                 put_back.plan(&now)[0].action == ObjectAction::Unchanged,
@@ -655,6 +668,7 @@ mod tests {
             backed_up: then.into(),
             scope: RestoreScope::All,
             revert: None,
+            controllers: Controllers::default(),
         };
         assert_eq!(put_back.plan(&BTreeMap::new()).len(), names.len());
     }

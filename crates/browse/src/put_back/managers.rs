@@ -1,6 +1,6 @@
 //! Finds the managers of an object's field from its `managedFields`.
 
-use super::{FIELD_MANAGER, managed_fields};
+use super::{Controllers, FIELD_MANAGER, managed_fields};
 use crate::changes::join_path;
 use rekindle_k8s::Object;
 use serde_json::{Map, Value};
@@ -44,40 +44,36 @@ fn is_within(path: &str, other: &str) -> bool {
     other.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// The managers that are parts of Kubernetes. They react to the changes of users.
-const KUBERNETES: [&str; 4] =
-    ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet"];
-
-fn entries(object: &Object) -> &[Value] {
-    object
-        .value
-        .pointer("/metadata/managedFields")
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
+pub(super) fn entries(object: &Value) -> &[Value] {
+    object.pointer("/metadata/managedFields").and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-fn name_of(entry: &Value) -> &str {
+pub(super) fn name_of(entry: &Value) -> &str {
     entry["manager"].as_str().unwrap_or_default()
-}
-
-fn is_kubernetes(entry: &Value) -> bool {
-    KUBERNETES.contains(&name_of(entry)) || entry["subresource"] == "status"
 }
 
 fn is_same_manager(one: &Value, other: &Value) -> bool {
     ["manager", "operation", "subresource"].iter().all(|name| one[name] == other[name])
 }
 
-/// The managers, other than Kubernetes, whose entries show a write between two versions of an object.
-pub(super) fn writers<'a>(before: &Object, after: &'a Object) -> BTreeSet<&'a str> {
+/// The managers, other than controllers, whose entries show a write between two versions of an object.
+pub(super) fn writers<'a>(
+    before: &Object,
+    after: &'a Object,
+    controllers: &Controllers,
+) -> BTreeSet<&'a str> {
     let is_old = |entry: &Value| {
         let fields = &entry["fieldsV1"];
-        let mut earlier = entries(before).iter().filter(|it| is_same_manager(it, entry));
+        let mut earlier = entries(&before.value).iter().filter(|it| is_same_manager(it, entry));
         earlier.any(|it| {
             it["time"] == entry["time"] && shared(fields, &it["fieldsV1"]).as_ref() == Some(fields)
         })
     };
-    entries(after).iter().filter(|it| !is_kubernetes(it) && !is_old(it)).map(name_of).collect()
+    entries(&after.value)
+        .iter()
+        .filter(|it| !controllers.has(it) && !is_old(it))
+        .map(name_of)
+        .collect()
 }
 
 /// The managers of one field of an object.
@@ -90,7 +86,8 @@ pub(super) struct FieldOwners<'a> {
 
 impl<'a> FieldOwners<'a> {
     pub(super) fn of(object: &'a Object) -> Self {
-        let exact = entries(object).iter().map(|entry| (entry, &entry["fieldsV1"])).collect();
+        let exact =
+            entries(&object.value).iter().map(|entry| (entry, &entry["fieldsV1"])).collect();
         Self { exact, enclosing: Vec::new() }
     }
 
@@ -132,9 +129,13 @@ impl<'a> FieldOwners<'a> {
         self.all().any(|entry| name_of(entry) == manager)
     }
 
-    /// Whether only Kubernetes manages the field.
-    pub(super) fn are_kubernetes(&self) -> bool {
-        !self.is_empty() && self.all().all(is_kubernetes)
+    /// Whether only controllers manage the field.
+    pub(super) fn are_among(&self, controllers: &Controllers) -> bool {
+        !self.is_empty() && self.all().all(|entry| controllers.has(entry))
+    }
+
+    pub(super) fn names(&self) -> BTreeSet<String> {
+        self.all().map(|entry| name_of(entry).to_owned()).collect()
     }
 }
 

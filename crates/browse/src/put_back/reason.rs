@@ -26,6 +26,18 @@ pub enum SkipReason {
     ChangedLater,
     /// The object is Helm's record of a release, which only Helm can change consistently.
     HelmRelease,
+    /// The object is stored in another API version after the period, and only the API server can convert it.
+    ApiVersion,
+    /// The pod or job was deleted in the period, and the archive may lack its last version.
+    MayHaveFinished,
+}
+
+/// Whether an object stands for work that has ended. A custom resource shows that with an end time.
+pub fn has_ended(object: &Object) -> bool {
+    const END_TIMES: [&str; 4] =
+        ["completionTime", "completionTimestamp", "finishedAt", "terminationTime"];
+    let end = |name: &&str| object.value.get("status")?.get(name)?.as_str();
+    has_finished(object) || END_TIMES.iter().any(|name| end(name).is_some())
 }
 
 /// Returns the reason to skip `object`, or `None` if it should be restored.

@@ -68,6 +68,8 @@ Requires root. Starts a real API server and controller manager (default: kuberne
              manual's recipe for kubectl on a restore point.
   helm       Undoes `helm uninstall` of an operator, with and without --keep-history, and upgrades the release.
   revert     Reverts a change to 200 objects with `put-back --until`, and keeps later edits.
+  accounting Reverts a period with a Node's label and taint, an autoscaler, finished work, immutable fields and a CRD's new
+             storage version. Each change is reverted or listed, and the printed commands work.
   chains     Deletes the CRDs of 50 chains of owners five times. No object may be lost after the undo, or after a change
              to its owner references. Fails too if the garbage collector no longer needs its reset.
   services   Restores 25 dual-stack Services under two API servers. No new Service may get their addresses or node ports.",

@@ -1,6 +1,7 @@
 //! A real API server with its own etcd and no nodes. It stores any valid object.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -166,12 +167,27 @@ impl ApiServer {
 
     /// Starts another Kubernetes binary of the same version. Its output goes to `NAME.log`.
     pub fn start_program(&mut self, name: &str, arguments: &[String]) -> Result<()> {
+        self.start_program_as(name, name, arguments)
+    }
+
+    /// Like [`Self::start_program`], but the program calls itself `alias`.
+    pub fn start_program_as(
+        &mut self,
+        alias: &str,
+        name: &str,
+        arguments: &[String],
+    ) -> Result<()> {
         let log = fs::File::options()
             .create(true)
             .append(true)
             .open(self.path(&format!("{name}.log")))?;
         let mut command = Command::new(self.programs.join(name));
-        command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command
+            .arg0(alias)
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
         let child = command.spawn().with_context(|| checkout::missing(&command))?;
         self.others.insert(0, Process(child));
         Ok(())

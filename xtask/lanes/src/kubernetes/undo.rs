@@ -1,5 +1,6 @@
 //! Undoes deletions and changes under a real controller manager.
 
+mod accounting;
 mod chains;
 mod helm;
 mod revert;
@@ -38,7 +39,7 @@ fn encryption(secret: &str) -> String {
 }
 
 /// The parts of the lane, which are independent.
-pub const PARTS: [&str; 5] = ["namespace", "helm", "revert", "chains", "services"];
+pub const PARTS: [&str; 6] = ["namespace", "helm", "revert", "accounting", "chains", "services"];
 
 pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()> {
     let rekindle = checkout::build_workspace("rekindle")?;
@@ -51,7 +52,8 @@ pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()>
         "--leader-elect=false".to_owned(),
         "--secure-port=0".to_owned(),
     ];
-    server.start_program("kube-controller-manager", &arguments)?;
+    // As in k3s, the name of the controllers' field manager does not show what they are.
+    server.start_program_as("k3s", "kube-controller-manager", &arguments)?;
     let mut scene = Scene { rekindle, server, interrupt };
     scene.rekindle(0, "archive init archive --generate-keys key.txt")?;
     let mut capture = scene.command("capture --archive archive --flush-interval 1s --spool spool");
@@ -61,6 +63,7 @@ pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()>
         match part {
             "helm" => scene.undo_helm_uninstall()?,
             "revert" => scene.revert_a_change()?,
+            "accounting" => scene.account_for_changes()?,
             "chains" => scene.undo_chains()?,
             "services" => scene.undo_services()?,
             _ => {

@@ -112,6 +112,7 @@ fn converse(stream: &TcpStream, kept: &Mutex<Kept>) -> Option<()> {
     let mut body = vec![0; length];
     reader.read_exact(&mut body).ok()?;
     let body = serde_json::from_slice(&body).unwrap_or_default();
+    let method = if line.contains("dryRun=All") { "GET" } else { method };
     let (code, answer) = kept.lock().unwrap().answer(method, path, body);
     let answer = answer.to_string();
     let head = format!("HTTP/1.1 {code} X\r\nContent-Type: application/json\r\nContent-Length: ");

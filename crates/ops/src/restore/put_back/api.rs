@@ -79,6 +79,31 @@ impl KubeClient {
         }
     }
 
+    /// Fetches the objects that have the resource and the namespace of `key`.
+    pub(super) fn list(&self, key: &ObjectKey, version: &str) -> Result<Vec<Value>, Failure> {
+        match self.send(build_request(Method::GET, &api_path(key, version, None), None)?) {
+            Ok(list) => Ok(list.value["items"].as_array().cloned().unwrap_or_default()),
+            Err(RequestError::Status(404, _)) => Ok(Vec::new()),
+            Err(refusal) => Err(refusal.into_failure(&self.server)),
+        }
+    }
+
+    /// Tries a patch without storing it. Returns the API server's message if the result is invalid. Other
+    /// errors may end with an earlier write of the plan.
+    pub(super) fn validate(
+        &self,
+        key: &ObjectKey,
+        version: &str,
+        patch: &Value,
+    ) -> Result<Option<String>, Failure> {
+        let path = api_path(key, version, Some(&key.name)) + "?dryRun=All";
+        match self.send(build_request(Method::PATCH, &path, Some(patch))?) {
+            Err(RequestError::Status(422, message)) => Ok(Some(message)),
+            Ok(_) | Err(RequestError::Status(..)) => Ok(None),
+            Err(refusal) => Err(refusal.into_failure(&self.server)),
+        }
+    }
+
     /// Creates an object, which must not exist yet.
     pub(crate) fn create(
         &self,
@@ -284,7 +309,7 @@ fn build_request(
 ) -> Result<Request<Vec<u8>>, Failure> {
     let kind =
         if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-    let query = if method == Method::GET {
+    let query = if method == Method::GET || path.contains('?') {
         String::new()
     } else {
         format!("?fieldManager={FIELD_MANAGER}")

@@ -75,8 +75,20 @@ impl<'a> PlanExecutor<'a> {
             return Ok(());
         }
         let what = format!("these objects were not restored:\n  {}", self.skipped.join("\n  "));
-        Err(Failure::new(Code::Failed, what)
-            .remedy("run the command again to create a new plan for the remaining objects"))
+        let has = |outcome, is_immutable| {
+            report
+                .items
+                .iter()
+                .any(|it| it.outcome == Some(outcome) && it.is_immutable == is_immutable)
+        };
+        let remedy = if has(Outcome::Rejected, true) {
+            "no update can change an immutable field. The plan above shows whether and how to replace each such object"
+        } else if has(Outcome::Rejected, false) {
+            "remove the cause that the API server names, and then run the command again"
+        } else {
+            "run the command again to create a new plan for the remaining objects"
+        };
+        Err(Failure::new(Code::Failed, what).remedy(remedy))
     }
 
     fn write(&self, step: &ObjectStep) -> Result<Option<WriteOutcome>, Failure> {

@@ -5,7 +5,10 @@
 
 pub(crate) mod addresses;
 pub(crate) mod api;
+mod changed;
+mod controllers;
 mod execute;
+mod immutable;
 mod omissions;
 mod period;
 mod raw;
@@ -27,8 +30,8 @@ use api::KubeClient;
 use clap::{Args, ValueEnum};
 use execute::PlanExecutor;
 use rekindle_browse::{
-    KeyFilter, Keyspace, Namespaces, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Revert,
-    Selection, SkipReason, printable, printable_text, released_claim,
+    Controllers, KeyFilter, Keyspace, Namespaces, ObjectAction, ObjectRestore, ObjectStep,
+    RestoreScope, Revert, Selection, SkipReason, printable, printable_text, released_claim,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey, Resource, to_yaml};
 use rekindle_os::advice;
@@ -109,15 +112,18 @@ impl PutBackOptions {
         self.format == PutBackFormat::Json
     }
 
-    /// Advice for objects or keys that the backup lacks.
-    fn list_remedy(&self, context: &Context) -> Advice {
-        let commands = SourceCommands {
+    fn commands(&self, context: &Context) -> SourceCommands {
+        SourceCommands {
             source: self.source.clone(),
             store: self.store.clone(),
             kubernetes: self.kubernetes.clone(),
             context: context.clone(),
-        };
-        advice!("list the contents of the backup with ", commands.list_keys())
+        }
+    }
+
+    /// Advice for objects or keys that the backup lacks.
+    fn list_remedy(&self, context: &Context) -> Advice {
+        advice!("list the contents of the backup with ", self.commands(context).list_keys())
     }
 }
 
@@ -182,8 +188,14 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
     }
     match options.way {
         PutBackMethod::Manifest => backup.print_manifests(context, options),
-        _ => backup.put_back(context, options),
+        _ => backup.put_back(context, options, &exact_source(options, &source)),
     }
+}
+
+/// The source argument without a relative time, which would select another point in a later command.
+fn exact_source(options: &PutBackOptions, source: &BrowseSource) -> String {
+    let Some(point) = source.archived() else { return options.source.display().to_string() };
+    format!("{}@{}:{}", point.archive.store().location(), point.entry.timeline(), point.revision())
 }
 
 /// The selected objects as stored in the backup.
@@ -268,18 +280,36 @@ impl BackupObjects {
         }
         let mut needed = backup.request().prerequisites();
         needed.extend(backup.request().whole_objects().filter_map(|(_, object)| volume_of(object)));
-        let etcd_key = |key: &ObjectKey| {
-            let mut known = backup.resources.iter();
-            let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
-            Some((resource.key_prefix(selection.decoder.prefix(), None) + &key.name).into_bytes())
-        };
-        let wanted: BTreeSet<Vec<u8>> = needed.iter().filter_map(etcd_key).collect();
-        let everything =
-            Selection { targets: Vec::new(), namespaces: Namespaces::All, ..selection };
-        let found = read_objects(context, source, &everything, &KeyFilter::Keys(wanted))?;
+        let found = backup.read_cluster_scoped(context, source, &selection, &needed)?;
         (backup.volumes, backup.dependencies) =
             found.into_iter().partition(|(key, _)| key.resource == VOLUMES);
         Ok(backup)
+    }
+
+    /// Reads objects that have no namespace, whatever the selection.
+    fn read_cluster_scoped(
+        &self,
+        context: &Context,
+        source: &BrowseSource,
+        selection: &Selection,
+        keys: &BTreeSet<ObjectKey>,
+    ) -> Result<BTreeMap<ObjectKey, Object>, Failure> {
+        if keys.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let etcd_key = |key: &ObjectKey| {
+            let mut known = self.resources.iter();
+            let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
+            Some((resource.key_prefix(selection.decoder.prefix(), None) + &key.name).into_bytes())
+        };
+        let everything =
+            Selection { targets: Vec::new(), namespaces: Namespaces::All, ..selection.clone() };
+        read_objects(
+            context,
+            source,
+            &everything,
+            &KeyFilter::Keys(keys.iter().filter_map(etcd_key).collect()),
+        )
     }
 
     /// Warns if a namespace was already terminating at the restore point, because some of its
@@ -305,6 +335,7 @@ impl BackupObjects {
             backed_up: self.objects.clone(),
             scope: self.scope,
             revert: self.revert.as_ref(),
+            controllers: Controllers::default(),
         }
     }
 
@@ -345,7 +376,12 @@ impl BackupObjects {
         checked
     }
 
-    fn put_back(mut self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+    fn put_back(
+        mut self,
+        context: &Context,
+        options: &PutBackOptions,
+        source: &str,
+    ) -> Result<(), Failure> {
         let api = KubeClient::connect(
             context,
             options.kubeconfig.as_deref(),
@@ -380,19 +416,29 @@ impl BackupObjects {
                 self.objects.insert(key, volume);
             }
         }
-        let request = self.request();
+        let mut request = self.request();
         for (key, version) in request.objects_to_fetch() {
             let found = api.get(&key, &version)?;
             current.extend(found.map(|object| (key, object)));
         }
+        request.controllers = controllers::find(context, &api, &current)?;
         let steps = request.plan(&current);
-        let (todo, plan) = plan_text(&steps, &current, &self.left_out);
+        let (todo, mut plan) = plan_text(&steps, &current, &self.left_out);
+        let immutable = immutable::find(&api, &request, &steps, &current)?;
+        plan.extend(
+            immutable.iter().map(|key| immutable::steps_text(context, options, source, key)),
+        );
+        if self.revert.is_some() {
+            plan += "The status of objects is never reverted. Events and leases are reverted only if you select them.\n";
+        }
         let plan = format!("Plan for {}:\n{plan}", api.server);
         let item = |step: &ObjectStep| {
             let (stored, live) = (&self.objects[&step.key], current.get(&step.key));
             let omissions = omissions::of_step(step, stored, live);
             let mut item = Item::new(format_object_key(&step.key), step.action.clone(), omissions);
             item.conflicts = step.conflicts.clone().unwrap_or_default();
+            item.kept.clone_from(&step.kept);
+            item.is_immutable = immutable.contains(&&step.key);
             item
         };
         let skipped = |(key, reason): &(ObjectKey, SkipReason)| {
@@ -504,6 +550,16 @@ fn ensure_none_skipped(items: &[Item]) -> Result<(), Failure> {
             "some objects were not restored, because they are still being deleted",
         )
         .remedy("run the command again after the deletion has finished"));
+    }
+    if let Some(item) =
+        items.iter().find(|it| it.action == ObjectAction::Skip(SkipReason::ApiVersion))
+    {
+        let message =
+            "some objects were not reverted, because their stored API version has changed";
+        return Err(Failure::new(Code::BadData, message).remedy(format!(
+            "remove --until, and select each, such as `{}`. That also reverts its later changes",
+            item.name
+        )));
     }
     let unread =
         items.iter().filter(|item| item.action == ObjectAction::Skip(SkipReason::Unreadable));

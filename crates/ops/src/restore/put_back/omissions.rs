@@ -137,8 +137,13 @@ mod tests {
             |value| Object { api_version: "v1".into(), kind: kind.into(), value, is_whole: true };
         let (stored, live) = (object(stored), live.map(object));
         let backed_up = [(key.clone(), stored.clone())].into();
-        let request =
-            ObjectRestore { resources: &[], backed_up, scope: RestoreScope::All, revert: None };
+        let request = ObjectRestore {
+            resources: &[],
+            backed_up,
+            scope: RestoreScope::All,
+            revert: None,
+            controllers: Default::default(),
+        };
         let steps = request.plan(&live.iter().map(|live| (key.clone(), live.clone())).collect());
         let omissions = of_step(&steps[0], &stored, live.as_ref());
         assert_eq!(omissions.iter().map(|omission| omission.id).collect::<Vec<_>>(), want);

@@ -5,7 +5,7 @@ use super::{PutBackMethod, PutBackOptions};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::name_some;
-use rekindle_browse::{ObjectAction, SkipReason, printable_json};
+use rekindle_browse::{KeptField, ObjectAction, SkipReason, printable_json};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -28,8 +28,11 @@ pub(super) struct Item {
     pub omissions: Vec<Omission>,
     /// The paths of the fields that a revert leaves as they are.
     pub conflicts: Vec<String>,
+    pub kept: Vec<KeptField>,
+    /// Whether the update changes an immutable field.
+    pub is_immutable: bool,
     /// `None` if nothing is to be written.
-    outcome: Option<Outcome>,
+    pub outcome: Option<Outcome>,
 }
 
 impl Item {
@@ -40,6 +43,8 @@ impl Item {
             action,
             omissions,
             conflicts: Vec::new(),
+            kept: Vec::new(),
+            is_immutable: false,
             outcome: is_write.then_some(Outcome::Planned),
         }
     }
@@ -59,6 +64,16 @@ impl Item {
         };
         if !self.conflicts.is_empty() {
             json["conflicts"] = self.conflicts.clone().into();
+        }
+        if !self.kept.is_empty() {
+            json["kept"] = self
+                .kept
+                .iter()
+                .map(|it| json!({"field": it.path, "managers": it.managers}))
+                .collect();
+        }
+        if self.is_immutable {
+            json["immutable"] = true.into();
         }
         json["name"] = self.name.as_str().into();
         json["notRestored"] = self.omissions.iter().map(|omission| omission.id).collect();
@@ -81,6 +96,8 @@ fn reason_id(reason: SkipReason) -> &'static str {
         SkipReason::IsTerminating => "isTerminating",
         SkipReason::Unreadable => "unreadable",
         SkipReason::HelmRelease => "helmRelease",
+        SkipReason::ApiVersion => "apiVersion",
+        SkipReason::MayHaveFinished => "mayHaveFinished",
         SkipReason::Created => "created",
         SkipReason::Deleted => "deleted",
         SkipReason::ChangedLater => "changedLater",

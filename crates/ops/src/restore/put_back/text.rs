@@ -3,9 +3,12 @@
 use super::format_object_key;
 use crate::inspect::browse::render::format_change;
 use crate::runtime::text::{group_digits, name_some};
-use rekindle_browse::{ObjectAction, ObjectStep, SkipReason, field_managers, printable};
+use rekindle_browse::{KeptField, ObjectAction, ObjectStep, SkipReason, field_managers, printable};
 use rekindle_k8s::{Object, ObjectKey};
 use std::collections::BTreeMap;
+
+/// Maximum number of lines for the fields that are left to their managers.
+const KEPT_SHOWN_MAX: usize = 20;
 
 /// Returns the number of objects to write, and the plan as text.
 pub(super) fn plan_text(
@@ -19,7 +22,7 @@ pub(super) fn plan_text(
         skipped.entry(*reason).or_default().push(format_object_key(key));
     }
     let mut conflict_lines = String::new();
-    for ObjectStep { key, action: act, conflicts, .. } in steps {
+    for ObjectStep { key, action: act, conflicts, kept, .. } in steps {
         let name = format_object_key(key);
         if let Some(paths) = conflicts.as_ref().filter(|paths| !paths.is_empty()) {
             conflict_lines += &format!("    {name}: {}\n", printable(paths.join(", ").as_bytes()));
@@ -42,7 +45,7 @@ pub(super) fn plan_text(
                     );
                 }
             }
-            ObjectAction::Unchanged => same += 1,
+            ObjectAction::Unchanged => same += usize::from(kept.is_empty()),
             ObjectAction::Skip(reason) => skipped.entry(*reason).or_default().push(name),
         }
         todo += usize::from(matches!(
@@ -54,6 +57,7 @@ pub(super) fn plan_text(
         text += &format!("  objects that already match the backup: {same}\n");
     }
     text += &skipped_text(&skipped);
+    text += &kept_text(steps);
     if !conflict_lines.is_empty() {
         text += "  conflicts: these fields stay, because they were changed again, or their manager is unknown:\n";
         text += &conflict_lines;
@@ -62,6 +66,29 @@ pub(super) fn plan_text(
         text += "nothing to restore\n";
     }
     (todo, text)
+}
+
+/// One line for each field, because a controller changes the same one in many objects.
+fn kept_text(steps: &[ObjectStep]) -> String {
+    let mut fields: BTreeMap<&KeptField, Vec<String>> = BTreeMap::new();
+    for step in steps {
+        for field in &step.kept {
+            fields.entry(field).or_default().push(format_object_key(&step.key));
+        }
+    }
+    if fields.is_empty() {
+        return String::new();
+    }
+    let mut text = "  these fields stay, because they belong to a controller or another manager; select it with --manager:\n".to_owned();
+    for (KeptField { path, managers }, names) in fields.iter().take(KEPT_SHOWN_MAX) {
+        let managers = Vec::from_iter(managers.iter().map(String::as_str)).join(", ");
+        let field = if managers.is_empty() { path.clone() } else { format!("{path} ({managers})") };
+        text += &format!("    {}: {}\n", printable(field.as_bytes()), name_some(names));
+    }
+    if fields.len() > KEPT_SHOWN_MAX {
+        text += &format!("    and {} more; -w json lists all\n", fields.len() - KEPT_SHOWN_MAX);
+    }
+    text
 }
 
 pub(super) fn skipped_text(left: &BTreeMap<SkipReason, Vec<String>>) -> String {
@@ -93,6 +120,12 @@ fn describe_reason(reason: SkipReason) -> &'static str {
         }
         SkipReason::Unreadable => "these objects cannot be fully decoded",
         SkipReason::HelmRelease => "Helm changed these releases; revert that with `helm rollback`",
+        SkipReason::ApiVersion => {
+            "their stored API version has changed, so their fields cannot be compared"
+        }
+        SkipReason::MayHaveFinished => {
+            "these pods or jobs may have finished during a gap in the change log; select them by name to restore them"
+        }
         SkipReason::Created => "these were created in the period, and put-back deletes nothing",
         SkipReason::Deleted => {
             "a deletion has no field manager; restore these with `rekindle undo`"
