@@ -25,7 +25,7 @@ use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::JoinHandle;
@@ -33,6 +33,8 @@ use std::time::{Duration, Instant};
 
 /// Interval for polling a command that has closed its standard error.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// On a busy machine, the error of a step can be read this long after its exit.
+const ERROR_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// Runs its arguments with the etcd user and password from standard input. In a command line, other
 /// users could read them.
@@ -334,7 +336,7 @@ impl Transport {
             lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).into_owned()))
         });
         let mut decoder = Decoder::default();
-        let mut last_line = None;
+        let (mut last_line, mut failed_at) = (None, None);
         let mut checked_at = Instant::now();
         let status = loop {
             match lines.recv_timeout(prompts::POLL_INTERVAL) {
@@ -355,8 +357,15 @@ impl Transport {
                 Err(quiet) => {
                     // A process that the command started may keep standard error open.
                     let status = child.try_wait().map_err(|error| self.failure(error))?;
-                    if let Some(status) = status.filter(|it| !it.success() || reader.is_finished())
-                    {
+                    let is_read = |status: &ExitStatus| {
+                        if status.success() {
+                            return reader.is_finished();
+                        }
+                        quiet == RecvTimeoutError::Disconnected
+                            || failed_at.get_or_insert_with(Instant::now).elapsed()
+                                > ERROR_DELAY_MAX
+                    };
+                    if let Some(status) = status.filter(is_read) {
                         break status;
                     }
                     if quiet == RecvTimeoutError::Disconnected {
@@ -364,7 +373,7 @@ impl Transport {
                     }
                 }
             }
-            if checked_at.elapsed() < prompts::POLL_INTERVAL {
+            if failed_at.is_some() || checked_at.elapsed() < prompts::POLL_INTERVAL {
                 continue;
             }
             checked_at = Instant::now();
@@ -556,6 +565,15 @@ mod tests {
         let transport = over_ssh(&["/bin/sh", "-c", script], "");
         let failure = transport.run(&fence("r"), None).unwrap_err();
         assert!(failure.message.contains("asked for a password"), "{failure:?}");
+    }
+
+    #[test]
+    fn an_error_that_is_read_after_the_exit_keeps_its_code() {
+        // The process exists until the transport has seen its exit.
+        let script =
+            "(while kill -0 $$ 2>/dev/null; do sleep 0.1; done; echo 'error: gone' >&2) & exit 6";
+        let failure = over_ssh(&["/bin/sh", "-c", script], "").run(&fence("r"), None).unwrap_err();
+        assert_eq!((failure.code, &*failure.message), (Code::NotFound, "h1: gone"));
     }
 
     #[test]
