@@ -29,6 +29,7 @@
     )
 )]
 
+mod change_list;
 mod changes;
 mod compare;
 mod consequences;
@@ -46,6 +47,7 @@ mod tree;
 pub mod undo;
 mod value;
 
+pub use change_list::{ChangeAction, ChangeList, ListedChange};
 pub use changes::FieldChange;
 pub use compare::{Comparison, DifferingKeys, DigestSeed};
 pub use consequences::{LaterChange, describe_consequences, is_mostly_deleted};

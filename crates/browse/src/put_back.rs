@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use controllers::Controllers;
 pub use managers::field_managers;
+pub(crate) use managers::writers_between;
 pub use reason::{SkipReason, has_ended, skip_reason};
 pub use revert::{KeptField, Revert};
 

@@ -18,5 +18,6 @@ pub use machine::events::{
     Action, CaptureSettings, Event, EventTime, HashSource, WatchStart, WatchUpdate,
 };
 pub use status::{
-    ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, FirstDelete, Notice, WriteActivity,
+    ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, FirstDelete, MassDeletion, Notice,
+    WriteActivity,
 };

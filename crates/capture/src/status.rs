@@ -174,6 +174,17 @@ pub struct WriteActivity {
     pub object_deletes: u64,
     /// The first revision of the period that deleted a key.
     pub first_delete: Option<FirstDelete>,
+    /// The newest mass deletion that has grown in the period.
+    pub mass_deletion: Option<MassDeletion>,
+}
+
+/// An incident in which many Kubernetes objects were deleted. A later state is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MassDeletion {
+    /// The time at which the first deletion was received.
+    pub began: Moment,
+    /// Number of objects since then.
+    pub objects: u64,
 }
 
 /// The first revision of a period that deleted a key.

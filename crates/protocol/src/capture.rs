@@ -127,6 +127,20 @@ pub struct ActivityLine {
     pub object_deletes: u64,
     /// The first revision of the period that deleted a key.
     pub first_delete: Option<FirstDeleteLine>,
+    /// The newest mass deletion that has grown in the period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mass_deletion: Option<MassDeletion>,
+}
+
+/// An incident in which many Kubernetes objects were deleted. A later state is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MassDeletion {
+    /// The time of the first deletion.
+    pub first: Timestamp,
+    /// The end of the last period with a deletion.
+    pub last: Timestamp,
+    /// Number of deleted objects.
+    pub objects: u64,
 }
 
 /// The first revision of a period that deleted a key.

@@ -9,11 +9,12 @@ use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
 use crate::state::cause::{Cause, Component};
 use crate::state::gaps::GAP_ALERT_DURATION;
-use crate::state::mass_deletion::{MassDeletion, undo_between};
+use crate::state::mass_deletion::undo_between;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::capture::MassDeletion;
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::failure_kind::FailureKind;
 use std::collections::BTreeSet;
@@ -229,7 +230,7 @@ impl AlertEvaluator<'_> {
     fn check_deletions(&mut self, state: &ClusterState) {
         let is_recent =
             |it: &MassDeletion| self.elapsed_since(it.last) < MASS_DELETION_ALERT_DURATION;
-        let Some(deletion) = state.deletions.newest.filter(is_recent) else { return };
+        let Some(deletion) = state.mass_deletion.filter(is_recent) else { return };
         let undo = state.archives.keys().take(1).fold(self.command("undo"), ShellCommand::location);
         let remedy = format!(
             "if that was not intended, run `{}`. It prints its plan and asks for confirmation",

@@ -81,8 +81,8 @@ pub struct ClusterState {
     pub capture: Option<CaptureState>,
     /// Puts and deletes over time, as continuous backup saw them.
     pub activity: Arc<Activity>,
-    /// The recent deletions of Kubernetes objects.
-    pub deletions: mass_deletion::RecentDeletions,
+    /// The newest mass deletion.
+    pub mass_deletion: Option<rekindle_protocol::capture::MassDeletion>,
     /// Continuous backup progress of each archive, by configured URL.
     pub archives: BTreeMap<String, ArchiveState>,
     /// Last listing of each archive, by configured URL.
@@ -368,7 +368,7 @@ impl ClusterState {
         if !before.activity.is_empty() {
             self.activity = std::mem::take(&mut before.activity);
         }
-        self.deletions = std::mem::take(&mut before.deletions);
+        self.mass_deletion = before.mass_deletion;
         self.outages = std::mem::take(&mut before.outages);
         let mut holdings = std::mem::take(&mut before.listings);
         let archives = self.cluster.iter().flat_map(|cluster| &cluster.archives);
@@ -428,7 +428,7 @@ impl ClusterState {
             CaptureLine::Status { head, behind, silent_seconds, archives, activity, .. } => {
                 if let Some(line) = activity {
                     Arc::make_mut(&mut self.activity).record(&line);
-                    self.deletions.record(line.until, line.object_deletes);
+                    self.mass_deletion = self.mass_deletion.max(line.mass_deletion);
                 }
                 (capture.head, capture.lag_revisions) = (head, behind);
                 let ago = silent_seconds.map(SignedDuration::try_from_secs_f64);

@@ -36,7 +36,6 @@ use crate::monitor::alerts::{ConfigFiles, firing_alerts, take_accepted};
 use crate::monitor::notify::Notifier;
 use crate::state::alert::{Alarm, AlertKey, RECHECK_INTERVAL};
 use crate::state::health::Health;
-use crate::state::mass_deletion::RecentDeletions;
 use crate::state::usage::UsageHistory;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState, SharedState};
 use context::ClusterContext;
@@ -542,7 +541,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
         pause_files: crate::state::disk::PauseFiles::default(),
         disk: crate::state::disk::DiskStatus::default(),
         gaps: gaps::load(context),
-        deletions: RecentDeletions::default(),
+        mass_deletion: None,
         capture: cluster.has_capture().then(|| CaptureState::new(now)),
         archives: cluster
             .archives

@@ -1,7 +1,8 @@
 //! Finds the managers of an object's field from its `managedFields`.
 
 use super::{Controllers, FIELD_MANAGER, managed_fields};
-use crate::changes::join_path;
+use crate::changes::{join_path, object_changes};
+use crate::value::Secrets;
 use rekindle_k8s::Object;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -74,6 +75,20 @@ pub(super) fn writers<'a>(
         .filter(|it| !controllers.has(it) && !is_old(it))
         .map(name_of)
         .collect()
+}
+
+/// The managers of the write that turned `before` into `after`.
+pub(crate) fn writers_between(before: &Object, after: &Object) -> BTreeSet<String> {
+    let mut names = writers(before, after, &Controllers::default());
+    // An entry has whole seconds, so a second write to the same fields can leave it unchanged.
+    if entries(&before.value) == entries(&after.value) {
+        let changes = object_changes(before, after, Secrets::Hidden);
+        let owners: BTreeSet<_> =
+            changes.iter().flat_map(|it| field_managers(after, &it.path)).collect();
+        let newest = entries(&after.value).iter().filter(|it| owners.contains(name_of(it)));
+        names.extend(newest.max_by_key(|it| it["time"].as_str()).map(name_of));
+    }
+    names.into_iter().map(str::to_owned).collect()
 }
 
 /// The managers of one field of an object.

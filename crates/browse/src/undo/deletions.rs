@@ -1,16 +1,17 @@
 //! Finds deletions in a change log, and groups them into bursts.
 
 use super::facts::{containers_of, is_container};
+use super::grouping::Grouping;
+use super::rates::{Pace, Rates};
 use crate::text::printable;
+use crate::tree::prefixes;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, ObjectKey, is_routine, is_transient};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
-/// A longer pause ends a burst, in milliseconds.
-pub const PAUSE_MS: i64 = 10_000;
-/// Time for which the contents of a deleted namespace or CRD belong to its burst, in milliseconds.
-pub(super) const SWEEP_MS: i64 = 600_000;
+/// Maximum number of deleted namespaces and CRDs that are remembered.
+const SWEPT_MAX: usize = 10_000;
 /// Maximum number of names in the description of a burst.
 const NAMES_SHOWN_MAX: usize = 3;
 
@@ -31,8 +32,38 @@ pub struct Deletion {
     pub is_swept: bool,
     /// Whether `at` is only the latest possible time, because the deletion was not observed.
     pub is_undated: bool,
-    /// The time at which a `helm uninstall` began that had not finished.
-    pub uninstall_began: Option<i64>,
+    /// The start and the namespace of a `helm uninstall` that had not finished.
+    pub uninstall: Option<(i64, String)>,
+    /// How the deletion relates to the earlier ones of its kind.
+    pub pace: Pace,
+}
+
+/// The part of a key that it shares with the objects of its resource and namespace, or its first two levels.
+pub(crate) fn kind_of(key: &[u8], is_object: bool) -> &[u8] {
+    prefixes(key, 0, if is_object { usize::MAX } else { 2 }).last().unwrap_or_default()
+}
+
+impl Deletion {
+    pub(super) fn kind(&self) -> &[u8] {
+        kind_of(&self.key, self.name.is_some())
+    }
+
+    /// The namespace that the object is in, or that it is.
+    pub(super) fn namespace(&self) -> Option<&str> {
+        let name = self.name.as_ref()?;
+        name.namespace.as_deref().or((name.resource == "namespaces").then_some(&name.name))
+    }
+
+    /// The resource and the namespace, or the key prefix, for people.
+    pub fn describe_kind(&self) -> String {
+        match &self.name {
+            Some(ObjectKey { resource, namespace: Some(namespace), .. }) => {
+                printable(format!("{resource} in {namespace}").as_bytes())
+            }
+            Some(name) => printable(name.resource.as_bytes()),
+            None => printable(self.kind()) + "*",
+        }
+    }
 }
 
 /// Detects the deletions in records that arrive in revision order.
@@ -41,11 +72,12 @@ pub struct DeletionLog {
     terminating: HashSet<Box<[u8]>>,
     leased: HashSet<Box<[u8]>>,
     /// The namespaces and CRDs that were deleted and have not returned.
-    swept: HashSet<ObjectKey>,
+    swept: HashMap<ObjectKey, Pace>,
     /// The keys of those. Most records need not be parsed.
     swept_keys: HashSet<Box<[u8]>>,
-    /// The Helm releases that are being uninstalled, with the time at which that began.
-    uninstalls: HashMap<Box<[u8]>, i64>,
+    /// The Helm releases that are being uninstalled, with the start and the namespace.
+    uninstalls: HashMap<Box<[u8]>, (i64, String)>,
+    rates: Rates,
 }
 
 impl DeletionLog {
@@ -75,24 +107,43 @@ impl DeletionLog {
             }
             !was_terminating && record.tombstone
         };
-        if !begins {
+        if !begins && (record.tombstone || kv.version != 1) {
             return None;
         }
         let name = decoder.key(kv.key);
-        let is_ignored = name.as_ref().map_or_else(|| decoder.is_internal(kv.key), is_transient);
-        let mut containers = name.iter().flat_map(containers_of);
-        let is_swept = containers.any(|container| self.swept.contains(&container));
+        if name.as_ref().map_or_else(|| decoder.is_internal(kv.key), is_transient) {
+            return None;
+        }
+        let kind = kind_of(kv.key, name.is_some());
+        if !begins {
+            self.rates.create(kv.key, kind, at);
+            return None;
+        }
+        let sweep = name.iter().flat_map(containers_of).find_map(|it| self.swept.get(&it).copied());
+        let pace = match sweep {
+            Some(Pace::Routine) => Pace::Routine,
+            Some(_) => Pace::Unusual,
+            None => self.rates.delete(kv.key, kind, at),
+        };
         if let Some(container) = name.clone().filter(is_container) {
-            self.swept.insert(container);
+            if self.swept.len() >= SWEPT_MAX {
+                self.swept_keys.retain(|key| self.terminating.contains(key));
+                let left: HashSet<_> =
+                    self.swept_keys.iter().filter_map(|key| decoder.key(key)).collect();
+                self.swept.retain(|name, _| left.contains(name));
+            }
+            self.swept.insert(container, pace);
             self.swept_keys.insert(kv.key.into());
         }
-        let uninstall_began = self.uninstalls.values().max().copied();
+        let uninstall = self.uninstalls.values().max().cloned();
         if !record.tombstone && Decoder::is_helm_release(kv.key) {
-            self.uninstalls.insert(kv.key.into(), at);
+            let namespace = name.as_ref().and_then(|name| name.namespace.clone());
+            self.uninstalls.insert(kv.key.into(), (at, namespace.unwrap_or_default()));
         }
-        (!is_ignored).then(|| Deletion {
-            uninstall_began,
-            is_swept,
+        Some(Deletion {
+            uninstall,
+            pace,
+            is_swept: sweep.is_some(),
             is_undated: false,
             key: kv.key.into(),
             is_routine: had_lease || name.as_ref().is_some_and(is_routine),
@@ -119,32 +170,15 @@ pub(super) fn find_bursts<'a>(
     deletions: impl IntoIterator<Item = &'a Deletion>,
 ) -> Vec<DeletionBurst<'a>> {
     let mut bursts: Vec<DeletionBurst<'a>> = Vec::new();
-    let mut sweeps: BTreeMap<&ObjectKey, (usize, i64)> = BTreeMap::new();
+    let mut grouping = Grouping::default();
     for deletion in deletions {
-        let containers = deletion.name.iter().filter(|_| deletion.is_swept).flat_map(containers_of);
-        let sweep = containers.filter_map(|container| sweeps.get(&container).copied());
-        let sweep = sweep.filter(|(_, began)| deletion.at.saturating_sub(*began) <= SWEEP_MS).max();
-        // Helm pauses for the hooks of a chart.
-        let is_uninstall = deletion
-            .uninstall_began
-            .is_some_and(|began| deletion.at.saturating_sub(began) <= SWEEP_MS);
-        let index = match (sweep, bursts.last()) {
-            (Some((index, _)), _) => index,
-            _ if deletion.is_routine => continue,
-            (_, Some(last))
-                if (is_uninstall || deletion.at.saturating_sub(last.last_at) <= PAUSE_MS)
-                    && last.first.is_undated == deletion.is_undated =>
-            {
-                bursts.len() - 1
-            }
-            _ => {
-                let last_at = deletion.at;
-                bursts.push(DeletionBurst { first: deletion, last_at, deletions: Vec::new() });
-                bursts.len() - 1
-            }
-        };
-        if let Some(name) = deletion.name.as_ref().filter(|name| is_container(name)) {
-            sweeps.insert(name, (index, deletion.at));
+        let Some(index) = grouping.add(deletion) else { continue };
+        if index == bursts.len() {
+            bursts.push(DeletionBurst {
+                first: deletion,
+                last_at: deletion.at,
+                deletions: Vec::new(),
+            });
         }
         let Some(burst) = bursts.get_mut(index) else { continue };
         burst.deletions.push(deletion);

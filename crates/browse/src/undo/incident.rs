@@ -1,8 +1,9 @@
 //! Finds the bursts that a selection touches, and the selected part of them.
 
-use super::deletions::{Deletion, DeletionBurst, SWEEP_MS, deletions_during, find_bursts};
+use super::deletions::{Deletion, DeletionBurst, deletions_during, find_bursts};
+use super::rates::Pace;
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 /// Deletions that are further than this from every selected one are not examined, in milliseconds.
 /// In a busy cluster, a burst may never end.
@@ -56,6 +57,8 @@ pub struct Incident {
     pub others: Vec<Deletion>,
     /// Those bursts, and the nearest ones that also have matching deletions.
     pub bursts: Vec<ListedBurst>,
+    /// The number of matching routine deletions of each kind since the incident began.
+    pub unrelated: BTreeMap<String, usize>,
 }
 
 impl Incident {
@@ -83,10 +86,17 @@ impl Incident {
         }
         let is_latest_only = period.since.is_none() && !is_named;
         let first_chosen = if is_latest_only { parts.len().saturating_sub(1) } else { 0 };
-        let chosen = parts.iter().skip(first_chosen).map(|(_, part)| {
-            let is_cut = is_latest_only && !period.has_whole_bursts;
-            if is_cut { after_last_long_pause(part) } else { part }
-        });
+        // A long series that began before the period is not the incident of that period.
+        let is_background = |burst: &DeletionBurst<'_>| {
+            let mut earlier = burst.deletions.iter().take_while(|it| it.at < *times.start());
+            period.has_whole_bursts && earlier.any(|it| it.pace == Pace::Steady)
+        };
+        let has_other = parts.iter().any(|(burst, _)| !is_background(burst));
+        let chosen = parts
+            .iter()
+            .skip(first_chosen)
+            .filter(|(burst, _)| !has_other || !is_background(burst));
+        let chosen = chosen.map(|(_, part)| part.as_slice());
         let mut seen = HashSet::new();
         let routine = matching.iter().copied().filter(|it| is_eligible(it));
         let selected = latest_of_each_key(with_routine(chosen, routine), &mut seen);
@@ -116,7 +126,13 @@ impl Incident {
         let later = later.filter(|burst| burst.deletions.iter().any(|it| is_match(it)));
         listed
             .extend(later.take(BURSTS_SHOWN_MAX).map(|it| ListedBurst::new(it, BurstRole::Later)));
-        Self { selected, others, bursts: listed }
+        let mut unrelated = BTreeMap::new();
+        for deletion in
+            during.iter().filter(|it| it.pace == Pace::Routine && !it.is_routine && it.at >= first)
+        {
+            *unrelated.entry(deletion.describe_kind()).or_default() += 1;
+        }
+        Self { selected, others, bursts: listed, unrelated }
     }
 
     /// The times of the first and the last deletion of the selected bursts.
@@ -138,13 +154,6 @@ impl ListedBurst {
             role,
         }
     }
-}
-
-/// Unrelated deletions can join two incidents into one burst. A long pause between the matching
-/// deletions separates those again.
-fn after_last_long_pause<'a>(part: &'a [&'a Deletion]) -> &'a [&'a Deletion] {
-    let runs = part.chunk_by(|one, next| next.at.saturating_sub(one.at) <= SWEEP_MS);
-    runs.last().unwrap_or_default()
 }
 
 /// The deletions of `parts`, and the routine ones among `candidates` that happened during a part.
@@ -170,6 +179,7 @@ fn with_routine<'a>(
             spans.partition_point(|(start, _)| start.saturating_sub(MARGIN_MS) <= deletion.at);
         let span = started.checked_sub(1).and_then(|last| spans.get(last));
         deletion.is_routine
+            && deletion.pace != Pace::Routine
             && span.is_some_and(|(_, end)| deletion.at <= end.saturating_add(MARGIN_MS))
     }));
     found

@@ -9,21 +9,28 @@
 //! 5. [`ServiceAddresses`] reserves the IP addresses and node ports of Services before their writes.
 
 mod addresses;
+#[cfg(test)]
+mod busy_tests;
 mod cluster;
 mod deletions;
 mod facts;
+mod grouping;
 mod incident;
 mod order;
 mod plan;
+mod rates;
 #[cfg(test)]
 mod tests;
 mod versions;
 
 pub use addresses::{AddressState, Reservation, ReservationPlan, ServiceAddresses};
 pub use cluster::{ClusterState, Sampling};
-pub use deletions::{Deletion, DeletionLog, PAUSE_MS};
+pub(crate) use deletions::kind_of;
+pub use deletions::{Deletion, DeletionLog};
 pub use facts::{KeyState, ObjectFacts, containers_of, is_container};
+pub use grouping::{Grouping, PAUSE_MS};
 pub use incident::{BurstRole, Incident, ListedBurst, Period, REACH_MS};
 pub use order::transactions;
 pub use plan::{UndoAction, UndoNote, UndoSkip, UndoStep, plan_undo};
+pub use rates::{Pace, correct_beginnings};
 pub use versions::{DeletedKey, VersionLog};

@@ -369,8 +369,8 @@ fn the_api_service_of_a_crd_is_left_to_the_api_server() {
 #[test]
 fn the_selection_is_applied_to_the_whole_burst() {
     let mut log = Log::default();
-    let paths = (0..14)
-        .map(|it| format!("configmaps/{}/m{it}", if it % 12 == 0 { "shop" } else { "bank" }));
+    let paths =
+        (0..14).map(|it| format!("configmaps/{}/m{it}", if it % 9 == 0 { "shop" } else { "bank" }));
     let paths: Vec<_> = paths.chain(["configmaps/shop/later".to_owned()]).collect();
     paths.iter().for_each(|path| log.put(path, object("ConfigMap", path)));
     paths[..14].iter().for_each(|path| log.delete(path));

@@ -25,6 +25,7 @@ mod change;
 pub(crate) mod continuity;
 mod destination;
 pub(crate) mod events;
+mod incidents;
 mod lag;
 mod shutdown;
 mod timeline;
@@ -64,6 +65,7 @@ pub struct Machine {
     shutdown: Shutdown,
     /// The changes received since the last status report.
     activity: WriteActivity,
+    incidents: incidents::Incidents,
     /// The actions that the current step has produced so far.
     actions: VecDeque<Action>,
 }
@@ -84,6 +86,7 @@ impl Machine {
             witnesses: WitnessSchedule::new(&settings),
             shutdown: Shutdown::default(),
             activity: WriteActivity::default(),
+            incidents: incidents::Incidents::default(),
             actions: VecDeque::new(),
         }
     }

@@ -146,7 +146,12 @@ impl Machine {
             if self.lag.is_delayed(revision, now) {
                 builder.mark_last_unobserved();
             }
-            self.activity.count(revision, &records, self.lag.is_delayed(revision, now), now);
+            let is_delayed = self.lag.is_delayed(revision, now);
+            self.activity.count(revision, &records, is_delayed, now);
+            let grown = records
+                .iter()
+                .filter_map(|it| self.incidents.add(revision, it, now.wall, is_delayed));
+            self.activity.mass_deletion = grown.max().max(self.activity.mass_deletion);
             self.buffer.since.get_or_insert(now.elapsed);
             self.continuity.advance(revision, self.buffer.witness, &records);
             self.buffer.look_up_leases(changes, &mut self.actions);

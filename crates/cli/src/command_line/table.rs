@@ -85,8 +85,8 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::listed("get", INSPECT, "Print a value or a Kubernetes object")
         .archive(BeforeOptionalKey)
         .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
-    Row::listed("history", INSPECT, "Show the versions of a key")
-        .archive(BeforeKey)
+    Row::listed("history", INSPECT, "Show the versions of a key, or all changes")
+        .archive(BeforeOptionalKey)
         .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
     Row::listed("diff", INSPECT, "Compare two backups, or a backup and a cluster")
         .archive(EitherOfTwo)

@@ -36,7 +36,7 @@ pub(crate) struct GetArgs {
     pub output: OutputArgs,
 }
 
-/// Show every version of a key, with its time and its changes.
+/// Show every version of a key, or everything that changed in a period.
 ///
 /// Each time is when continuous backup received the change. For a change that was not received
 /// live, the time is an estimate ("about") or an upper bound ("before"). A snapshot or a stopped

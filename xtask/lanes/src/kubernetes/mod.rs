@@ -61,8 +61,10 @@ pub const UNDO: Command = Command {
     help: "
 Usage: cargo xtask undo [PART...] [KUBERNETES]
 
-Requires root. Starts a real API server and controller manager (default: kubernetes-1.34), and runs all or the named parts:
+Requires root. Starts a real API server and controller manager (default: kubernetes-1.34), and a client that deletes Secrets
+and ConfigMaps throughout. Runs all or the named parts:
 
+  churn      Finds two bad patches with `history --since`. Undoes a deletion, but not an earlier one in that namespace.
   namespace  Deletes a namespace and a CRD. A minute after `rekindle undo`, every object must equal the original. Repeats
              this while the namespace is terminating. Then checks `put-back`, the drill of encrypted Secrets, and the
              manual's recipe for kubectl on a restore point.

@@ -2,6 +2,7 @@
 
 mod accounting;
 mod chains;
+mod churn;
 mod helm;
 mod revert;
 mod services;
@@ -39,7 +40,8 @@ fn encryption(secret: &str) -> String {
 }
 
 /// The parts of the lane, which are independent.
-pub const PARTS: [&str; 6] = ["namespace", "helm", "revert", "accounting", "chains", "services"];
+pub const PARTS: [&str; 7] =
+    ["churn", "namespace", "helm", "revert", "accounting", "chains", "services"];
 
 pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()> {
     let rekindle = checkout::build_workspace("rekindle")?;
@@ -58,9 +60,11 @@ pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()>
     scene.rekindle(0, "archive init archive --generate-keys key.txt")?;
     let mut capture = scene.command("capture --archive archive --flush-interval 1s --spool spool");
     let _capture = Process(capture.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    let _churn = scene.start_churn(version)?;
     for part in PARTS.into_iter().filter(|part| parts.contains(part)) {
         println!("{part}");
         match part {
+            "churn" => scene.find_accidents()?,
             "helm" => scene.undo_helm_uninstall()?,
             "revert" => scene.revert_a_change()?,
             "accounting" => scene.account_for_changes()?,

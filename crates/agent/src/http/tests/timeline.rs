@@ -12,6 +12,7 @@ fn serve_deletion(last: i64) -> TestServer {
     served.shared.with_cluster("prod", |state| {
         Arc::make_mut(&mut state.activity).record(&ActivityLine {
             object_deletes: 0,
+            mass_deletion: None,
             observed_since: Some(minutes_ago(60)),
             until: at,
             cluster_id: Some("cf4dadd9dd0de35c".to_owned()),

@@ -13,6 +13,7 @@ fn line(second: i64, deletes: u64) -> ActivityLine {
     let first = FirstDeleteLine { at: at(second), revision: second, delayed: false };
     ActivityLine {
         object_deletes: 0,
+        mass_deletion: None,
         observed_since: Some(at(second - 1)),
         until: at(second),
         cluster_id: Some("a".to_owned()),

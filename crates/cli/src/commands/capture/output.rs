@@ -15,7 +15,9 @@ use rekindle_etcd::{ClusterId, MemberId, Revision};
 use rekindle_ops::runtime::text::{self, group_digits};
 use rekindle_ops::runtime::time::format_time;
 use rekindle_os::command::ShellCommand;
-use rekindle_protocol::capture::{ActivityLine, ArchiveLine, CaptureLine, FirstDeleteLine};
+use rekindle_protocol::capture::{
+    ActivityLine, ArchiveLine, CaptureLine, FirstDeleteLine, MassDeletion,
+};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
@@ -557,6 +559,13 @@ fn activity_line(activity: &WriteActivity) -> Option<ActivityLine> {
         deletes: activity.deletes,
         object_deletes: activity.object_deletes,
         first_delete,
+        mass_deletion: activity.mass_deletion.and_then(|it| {
+            Some(MassDeletion {
+                first: time(it.began)?,
+                last: time(activity.until?)?,
+                objects: it.objects,
+            })
+        }),
     })
 }
 

@@ -293,3 +293,55 @@ fn a_raw_revert_keeps_the_keys_that_changed_again() {
     assert!(printed.contains("not fully reverted") && printed.contains("/app/twice"), "{printed}");
     assert_eq!(Vec::from_iter(scene.get("/app/").lines()), ["good", "bad", "good", "kept", "kept"]);
 }
+
+#[test]
+fn the_changes_of_a_period_are_listed_without_values() {
+    let scene = Scene::new("/registry");
+    let secret = |value: &str, manager: &str| {
+        let managed = json!([{"manager": manager, "fieldsV1": {"f:data": {"f:password": {}}}}]);
+        json!({"metadata": {"managedFields": managed}, "data": {"password": value}})
+    };
+    scene.put("secrets/shop/db", "Secret", "1", &secret("b2xkLXZhbHVl", "helm"));
+    scene.put("minions/one", "Node", "2", &json!({}));
+    scene.put("rolebindings/shop/admin", "RoleBinding", "3", &json!({}));
+    put(&scene.cluster, "/app/mode", "good");
+    let since = scene.cluster.etcdctl_json(["get", "x"])["header"]["revision"].to_string();
+    for number in 0..6 {
+        let path = format!("configmaps/ci/build-{number}");
+        scene.put(&path, "ConfigMap", &path, &json!({}));
+        scene.put("leases/kube-node-lease/one", "Lease", "4", &json!({"spec": number}));
+        scene.put("minions/one", "Node", "2", &json!({"status": number}));
+        scene.delete(&[&path]);
+    }
+    scene.put("secrets/shop/db", "Secret", "1", &secret("bmV3LXZhbHVl", "script"));
+    put(&scene.cluster, "/app/mode", "bad");
+    scene.delete(&["rolebindings/shop/admin"]);
+    // `undo` waits for the archive.
+    let plan = done(scene.undo(&["-n=shop", "--dry-run"]));
+    assert!(plan.contains("Z  rolebindings.rbac.authorization.k8s.io/admin -n shop\n"), "{plan}");
+
+    let archive = scene.place.archive();
+    let history = |more: &[&str]| {
+        done([&["history", archive.to_str().unwrap(), "--since", &since], more].concat())
+    };
+    let listed = history(&[]);
+    for part in [
+        "created and deleted  configmaps/",
+        "changed  secrets/db -n shop  by script: data.password",
+        "deleted  rolebindings",
+        "6 leases, 6 status",
+    ] {
+        assert!(listed.contains(part), "{part} is not in {listed}");
+    }
+    assert_eq!(listed.lines().count(), 8, "{listed}");
+    let json = history(&["-n=shop", "-w=json"]);
+    assert!(!(listed + &json).contains("LXZhbHVl"));
+    assert_eq!(
+        serde_json::from_str::<Value>(&json).unwrap()["changes"].as_array().unwrap().len(),
+        2
+    );
+    let of_keys = history(&["/app/"]);
+    let revert = of_keys.lines().last().unwrap().split_whitespace().skip(1);
+    done(revert.chain(["--yes", "--endpoints", &endpoints(&scene.cluster)]));
+    assert_eq!(scene.get("/app/mode"), "good");
+}

@@ -71,6 +71,7 @@ fn something_was_deleted() {
     let [history, put_back] =
         commands("Revert a change").map(|line| line.replace("deploy/web -n shop", "/app/a"));
     let put_back = put_back.replace("@10m", "@2");
+    let [changes] = commands("Find what changed").map(|line| line.replace("30m", "4"));
     run_on_host(&format!(
         r#"
 shop='{{"kind":"Namespace","apiVersion":"v1","metadata":{{"name":"shop","uid":"1"}}}}'
@@ -81,6 +82,7 @@ rekindle agent 2>agent.log &
 until grep -q 'writing to archive' agent.log; do sleep 0.1; done
 etcdctl del --prefix /registry/
 {list}
+{changes} | grep 'deleted  namespaces/shop'
 {namespace}
 has /registry/namespaces/shop "$shop"; etcdctl del /registry/deployments/shop/web
 {object}

@@ -45,8 +45,21 @@ pub struct HistoryOptions {
     pub source: PathBuf,
     /// Key, or a Kubernetes object as RESOURCE/NAME
     // The flag --key has the ID `key`.
-    #[arg(id = "etcd_key", value_name = "KEY")]
+    #[arg(
+        id = "etcd_key",
+        value_name = "KEY",
+        default_value = "",
+        hide_default_value = true,
+        required_unless_present = "since"
+    )]
     pub key: OsString,
+    /// List what was created, changed and deleted after this time, such as 30m. KEY is then an optional prefix,
+    /// resource type or object, and the default is all namespaces
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// With --since, ignore the changes after this time
+    #[arg(long, value_name = "TIME", requires = "since")]
+    pub until: Option<String>,
     /// Summarise the changes to all keys that start with KEY, to find when they were deleted. With
     /// -n, KEY is a resource type, or '' for the whole namespace
     #[arg(long)]
@@ -121,6 +134,9 @@ pub fn run(
             "history cannot read earlier versions of a key from a running cluster",
         )
         .remedy("use an archive or a snapshot of the cluster as the source"));
+    }
+    if let Some(since) = &options.since {
+        return super::period_history::run(context, options, (&source, since), format, lines);
     }
     if options.prefix {
         return super::prefix_history::run(context, options, &source, format, lines);

@@ -11,6 +11,7 @@ mod list;
 pub mod live;
 pub mod objects;
 pub mod open;
+mod period_history;
 mod prefix_history;
 pub mod render;
 pub mod selector;

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rekindle_browse::{FieldChange, printable, printable_text};
+use rekindle_k8s::ObjectKey;
 use rekindle_protocol::jobs::browse::Change;
 use serde::Serialize;
 use serde_json::Value;
@@ -14,6 +15,13 @@ const MAX_VALUE_CHARS: usize = 200;
 /// Encodes a key or value as in etcdctl's JSON output.
 pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
+}
+
+/// Formats an object's identity as kubectl arguments.
+pub(crate) fn format_object_key(key: &ObjectKey) -> String {
+    let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+    let namespace = key.namespace.as_ref().map(|it| format!(" -n {it}")).unwrap_or_default();
+    printable(format!("{}{group}/{}{namespace}", key.resource, key.name).as_bytes())
 }
 
 /// Formats a lease ID in hexadecimal as etcdctl does, or as a dash for no lease.

@@ -21,6 +21,7 @@ use crate::inspect::browse::halt::ignore_early_stop;
 use crate::inspect::browse::objects::{self, KubernetesOptions};
 use crate::inspect::browse::open::{BrowseOptions, BrowseSource};
 
+pub(crate) use crate::inspect::browse::render::format_object_key;
 use crate::inspect::browse::selector::SelectorOptions;
 use crate::inspect::browse::suggest::SourceCommands;
 use crate::runtime::context::Context;
@@ -505,13 +506,6 @@ fn read_objects(
         objects.insert(named, object);
     }
     Ok(objects)
-}
-
-/// Formats an object's identity as kubectl arguments.
-pub(crate) fn format_object_key(key: &ObjectKey) -> String {
-    let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
-    let namespace = key.namespace.as_ref().map(|it| format!(" -n {it}")).unwrap_or_default();
-    printable(format!("{}{group}/{}{namespace}", key.resource, key.name).as_bytes())
 }
 
 /// Checks that every named object is in the backup, so that a typo is not ignored.

@@ -52,6 +52,7 @@ pub(super) struct Item<'a> {
     /// The step in the plan that was shown.
     pub step: UndoStep<'a>,
     pub is_selected: bool,
+    pub deleted_at: Option<Moment>,
     pub outcome: Option<Outcome>,
     /// Whether the object is gone after the writes, and no controller explains that.
     is_lost: bool,
@@ -103,6 +104,7 @@ impl Item<'_> {
                 UndoNote::Uncertain => "uncertain",
             });
         }
+        json["deletedAt"] = json!(self.deleted_at.map(format_time));
         json["result"] = json!(self.outcome);
         json
     }
@@ -158,9 +160,10 @@ impl<'a> Report<'a> {
             let outcome =
                 step.expected_revision().filter(|_| is_selected).map(|_| Outcome::Planned);
             let name = display_name(&state.key, state.name.as_ref());
+            let deleted_at = self.found.times.get(&state.key).copied().map(Moment);
             self.items.insert(
                 &state.key,
-                Item { name, step: *step, is_selected, outcome, is_lost: false },
+                Item { name, step: *step, is_selected, deleted_at, outcome, is_lost: false },
             );
         }
     }
@@ -344,6 +347,7 @@ impl<'a> Report<'a> {
             "existing": count(Share::Existing),
             "leftToControllers": count(Share::LeftToController),
             "notRestored": self.not_restored(),
+            "unrelated": self.found.incident.unrelated.values().sum::<usize>(),
             "outsideSelection": count(Share::Outside),
             "withoutVersion": without_version.collect::<Value>(),
             "command": self.command_for_rest().map(|command| command.words()),

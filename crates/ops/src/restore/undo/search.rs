@@ -14,14 +14,14 @@ use rekindle_archive::WriteTime;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Catalog;
 use rekindle_browse::undo::{
-    DeletedKey, Deletion, DeletionLog, Incident, KeyState, Period, REACH_MS, VersionLog,
-    containers_of, is_container,
+    DeletedKey, Deletion, DeletionLog, Incident, KeyState, Pace, Period, REACH_MS, VersionLog,
+    containers_of, correct_beginnings, is_container,
 };
 use rekindle_browse::{KeyFilter, Keyspace, Target};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, ObjectKey, Resource};
 use rekindle_protocol::exit::Code;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 
 /// The period that is searched first if `--since` is not given, in milliseconds.
@@ -42,6 +42,8 @@ pub(super) struct Found {
     /// The last known version of every namespace and CRD.
     pub containers: Vec<KeyState>,
     pub history: HistoryReport,
+    /// The time at which the deletion of each selected key began.
+    pub times: HashMap<Box<[u8]>, i64>,
     /// Whether the burst was meant to be undone as a whole, but has not ended.
     pub is_under_way: bool,
 }
@@ -101,10 +103,14 @@ impl<'a> Search<'a> {
                     when;
                 let is_undated = matches!(when, WriteTime::NotAfter(_));
                 let found = log.add(self.decoder, (record, kv), at.0);
-                deletions.extend(found.map(|deletion| Deletion { is_undated, ..deletion }));
+                deletions.extend(found.map(|deletion| {
+                    let pace = if is_undated { Pace::Unusual } else { deletion.pace };
+                    Deletion { is_undated, pace, ..deletion }
+                }));
             },
         )?;
         deletions.sort_by_key(|deletion| deletion.revision);
+        correct_beginnings(&mut deletions);
         Ok(deletions)
     }
 
@@ -147,7 +153,19 @@ impl<'a> Search<'a> {
             for deletion in all.iter_mut().filter(|it| !targets.is_empty() && matches(it)) {
                 deletion.is_routine = false;
             }
-            let incident = Incident::find(&all, matches, period, is_named);
+            // Routine deletions are meant if the user has named them or their time, or has selected no others.
+            let is_exact = is_named || (period.since.is_some() && !period.has_whole_bursts);
+            let mut find = |is_meant: bool| {
+                for it in all.iter_mut().filter(|it| self.options.has_selection() && matches(it)) {
+                    if is_meant || it.is_swept || it.name.as_ref().is_some_and(is_container) {
+                        it.pace = Pace::Unusual;
+                    }
+                }
+                Incident::find(&all, matches, period, is_named)
+            };
+            let incident = Some(find(is_exact))
+                .filter(|it| !it.selected.is_empty())
+                .unwrap_or_else(|| find(true));
             if !incident.selected.is_empty() {
                 if is_named {
                     ensure_each_found_once(&targets, &incident.selected)?;
@@ -163,7 +181,7 @@ impl<'a> Search<'a> {
         );
         self.history.gaps.iter().for_each(|gap| message += &format!("; {}", format_gap(gap)));
         Err(Failure::new(Code::NotFound, message).remedy(
-            "check the selection and the times. Pods and Jobs that were deleted alone must be named. If continuous backup was \
+            "check the selection and the times. Pods, Jobs and other keys that are deleted routinely must be selected. If continuous backup was \
              not running, use `rekindle put-back` with an earlier restore point",
         ))
     }
@@ -230,8 +248,16 @@ impl<'a> Search<'a> {
         }
         let is_lost = |it: &&Deletion| !it.is_routine && !known.contains(&it.key);
         let without_version = whole.into_iter().filter(is_lost).cloned().collect();
+        let starts: HashMap<_, _> = keys.iter().map(|key| (&key.state.key, key.began)).collect();
+        let own = self
+            .deletions
+            .iter()
+            .rev()
+            .filter(|it| starts.get(&it.key).is_some_and(|start| it.revision >= *start));
+        let times = own.map(|it| (it.key.clone(), it.at)).collect();
         let history = self.history;
         Ok(Found {
+            times,
             incident,
             keys,
             rest,

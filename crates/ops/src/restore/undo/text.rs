@@ -15,6 +15,13 @@ const CLAIMS: &str = "persistentvolumeclaims";
 /// Maximum number of claims and Secrets with reused names that get a line each.
 const REUSED_SHOWN_MAX: usize = 30;
 
+/// A plan names all its writes up to this number. Otherwise it names this many of those that grant access.
+const WRITES_SHOWN_MAX: usize = 20;
+const OLDEST_SHOWN: usize = 5;
+/// The resources that grant access, the most direct ones first.
+const ACCESS: [&str; 6] =
+    ["clusterrolebindings", "rolebindings", "clusterroles", "roles", "serviceaccounts", "secrets"];
+
 fn describe_skip(reason: UndoSkip) -> &'static str {
     match reason {
         UndoSkip::Terminating => {
@@ -136,7 +143,47 @@ impl Report<'_> {
         if bursts.iter().any(|burst| burst.role == BurstRole::Later) {
             text += "To undo the later ones too, remove --until.\n";
         }
+        let unrelated = &self.found.incident.unrelated;
+        if !unrelated.is_empty() {
+            text += &format!(
+                "Left out as routine: {} deleted ({}). To undo those, select them and add --since.\n",
+                group_digits(unrelated.values().sum::<usize>()),
+                name_some(&Vec::from_iter(unrelated.keys()))
+            );
+        }
         text
+    }
+
+    /// Names the keys that will be created, because one of them may have been deleted on purpose.
+    fn name_lines(&self) -> String {
+        let mut items =
+            Vec::from_iter(self.selected().filter(|it| it.step.action == UndoAction::Create));
+        items.sort_by_key(|item| item.deleted_at);
+        let total = items.len();
+        if total > WRITES_SHOWN_MAX {
+            let rank =
+                |item: &&Item<'_>| ACCESS.iter().position(|it| item.step.state().is_resource(it));
+            let mut granting = items.split_off(OLDEST_SHOWN);
+            granting.retain(|item| rank(item).is_some());
+            granting.sort_by_key(rank);
+            items.extend(granting.into_iter().take(WRITES_SHOWN_MAX));
+        }
+        let line = |item: &&Item<'_>| {
+            format!(
+                "    {}  {}\n",
+                item.deleted_at.map_or_else(|| "(time unknown)".to_owned(), format_time),
+                item.name
+            )
+        };
+        let lines: String = items.iter().map(line).collect();
+        match total - items.len() {
+            0 if total == 0 => lines,
+            0 => format!("  they were deleted at these times:\n{lines}"),
+            more => format!(
+                "  the oldest deletions, and those of objects that can grant access:\n{lines}    and {} more; --dry-run -w json lists all\n",
+                group_digits(more)
+            ),
+        }
     }
 
     fn step_lines(&self) -> String {
@@ -156,6 +203,7 @@ impl Report<'_> {
         for (kind, count) in kinds {
             text += &format!("  create  {:>width$} {kind}\n", group_digits(count));
         }
+        text += &self.name_lines();
         if let Some(names) = sample(with(|action| matches!(action, UndoAction::Revive(_)))) {
             text += &format!("  replace these terminating objects: {names}\n");
         }

@@ -22,7 +22,9 @@ impl Scene<'_> {
         self.change_ledger()?;
         let after = self.wait_for_archive()?;
 
-        let put_back = format!("put-back archive@{before} --identity key.txt --yes");
+        let put_back = format!(
+            "put-back archive@{before} --identity key.txt --encryption-config encryption.yaml --yes"
+        );
         let printed = self.rekindle(1, &format!("{put_back} --until {after}"))?;
         print!("{printed}");
         for listed in
@@ -118,7 +120,7 @@ impl Scene<'_> {
 }
 
 /// The arguments of a printed command, as a shell reads them.
-fn words(line: &str) -> Result<String> {
+pub(super) fn words(line: &str) -> Result<String> {
     let script = format!("set -- {line}; shift; printf %s \"$*\"");
     Ok(String::from_utf8(checkout::run_quietly(Command::new("sh").args(["-c", &script]))?.stdout)?)
 }

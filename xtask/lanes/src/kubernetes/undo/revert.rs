@@ -41,7 +41,7 @@ impl Scene<'_> {
         self.kubectl(r#"-n fleet patch cm/n0 -p {"data":{"mode":"kept"}}"#)?;
 
         let put_back =
-            format!("put-back archive@{before} --identity key.txt --until {until} --yes");
+            format!("put-back archive@{before} --identity key.txt --until {until} -n fleet --yes");
         let printed = self.rekindle(0, &format!("{put_back} --manager script"))?;
         ensure!(
             printed.contains("restored 200 of 200") && printed.contains("n0 -n fleet: data.mode"),

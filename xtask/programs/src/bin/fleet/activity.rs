@@ -37,6 +37,7 @@ pub(super) static MONTH: LazyLock<Arc<Activity>> = LazyLock::new(|| {
         let id = if age / 60 < OUTAGE.start { "435a46320ea24dee" } else { "cf4dadd9dd0de35c" };
         activity.record(&ActivityLine {
             object_deletes: 0,
+            mass_deletion: None,
             observed_since: Some(since),
             until,
             cluster_id: Some(id.to_owned()),

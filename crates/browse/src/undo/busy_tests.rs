@@ -1,0 +1,104 @@
+//! Incidents on a cluster in which keys are deleted all the time.
+
+use super::deletions::{DeletionBurst, find_bursts};
+use super::*;
+use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_k8s::Decoder;
+
+/// The second of a write, its path, and whether it deletes the key or creates it.
+type Write = (i64, String, bool);
+
+fn deleted(second: i64, path: &str) -> Vec<Write> {
+    vec![(second, path.to_owned(), true)]
+}
+
+/// `count` old keys are deleted, one in each `interval`. The number of a key replaces `#`.
+fn series(start: i64, interval: i64, count: i64, path: &str) -> Vec<Write> {
+    (0..count)
+        .flat_map(|n| deleted(start + n * interval, &path.replace('#', &n.to_string())))
+        .collect()
+}
+
+/// Each key is created two seconds before its deletion.
+fn short_lived(deletions: Vec<Write>) -> Vec<Write> {
+    deletions.into_iter().flat_map(|it| [(it.0 - 2, it.1.clone(), false), it]).collect()
+}
+
+fn churn(kind: &str, interval: i64) -> Vec<Write> {
+    short_lived(series(2, interval, 1200 / interval, &format!("{kind}/build-#")))
+}
+
+fn deletions(writes: &[Vec<Write>]) -> Vec<Deletion> {
+    let (mut writes, mut log, mut found) = (writes.concat(), DeletionLog::default(), Vec::new());
+    writes.sort_by_key(|write| write.0);
+    for (revision, (second, path, tombstone)) in (1..).zip(writes) {
+        let key = if path.starts_with('/') { path } else { format!("/registry/{path}") };
+        let record =
+            RecordKey { tombstone, ..RecordKey::first_of(Revision::new(revision).unwrap()) };
+        let kv =
+            KeyValue { key: key.as_bytes(), version: (!tombstone).into(), ..KeyValue::default() };
+        found.extend(log.add(&Decoder::default(), (record, &kv), second * 1000));
+    }
+    correct_beginnings(&mut found);
+    found
+}
+
+fn incidents(writes: &[Vec<Write>]) -> Vec<String> {
+    find_bursts(&deletions(writes)).iter().map(DeletionBurst::describe).collect()
+}
+
+#[test]
+fn churn_changes_no_incident() {
+    let accidents = [
+        deleted(15, "rolebindings/shop/revoked"),
+        deleted(75, "secrets/shop/password"),
+        series(200, 3, 30, "configmaps/team-#/settings"),
+        series(400, 0, 309, "secrets/ci/old-#"),
+        series(500, 1, 200, "configmaps/shop/slow-#"),
+        series(800, 0, 5, "/app/orders/#"),
+    ];
+    let quiet = incidents(&accidents);
+    assert_eq!(quiet.len(), accidents.len(), "{quiet:?}");
+    for kind in ["secrets/ci", "secrets/shop", "configmaps/shop", "namespaces", "/app/jobs"] {
+        for interval in [1, 6, 15] {
+            assert_eq!(
+                incidents(&[accidents.concat(), churn(kind, interval)]),
+                quiet,
+                "{kind} {interval}"
+            );
+        }
+    }
+}
+
+#[test]
+fn deletions_elsewhere_do_not_join_two_bursts() {
+    let writes = [
+        series(0, 6, 15, "secrets/ci/#"),
+        deleted(1, "rolebindings/shop/a"),
+        deleted(61, "configmaps/shop/b"),
+    ];
+    assert_eq!(incidents(&writes)[1..], ["configmaps/b in shop, 1 object"]);
+}
+
+#[test]
+fn a_surge_of_new_keys_is_whole() {
+    let all =
+        deletions(&[churn("secrets/ci", 6), short_lived(series(600, 0, 50, "secrets/ci/surge-#"))]);
+    let period = Period { since: None, until: i64::MAX, has_whole_bursts: false };
+    let found = Incident::find(&all, |_| true, period, false);
+    let of_surge =
+        found.selected.iter().filter(|it| it.name.as_ref().unwrap().name.starts_with("surge"));
+    assert_eq!(of_surge.count(), 50);
+    assert!(found.selected.len() < 55 && found.unrelated["secrets in ci"] > 90, "{found:?}");
+}
+
+#[test]
+fn a_long_series_stays_one_incident_and_joins_no_other() {
+    let writes = [series(0, 6, 200, "secrets/ci/#"), deleted(900, "configmaps/shop/a")];
+    assert_eq!(
+        incidents(&writes),
+        ["objects in ci, 200 objects", "configmaps/a in shop, 1 object"]
+    );
+    let period = Period { since: Some(891_000), until: 902_000, has_whole_bursts: true };
+    assert_eq!(Incident::find(&deletions(&writes), |_| true, period, false).selected.len(), 1);
+}

@@ -1,0 +1,93 @@
+//! Decides which deletions form one incident. `undo` applies it to the change log, and continuous backup to its watch.
+
+use super::deletions::Deletion;
+use super::facts::{containers_of, is_container};
+use super::rates::Pace;
+use rekindle_k8s::ObjectKey;
+use std::collections::HashMap;
+
+/// A longer pause ends a burst, in milliseconds.
+pub const PAUSE_MS: i64 = 10_000;
+/// Time for which the contents of a deleted namespace or CRD belong to its incident, in milliseconds.
+const SWEEP_MS: i64 = 600_000;
+
+/// What a deletion can have in common with an earlier one.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Bond {
+    Namespace(String),
+    Kind(Box<[u8]>),
+    /// The deletion of this namespace or CRD.
+    Container(ObjectKey),
+    /// The incident that began last.
+    Newest,
+}
+
+/// Assigns deletions to incidents, in revision order. It remembers only the last minutes.
+#[derive(Debug, Default)]
+pub struct Grouping {
+    /// The incident and the time of the last deletion with each bond.
+    last: HashMap<Bond, (usize, i64)>,
+    incidents: usize,
+    is_undated: bool,
+    pruned_at: i64,
+}
+
+impl Grouping {
+    /// Returns the number of the deletion's incident. Incidents count from 0. A routine deletion has none, unless
+    /// its namespace or CRD was deleted.
+    pub fn add(&mut self, deletion: &Deletion) -> Option<usize> {
+        let at = deletion.at;
+        if at.abs_diff(self.pruned_at) > SWEEP_MS.unsigned_abs() {
+            self.pruned_at = at;
+            self.last.retain(|_, (_, time)| at.abs_diff(*time) <= SWEEP_MS.unsigned_abs());
+        }
+        let containers = deletion.name.iter().filter(|_| deletion.is_swept).flat_map(containers_of);
+        let cause =
+            containers.filter_map(|it| self.within(&Bond::Container(it), at, SWEEP_MS)).max();
+        if deletion.is_routine || deletion.pace == Pace::Routine {
+            return cause;
+        }
+        if std::mem::replace(&mut self.is_undated, deletion.is_undated) != deletion.is_undated {
+            self.last.retain(|bond, _| matches!(bond, Bond::Container(_)));
+        }
+        let kind = || Bond::Kind(deletion.kind().into());
+        if deletion.pace == Pace::Steady
+            && let Some(own) = self.within(&kind(), at, SWEEP_MS)
+        {
+            // A long series joins nothing else.
+            self.last.insert(kind(), (own, at));
+            return Some(own);
+        }
+        let scope = deletion.namespace().map_or_else(kind, |name| Bond::Namespace(name.to_owned()));
+        let incident = cause.or_else(|| self.by_time(deletion, &scope)).unwrap_or(self.incidents);
+        self.incidents = self.incidents.max(incident + 1);
+        let container =
+            deletion.name.as_ref().filter(|name| is_container(name)).cloned().map(Bond::Container);
+        let newest = (incident + 1 == self.incidents).then_some(Bond::Newest);
+        let bonds = [scope, kind()].into_iter().chain(container).chain(newest);
+        self.last.extend(bonds.map(|bond| (bond, (incident, at))));
+        Some(incident)
+    }
+
+    fn within(&self, bond: &Bond, at: i64, pause: i64) -> Option<usize> {
+        let last = self.last.get(bond).filter(|(_, time)| at.saturating_sub(*time) <= pause);
+        last.map(|(incident, _)| *incident)
+    }
+
+    /// The incident of the burst that `deletion` continues in its `scope`, or of a burst elsewhere.
+    fn by_time(&self, deletion: &Deletion, scope: &Bond) -> Option<usize> {
+        let at = deletion.at;
+        // Helm pauses for the hooks of a chart.
+        let uninstall =
+            deletion.uninstall.as_ref().filter(|(began, _)| at.saturating_sub(*began) <= SWEEP_MS);
+        let other = match uninstall {
+            Some((_, namespace)) => self.within(&Bond::Namespace(namespace.clone()), at, SWEEP_MS),
+            None => self.within(&Bond::Newest, at, PAUSE_MS),
+        };
+        let is_of_release =
+            uninstall.is_some_and(|(_, of)| deletion.namespace().is_none_or(|own| own == of));
+        // Deletions elsewhere never join two bursts of one scope.
+        let earlier = self.within(scope, at, i64::MAX).filter(|_| !is_of_release);
+        self.within(scope, at, PAUSE_MS).or(other.filter(|_| other != earlier))
+    }
+}

@@ -1,0 +1,164 @@
+//! Learns at which rate each kind of key is usually deleted. A kind is a resource in one namespace, or a key prefix.
+
+use super::deletions::Deletion;
+use super::grouping::PAUSE_MS;
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+/// Time for which a creation or a window is remembered, in milliseconds.
+const MEMORY_MS: i64 = 3_600_000;
+/// Limits of what is remembered. Beyond them, deletions count as unusual.
+const CREATIONS_MAX: usize = 100_000;
+const KINDS_MAX: usize = 5000;
+const WINDOWS_MAX: usize = 30;
+/// A kind has a usual rate if this many windows of the last minute had deletions, or this many of the last hour.
+const WINDOWS_OF_MINUTE_MIN: usize = 4;
+const WINDOWS_OF_HOUR_MIN: usize = 12;
+/// A surge is noticed only after its first deletions, which precede it by at most this time.
+const SURGE_LEAD_MS: i64 = 2000;
+
+/// How a deletion relates to the earlier ones of its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Pace {
+    /// The kind has no usual rate, and the key is known to be new.
+    Early,
+    /// The kind has no usual rate, or the key is older than those that are usually deleted.
+    Unusual,
+    /// The kind is deleted much faster than usual.
+    Surge,
+    /// The kind has been deleted at this rate for minutes, but no new keys take the place. It may be a slow accident.
+    Steady,
+    /// Keys of the kind come and go at this rate.
+    Routine,
+}
+
+/// The deletions of one kind in [`PAUSE_MS`].
+#[derive(Clone, Copy, Debug)]
+struct Window {
+    start: i64,
+    deletions: i64,
+    /// The longest life of a deleted key. It is `i64::MAX` if a creation was not seen.
+    lifetime: i64,
+    /// Whether a key was created since the previous window began.
+    is_refilled: bool,
+}
+
+/// The limits of a kind's usual deletions.
+#[derive(Clone, Copy, Debug)]
+struct Usual {
+    pace: Pace,
+    deletions: i64,
+    lifetime: i64,
+}
+
+#[derive(Debug, Default)]
+struct Kind {
+    windows: VecDeque<Window>,
+    has_new_key: bool,
+    usual: Option<Usual>,
+}
+
+impl Kind {
+    fn usual_at(&self, at: i64) -> Option<Usual> {
+        let count = self.windows.len();
+        let recent =
+            self.windows.iter().filter(|it| at.saturating_sub(it.start) <= 7 * PAUSE_MS).count();
+        let is_refilled = 2 * self.windows.iter().filter(|it| it.is_refilled).count() > count;
+        let is_frequent = recent >= WINDOWS_OF_MINUTE_MIN;
+        let pace = if is_refilled {
+            (is_frequent || count >= WINDOWS_OF_HOUR_MIN).then_some(Pace::Routine)
+        } else {
+            (is_frequent && count == WINDOWS_MAX).then_some(Pace::Steady)
+        }?;
+        let doubled = |value: fn(&Window) -> i64, rank: usize| {
+            let mut values: Vec<_> = self.windows.iter().map(value).collect();
+            values.sort_unstable();
+            values.get(rank).map(|value| value.saturating_mul(2))
+        };
+        Some(Usual {
+            pace,
+            deletions: doubled(|it| it.deletions, count / 2)?.saturating_add(2),
+            lifetime: doubled(|it| it.lifetime, (count - 1) * 3 / 4)?.saturating_add(PAUSE_MS),
+        })
+    }
+
+    fn delete(&mut self, at: i64, lifetime: i64) -> Pace {
+        let age = |window: &Window| at.saturating_sub(window.start);
+        let is_new_window = self.windows.back().is_none_or(|last| age(last) >= PAUSE_MS);
+        if is_new_window {
+            self.windows.retain(|window| age(window) < MEMORY_MS);
+            self.usual = self.usual_at(at);
+        }
+        if self.usual.is_some_and(|usual| lifetime > usual.lifetime) {
+            return Pace::Unusual;
+        }
+        if is_new_window {
+            self.windows.drain(..self.windows.len().saturating_sub(WINDOWS_MAX - 1));
+            let is_refilled = std::mem::take(&mut self.has_new_key);
+            self.windows.push_back(Window { start: at, deletions: 0, lifetime, is_refilled });
+        }
+        if let Some(window) = self.windows.back_mut() {
+            (window.deletions, window.lifetime) =
+                (window.deletions + 1, window.lifetime.max(lifetime));
+        }
+        let mut recent = self.windows.iter().rev().take_while(|window| age(window) < 2 * PAUSE_MS);
+        match self.usual {
+            Some(usual) if recent.any(|window| window.deletions > usual.deletions) => Pace::Surge,
+            Some(usual) => usual.pace,
+            None if lifetime <= PAUSE_MS => Pace::Early,
+            None => Pace::Unusual,
+        }
+    }
+}
+
+/// The recent creations and deletions. Its memory is bounded.
+#[derive(Debug, Default)]
+pub(super) struct Rates {
+    /// The time at which each key was created, by the key's hash.
+    created: HashMap<u64, i64>,
+    kinds: HashMap<u64, Kind>,
+    pruned_at: i64,
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes)
+}
+
+impl Rates {
+    pub(super) fn create(&mut self, key: &[u8], kind: &[u8], at: i64) {
+        if at.saturating_sub(self.pruned_at) > MEMORY_MS / 6 {
+            self.pruned_at = at;
+            let is_recent = |time: i64| at.saturating_sub(time) < MEMORY_MS;
+            self.created.retain(|_, time| is_recent(*time));
+            self.kinds.retain(|_, kind| kind.windows.back().is_some_and(|it| is_recent(it.start)));
+        }
+        if self.created.len() < CREATIONS_MAX {
+            self.created.insert(hash(key), at);
+        }
+        self.kinds.entry(hash(kind)).and_modify(|kind| kind.has_new_key = true);
+    }
+
+    pub(super) fn delete(&mut self, key: &[u8], kind: &[u8], at: i64) -> Pace {
+        let lifetime =
+            self.created.remove(&hash(key)).map_or(i64::MAX, |time| at.saturating_sub(time));
+        if self.kinds.len() >= KINDS_MAX && !self.kinds.contains_key(&hash(kind)) {
+            return Pace::Unusual;
+        }
+        self.kinds.entry(hash(kind)).or_default().delete(at, lifetime)
+    }
+}
+
+/// Corrects the deletions with which a routine or a surge began. Only later ones show that.
+pub fn correct_beginnings(deletions: &mut [Deletion]) {
+    let mut later: HashMap<u64, (Pace, i64)> = HashMap::new();
+    for deletion in deletions.iter_mut().rev() {
+        let next = later.entry(hash(deletion.kind())).or_insert((Pace::Unusual, 0));
+        let lead = next.1.saturating_sub(deletion.at);
+        match (deletion.pace, next.0) {
+            (Pace::Routine, Pace::Surge) if lead <= SURGE_LEAD_MS => deletion.pace = Pace::Surge,
+            (Pace::Early, Pace::Routine) if lead <= 7 * PAUSE_MS => deletion.pace = Pace::Routine,
+            (Pace::Routine | Pace::Surge, _) => *next = (deletion.pace, deletion.at),
+            _ => {}
+        }
+    }
+}

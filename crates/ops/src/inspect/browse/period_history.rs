@@ -1,0 +1,275 @@
+//! `rekindle history --since`: lists what was created, changed and deleted between two times.
+
+use super::halt::ignore_early_stop;
+use super::history::{HistoryOptions, HistoryReport, format_gap};
+use super::lines::LineWriter;
+use super::objects;
+use super::open::BrowseSource;
+use super::render::format_object_key;
+use super::suggest::with_key;
+use super::typed_key::TypedKey;
+use crate::runtime::context::Context;
+use crate::runtime::error::Failure;
+use crate::runtime::report::Format;
+use crate::runtime::text::{group_digits, name_some};
+use crate::runtime::time::{format_time, now};
+use crate::source::ArchivePoint;
+use crate::source::point::{absolute_point, parse_selector};
+use rekindle_archive::WriteTime;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Catalog;
+use rekindle_browse::{
+    ChangeAction, ChangeList, KeyFilter, Keyspace, ListedChange, Target, printable, printable_json,
+};
+use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_k8s::{Decoder, is_transient};
+use rekindle_os::command::ShellCommand;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The selected keys between two restore points.
+struct Period<'a> {
+    options: &'a HistoryOptions,
+    decoder: &'a Decoder,
+    /// `None` if KEY is no Kubernetes resource.
+    targets: Option<Vec<Target>>,
+    start: &'a BrowseSource,
+    end: &'a ArchivePoint,
+    coverage: HistoryReport,
+}
+
+fn point_of(source: &BrowseSource) -> Result<&ArchivePoint, Failure> {
+    source.archived().ok_or_else(|| {
+        Failure::usage("--since requires an archive, because it reads the change log")
+            .remedy("compare two snapshots with `rekindle diff`")
+    })
+}
+
+pub(super) fn run(
+    context: &Context,
+    options: &HistoryOptions,
+    (source, since): (&BrowseSource, &str),
+    format: Format,
+    lines: &mut LineWriter,
+) -> Result<(), Failure> {
+    let (newest, context) = (point_of(source)?, &context.without_repeats());
+    let open = |point: &str| {
+        let mut point = absolute_point(point, &jiff::Zoned::now())?;
+        // The name of a restore point takes no cluster ID.
+        if parse_selector(&point, now()).is_ok() {
+            point = format!("{}:{point}", newest.entry.header.facts.cluster);
+        }
+        let location = format!("{}@{point}", newest.archive.store().location());
+        options.access.open(context, location.as_ref(), &options.store)
+    };
+    let (start, until) = (open(since)?, options.until.as_deref().map(open).transpose()?);
+    let end = point_of(until.as_ref().unwrap_or(source))?;
+    let from = start.revision()?;
+    if from > end.revision() {
+        return Err(Failure::usage("--since is later than the end of the period"));
+    }
+    let decoder = options.kubernetes.decoder(source)?;
+    let targets = match objects::parse_resource_args(std::slice::from_ref(&options.key)) {
+        Some(names) if !options.key.is_empty() => {
+            objects::resolve_targets_in_history(&names, source, &decoder)?
+        }
+        _ => None,
+    };
+    let mut coverage = HistoryReport::of_point(end, &Catalog::read(&end.archive)?)?;
+    coverage.gaps.retain(|gap| gap.last > from);
+    for gap in &coverage.gaps {
+        context.warn(format!(
+            "changes may be missing, and times may be too late: {}",
+            format_gap(gap)
+        ));
+    }
+    let period = Period { options, decoder: &decoder, targets, start: &start, end, coverage };
+    let list = period.read(from)?;
+    let revert = period.revert_command(context, &list);
+    let printed = match format {
+        Format::Json => vec![printable_json(&period.json(&list, revert).to_string())],
+        Format::Table => period.table(&list, revert),
+        _ => return Err(Failure::usage("--since prints only a table or JSON")),
+    };
+    ignore_early_stop(
+        printed.iter().try_for_each(|line| lines.write_line(line)).and_then(|()| lines.flush()),
+    )
+}
+
+impl<'a> Period<'a> {
+    fn is_selected(&self, key: &[u8]) -> bool {
+        let HistoryOptions { namespace, key: typed, .. } = self.options;
+        let is_in = |wanted: &String| {
+            self.decoder.key(key).is_some_and(|name| match &name.namespace {
+                Some(own) => own == wanted,
+                None => {
+                    self.targets.is_some()
+                        || (name.resource == "namespaces" && name.name == *wanted)
+                }
+            })
+        };
+        namespace.as_ref().is_none_or(is_in)
+            && match &self.targets {
+                Some(all) => {
+                    self.decoder.key(key).is_some_and(|name| all.iter().any(|it| it.matches(&name)))
+                }
+                None => typed.is_empty() || TypedKey::new(typed).is_prefix_of(key),
+            }
+    }
+
+    fn read(&self, from: Revision) -> Result<ChangeList<'a>, Failure> {
+        let scan = |visit: &mut dyn FnMut(RecordKey, &KeyValue<'_>, WriteTime)| {
+            let (timelines, first) = (&self.coverage.timelines, from.later(1).unwrap_or(from));
+            let errors = self.end.archive.scan_versions(
+                timelines,
+                first,
+                |key| self.is_selected(key),
+                visit,
+            )?;
+            errors.into_iter().next().map_or(Ok(()), |error| Err(Failure::from(error)))
+        };
+        let mut keys = BTreeSet::new();
+        scan(&mut |_, kv, _| {
+            if !keys.contains(kv.key)
+                && self.decoder.key(kv.key).is_some_and(|name| !is_transient(&name))
+            {
+                keys.insert(kv.key.to_vec());
+            }
+        })?;
+        let (is_empty, keys) = (keys.is_empty(), KeyFilter::Keys(keys));
+        let mut earlier = Keyspace::with_values(keys.clone());
+        if !is_empty {
+            ignore_early_stop(self.start.for_each(&keys, &mut |record, kv| {
+                earlier.add(record, kv);
+                Ok(())
+            }))?;
+        }
+        let values = earlier
+            .finish()
+            .into_iter()
+            .filter_map(|(key, entry)| Some((key, entry.value.as_deref()?.into())));
+        let mut list = ChangeList::new(self.decoder, values.collect());
+        scan(&mut |record, kv, when| {
+            let (WriteTime::Observed(at) | WriteTime::Estimated(at) | WriteTime::NotAfter(at)) =
+                when;
+            list.add(record, kv, at.0);
+        })?;
+        list.changes.sort_by_key(|change| change.revision);
+        Ok(list)
+    }
+
+    /// The command that reverts the listed changes and deletions.
+    fn revert_command(&self, context: &Context, list: &ChangeList<'_>) -> Option<ShellCommand> {
+        let HistoryOptions { namespace, key, .. } = self.options;
+        let lasting = || {
+            list.changes.iter().filter(|it| !it.is_temporary && it.action != ChangeAction::Created)
+        };
+        let before =
+            self.coverage.source_at(Revision::new(lasting().next()?.revision.get() - 1)?)?;
+        let command = ShellCommand::rekindle("put-back")
+            .location(before)
+            .flag("--until", self.end.revision());
+        let command = self.options.commands(context).with_decoding(command);
+        let typed = TypedKey::new(key);
+        if self.targets.is_some() || (key.is_empty() && lasting().any(|it| it.name.is_some())) {
+            let everywhere = namespace.is_none() && !key.is_empty();
+            let command = command.optional_flag("--namespace", namespace.as_ref());
+            return Some(
+                command
+                    .args(everywhere.then_some("--all-namespaces"))
+                    .args((!key.is_empty()).then(|| typed.argument())),
+            );
+        }
+        // Objects are not written past the API server.
+        lasting()
+            .all(|it| it.name.is_none())
+            .then(|| with_key(command.flag("--as", "raw").arg("--prefix"), typed.argument()))
+    }
+
+    fn table(&self, list: &ChangeList<'_>, revert: Option<ShellCommand>) -> Vec<String> {
+        let mut lines = vec![format!(
+            "Changes up to revision {} ({}):",
+            self.end.revision(),
+            format_time(self.end.time())
+        )];
+        lines.extend(list.groups().iter().filter_map(|group| group_line(group)));
+        lines.extend(list.changes.is_empty().then(|| "none".to_owned()));
+        if !list.routine.is_empty() {
+            let counts = list.routine.iter().map(|(kind, count)| {
+                format!("{} {}", group_digits(count), printable(kind.as_bytes()))
+            });
+            lines
+                .push(format!("Routine writes, not listed: {}", Vec::from_iter(counts).join(", ")));
+        }
+        if let Some(revert) = revert {
+            let has_manager = list
+                .changes
+                .iter()
+                .any(|it| it.action == ChangeAction::Changed && !it.managers.is_empty());
+            let narrower = if has_manager {
+                " To revert only those of one manager, add --manager NAME."
+            } else {
+                ""
+            };
+            lines.extend([
+                format!("This command shows a plan that reverts the changes.{narrower}"),
+                format!("  {revert}"),
+            ]);
+        }
+        lines
+    }
+
+    fn json(&self, list: &ChangeList<'_>, revert: Option<ShellCommand>) -> Value {
+        let change = |it: &ListedChange| {
+            json!({
+                "revision": it.revision.get(),
+                "time": format_time(Moment(it.at)),
+                "key": printable(&it.key),
+                "name": name(it),
+                "action": verb(it.action),
+                "managers": it.managers,
+                "fields": it.fields,
+            })
+        };
+        json!({
+            "changes": list.changes.iter().map(change).collect::<Value>(),
+            "routine": list.routine,
+            "gaps": self.coverage.coverage().gaps,
+            "command": revert.map(|command| command.words()),
+        })
+    }
+}
+
+fn name(change: &ListedChange) -> String {
+    change.name.as_ref().map_or_else(|| printable(&change.key), format_object_key)
+}
+
+fn verb(action: ChangeAction) -> &'static str {
+    match action {
+        ChangeAction::Created => "created",
+        ChangeAction::Changed => "changed",
+        ChangeAction::Deleted => "deleted",
+    }
+}
+
+fn group_line(group: &[&ListedChange]) -> Option<String> {
+    let (first, last) = (group.first()?, group.last()?);
+    let names = Vec::from_iter(group.iter().map(|it| name(it)).collect::<BTreeSet<_>>());
+    let action = if first.is_temporary { "created and deleted" } else { verb(first.action) };
+    let mut line = format!("{}  {action}  {}", format_time(Moment(first.at)), name_some(&names));
+    if !first.managers.is_empty() {
+        line +=
+            &format!("  by {}", printable(name_some(&Vec::from_iter(&first.managers)).as_bytes()));
+    }
+    if !first.fields.is_empty() {
+        line += &format!(": {}", printable(name_some(&first.fields).as_bytes()));
+    }
+    if group.len() > 1 {
+        line += &format!(
+            "  ({} writes until {})",
+            group_digits(group.len()),
+            format_time(Moment(last.at))
+        );
+    }
+    Some(line)
+}

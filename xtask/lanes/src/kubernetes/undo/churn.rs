@@ -1,0 +1,76 @@
+//! A build system that creates and deletes objects during the whole lane, and accidents among its writes.
+
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use xtask::tools;
+
+use super::accounting::words;
+use super::{Process, Scene, WITHIN, now};
+
+const CHURN: &str = "for ((n = 0; ; n++)); do kubectl create secret generic build-$n -n ci; \
+    kubectl create configmap build-$n -n ci; kubectl delete secret,configmap build-$n -n ci --wait=false; sleep 3; done";
+
+impl Scene<'_> {
+    /// Starts the build system, and waits until `undo` takes its deletions for routine.
+    pub(super) fn start_churn(&self, version: &str) -> Result<Process> {
+        self.kubectl("create namespace ci")?;
+        self.wait_for_archive()?;
+        let path = format!("{}:{}", tools::folder(version)?.display(), std::env::var("PATH")?);
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-c", CHURN])
+            .env("PATH", path)
+            .env("KUBECONFIG", self.server.path("kubeconfig"));
+        shell.env("HOME", self.server.path("")).stdout(Stdio::null()).stderr(Stdio::null());
+        let churn = Process(shell.spawn()?);
+        self.kubectl("-n default create configmap first")?;
+        self.kubectl("-n default delete configmap first")?;
+        self.interrupt.until("the churn is routine", WITHIN, || {
+            let plan = self.rekindle(0, "undo archive --identity key.txt --dry-run")?;
+            Ok(plan.contains("(configmaps in ci, secrets in ci)").then_some(()))
+        })?;
+        Ok(churn)
+    }
+
+    pub(super) fn find_accidents(&self) -> Result<()> {
+        for line in [
+            "create namespace office",
+            "-n office create rolebinding former --clusterrole=admin --user=former",
+            "-n office create configmap settings --from-literal=mode=good",
+            "-n office create deployment web --image=good",
+        ] {
+            self.kubectl(line)?;
+        }
+        self.kubectl("-n office delete rolebinding former")?;
+        self.wait_for_archive()?;
+        let began = now()?;
+        self.kubectl("-n office set image deployment/web good=bad")?;
+        self.kubectl(r#"-n office patch configmap settings -p {"data":{"mode":"bad"}}"#)?;
+        let history = format!(
+            "history archive --identity key.txt --encryption-config encryption.yaml --since {began}"
+        );
+        // By then, the burst of the RoleBinding has ended too.
+        let listed = self.interrupt.until("six builds have run", WITHIN, || {
+            self.wait_for_archive()?;
+            Ok(self.rekindle(0, &history).ok().filter(|listed| listed.contains("-n ci and ")))
+        })?;
+        print!("{listed}");
+        let patches = [
+            "by kubectl-set: spec.template.spec.containers[good].image",
+            "by kubectl-patch: data.mode",
+        ];
+        ensure!(listed.lines().count() <= 25 && patches.iter().all(|patch| listed.contains(patch)));
+        let listed = self.rekindle(0, &format!("{history} -n office"))?;
+        let revert = words(listed.lines().last().context("no command")?)?;
+        let reverted = self.rekindle(0, &format!("{revert} --yes"))?;
+        ensure!(reverted.contains("restored 2 of 2"), "{reverted}");
+
+        self.kubectl("-n office delete configmap settings")?;
+        print!("{}", self.rekindle(0, "undo archive --identity key.txt --dry-run")?);
+        let undone = self.rekindle(0, "undo archive --identity key.txt -n office --yes")?;
+        ensure!(undone.ends_with("Restored 1 of 1 objects.\n"), "{undone}");
+        ensure!(self.count("-n office rolebindings")? == 0, "the revoked RoleBinding is back");
+        Ok(())
+    }
+}
