@@ -46,7 +46,7 @@ impl Controllers {
         UPSTREAM.contains(&name) || self.0.contains(name) || entry["subresource"] == "status"
     }
 
-    /// Whether a controller has set the replica count of `object`. `None` if nobody has scaled it.
+    /// Whether a controller has set the replica count of `object`. `None` if it was not scaled.
     pub fn have_scaled(&self, object: &Object) -> Option<bool> {
         let scales = entries(&object.value).iter().filter(|entry| entry["subresource"] == "scale");
         scales.map(|entry| self.with_those_of(object).has(entry)).max()
