@@ -115,7 +115,8 @@ async fn a_member_that_waits_for_its_first_quorum_is_told_from_a_stalled_one() {
         // The second voter never starts.
         cluster.etcdctl(["member", "add", "m1", "--peer-urls", &urls[1]]);
         assert!(!probe().await, "{version} has lost its quorum");
-        member.kill();
+        // A killed member may not have saved that the new voter is committed, and would elect itself.
+        member.stop();
         assert!(!probe().await, "{version} is stopped");
         member.start_unready();
         let deadline = Instant::now() + Duration::from_secs(60);
