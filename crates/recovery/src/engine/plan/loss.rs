@@ -80,7 +80,12 @@ impl Planner<'_> {
         let kept = match kept {
             Some(at) => CopyId::Member(at),
             None if draft.source().is_some() => CopyId::Backup,
-            None => return Ok(Vec::new()),
+            // No disk of a serving member was read.
+            None => {
+                let unknown =
+                    |copy| Loss { copy, kept: CopyId::Cluster, comparison: Comparison::default() };
+                return Ok(copies.into_iter().map(unknown).collect());
+            }
         };
         let is_passed_over = goal.chosen_source().is_some() && !goal.archives.is_empty();
         copies.extend((survey.backup().is_some() || is_passed_over).then_some(CopyId::Backup));

@@ -112,6 +112,8 @@ impl Model {
             );
         } else if let Some(quorum) = before.iter().find(is_stopped)
             && !self.command.allows_healthy_cluster
+            // Of two clusters, the user may give one up.
+            && (!self.command.accepts_loss || after.is_empty())
         {
             self.fail(
                 "a serving quorum was stopped without consent",

@@ -6,7 +6,10 @@ use super::super::{
     Draft, Kind, Loss, Objection, Planner, Source, Step, Stop, member_source_label,
 };
 use super::half_replaced;
-use super::serving::{cluster_does_not_serve, restored_cluster_has_no_writes, unknown_service};
+use super::serving::{
+    cluster_does_not_serve, no_second_cluster_is_stopped, restored_cluster_has_no_writes,
+    unknown_service,
+};
 use crate::advice::flags::flag;
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Answer, ArchiveComparison, CopyId, Question, Service, SurveyedHost};
@@ -63,7 +66,8 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         }
         Kind::Repair | Kind::Replace | Kind::RollbackReplace => {
             cluster_is_not_behind(planner, draft)?;
-            backup_has_no_other_history(planner, draft, None)
+            backup_has_no_other_history(planner, draft, None)?;
+            no_second_cluster_is_stopped(planner, draft)
         }
         Kind::Rollback => restored_cluster_has_no_writes(planner),
         Kind::Resume => recovery_is_unfinished(planner),

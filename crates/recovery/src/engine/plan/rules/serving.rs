@@ -3,10 +3,12 @@
 use super::super::{Draft, Objection, Planner, Stop};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Question, Service, SurveyedHost};
+use crate::plan::members::is_quorum;
 use crate::remedy::{Action, Host};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
+use std::collections::BTreeSet;
 
 /// The data of an available cluster is the newest, unless the user says otherwise.
 pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
@@ -69,6 +71,43 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
         remedy.then("To restore from a backup anyway, add --allow-healthy-cluster"),
     )
     .into())
+}
+
+/// Several members that were emptied or set back can be a quorum of their own, which clients may use.
+pub(super) fn no_second_cluster_is_stopped(
+    planner: Planner<'_>,
+    draft: &Draft,
+) -> Result<(), Stop> {
+    let Planner { survey, goal } = planner;
+    if goal.accepts_loss() || goal.intent == Intent::Repair {
+        return Ok(());
+    }
+    let may_serve = |host: &SurveyedHost| {
+        host.evidence().filter(|_| host.is_running && host.proof.is_none() && !host.is_activated)
+    };
+    let on_hosts = survey.hosts.iter().filter_map(may_serve).map(|own| (own.cluster, own.member));
+    let responding = survey.cluster.responders.iter().map(|server| (server.cluster, server.member));
+    let running: BTreeSet<_> = on_hosts.chain(responding).collect();
+    let is_in_other_quorum = |host: &&SurveyedHost| {
+        let own = may_serve(host).filter(|own| Some(own.cluster) != survey.cluster.id);
+        own.is_some_and(|own| {
+            let members = running.iter().filter(|(cluster, _)| *cluster == own.cluster);
+            own.voters > 1 && is_quorum(members.count(), own.voters)
+        })
+    };
+    let replaced = draft.replaced().into_iter().map(|at| &survey.hosts[at]);
+    let names: Vec<_> = replaced.filter(is_in_other_quorum).map(|host| &*host.name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let failure = Failure::refused(format!(
+        "a second cluster is running on {}, and clients may be using it. Its members were started \
+         empty or from older data",
+        names.join(", ")
+    ))
+    .remedy("add --accept-loss to stop the second cluster. Its writes will remain in the old data directories")
+    .or_again_with(["--accept-loss"], "continue without those writes");
+    Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
 }
 
 pub(super) fn unknown_service(silent: &[String]) -> Failure {
