@@ -5,7 +5,9 @@ use crate::put_back::{Revert, field_managers, without_server_fields, writers_bet
 use crate::undo::kind_of;
 use crate::value::Secrets;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
-use rekindle_k8s::{Decoder, Object, ObjectKey, is_derived, is_left_to_controller, is_transient};
+use rekindle_k8s::{
+    Decoder, Object, ObjectKey, is_derived, is_left_to_controller, is_routine, is_transient,
+};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Like changes with pauses of at most this time share a line, in milliseconds.
@@ -53,11 +55,24 @@ pub struct ChangeList<'a> {
     new_keys: HashMap<Box<[u8]>, Vec<usize>>,
     /// The writes that are not routine.
     pub changes: Vec<ListedChange>,
-    /// The number of routine writes of each resource. Those of fields that controllers set count as `status`.
+    /// The number of routine writes of each resource. Changes to an object count as `status` or `by controllers`.
     pub routine: BTreeMap<String, u64>,
 }
 
+fn is_managed(name: &ObjectKey, object: &Object) -> bool {
+    is_derived(object) || is_left_to_controller(name, Some(object))
+}
+
 impl<'a> ChangeList<'a> {
+    /// Whether the list needs the value that a key had before `first`, its first record of the period.
+    pub fn needs_earlier_value(decoder: &Decoder, first: &KeyValue<'_>) -> bool {
+        decoder.key(first.key).is_some_and(|name| {
+            let is_counted =
+                || decoder.decode(first.key, first.value, 0).is_ok_and(|it| is_managed(&name, &it));
+            !(first.version == 1 || is_transient(&name) || (is_routine(&name) && is_counted()))
+        })
+    }
+
     /// `values` has the objects at the start of the period.
     pub fn new(decoder: &'a Decoder, values: HashMap<Box<[u8]>, Box<[u8]>>) -> Self {
         Self {
@@ -114,9 +129,7 @@ impl<'a> ChangeList<'a> {
         let before = self.values.insert(kv.key.into(), kv.value.into()).and_then(|it| decode(&it));
         let after = decode(kv.value).filter(|_| change.action != ChangeAction::Deleted);
         let mut versions = before.iter().chain(&after).peekable();
-        if versions.peek().is_some()
-            && versions.all(|it| is_derived(it) || is_left_to_controller(name, Some(it)))
-        {
+        if versions.peek().is_some() && versions.all(|it| is_managed(name, it)) {
             return Some(name.resource.clone());
         }
         let is_terminating = |object: &Option<Object>| object.as_ref().map(Object::is_terminating);
@@ -135,8 +148,10 @@ impl<'a> ChangeList<'a> {
                 .extend(field_managers(&after, "").into_iter().filter(|_| kv.version == 1));
             return None;
         };
-        if Revert::default().concerns(&before, &after) != Some(true) {
-            return Some("status".to_owned());
+        match Revert::default().concerns(&before, &after) {
+            None => return Some("status".to_owned()),
+            Some(false) => return Some("by controllers".to_owned()),
+            Some(true) => {}
         }
         change.managers = writers_between(&before, &after);
         let [before, after] = [&before, &after].map(without_server_fields);

@@ -176,6 +176,8 @@ pub struct WriteActivity {
     pub first_delete: Option<FirstDelete>,
     /// The newest mass deletion that has grown in the period.
     pub mass_deletion: Option<MassDeletion>,
+    /// The start and the number of keys of the largest incident that has grown in the period.
+    pub incident: Option<(FirstDelete, u64)>,
 }
 
 /// An incident in which many Kubernetes objects were deleted. A later state is greater.

@@ -15,8 +15,9 @@ pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 /// The prefix of self-described CBOR.
 pub(crate) const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
 
-/// The number of `deletionTimestamp` in the protobuf message `ObjectMeta`.
-const DELETION_TIMESTAMP_FIELD: u32 = 9;
+/// Fields of `ObjectMeta`: the number in protobuf, and the name in JSON.
+const DELETION_TIMESTAMP: (u32, &str) = (9, "deletionTimestamp");
+const OWNER_REFERENCES: (u32, &str) = (13, "ownerReferences");
 
 /// The key prefixes of OpenShift's own API servers, the longest first.
 const OPENSHIFT_PREFIXES: [&str; 2] = ["/openshift.io/oauth", "/openshift.io"];
@@ -103,15 +104,32 @@ impl Decoder {
             let object = self.decode(key, value, 0).ok()?;
             return Some(object.is_terminating() || object.helm_status() == Some("uninstalling"));
         }
+        self.has_metadata(key, value, DELETION_TIMESTAMP, |json| {
+            Some(decode_json(json).ok()?.is_terminating())
+        })
+    }
+
+    /// Whether a value may be an object with owner references. It is much faster than decoding.
+    pub fn may_have_owners(&self, key: &[u8], value: &[u8]) -> bool {
+        self.has_metadata(key, value, OWNER_REFERENCES, |_| Some(true)) == Some(true)
+    }
+
+    /// Whether the object's metadata has a field. `confirm` decides for JSON that has its name anywhere.
+    fn has_metadata(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        (number, name): (u32, &str),
+        confirm: impl Fn(&[u8]) -> Option<bool>,
+    ) -> Option<bool> {
         let decrypted = self.keys.decrypt(key, value).ok()?;
         let value = decrypted.as_deref().unwrap_or(value);
         let Some(envelope) = value.strip_prefix(PROTOBUF) else {
-            let has_name = std::str::from_utf8(value).ok()?.contains("\"deletionTimestamp\"");
-            return Some(has_name && decode_json(value).ok()?.is_terminating());
+            return Some(std::str::from_utf8(value).ok()?.contains(name) && confirm(value)?);
         };
         // The object is field 2 of the envelope, and has its metadata in field 1.
         let metadata = find_field(find_field(envelope, 2)?, 1)?;
-        Some(find_field(metadata, DELETION_TIMESTAMP_FIELD).is_some())
+        Some(find_field(metadata, number).is_some())
     }
 
     /// Decodes the value of `key`. `mod_revision` becomes the object's resourceVersion, as in the

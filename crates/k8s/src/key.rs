@@ -24,7 +24,7 @@ impl ObjectKey {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(prefix.trim_end_matches('/'))?;
         let path = path.strip_prefix('/')?;
         let (resource, group, rest) = match Resource::at(path) {
-            Some((found, rest)) => (found.plural, found.group, rest),
+            Some((found, rest)) => (found.plural.clone(), found.group.clone(), rest),
             None => split_unknown_resource(path)?,
         };
         let (namespace, name) = match rest.split_once('/') {

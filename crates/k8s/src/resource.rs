@@ -123,10 +123,10 @@ impl Resource {
     }
 
     /// Splits a path under the etcd prefix into its built-in resource and the rest of the path.
-    pub(crate) fn at(path: &str) -> Option<(Self, &str)> {
+    pub(crate) fn at(path: &str) -> Option<(&'static Self, &str)> {
         BUILT_IN.iter().find_map(|resource| {
             let rest = path.strip_prefix(resource.path.as_str())?.strip_prefix('/')?;
-            Some((resource.clone(), rest))
+            Some((resource, rest))
         })
     }
 }
@@ -160,7 +160,7 @@ mod tests {
         for one in Resource::built_in() {
             let path = format!("{}/x", one.path);
             let (found, rest) = Resource::at(&path).unwrap();
-            assert_eq!((found.plural, rest), (one.plural, "x"));
+            assert_eq!((&found.plural, rest), (&one.plural, "x"));
         }
     }
 }

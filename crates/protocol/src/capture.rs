@@ -130,6 +130,18 @@ pub struct ActivityLine {
     /// The newest mass deletion that has grown in the period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mass_deletion: Option<MassDeletion>,
+    /// The largest incident that has grown in the period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incident: Option<IncidentLine>,
+}
+
+/// Deletions that belong together, and are not routine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentLine {
+    /// The revision at which the first deletion began.
+    pub first: FirstDeleteLine,
+    /// Number of keys that were deleted since then.
+    pub keys: u64,
 }
 
 /// An incident in which many Kubernetes objects were deleted. A later state is greater.

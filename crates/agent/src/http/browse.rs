@@ -69,9 +69,21 @@ impl<'a> ArchiveBrowser<'a> {
 
     /// Returns `ARCHIVE@POINT` for the chosen candidate, else for the time, else for `latest`.
     pub(super) fn source(&self, fields: PointFields) -> Result<String, Reply> {
+        Ok(format!("{}@{}", self.archive.place, self.point(fields)?))
+    }
+
+    fn point(&self, fields: PointFields) -> Result<String, Reply> {
         let time = self.request.time(fields.time)?.map(format_rfc3339);
-        let at = self.request.point(fields.point)?.or(time).unwrap_or_else(|| "latest".to_owned());
-        Ok(format!("{}@{at}", self.archive.place))
+        Ok(self.request.point(fields.point)?.or(time).unwrap_or_else(|| "latest".to_owned()))
+    }
+
+    /// Lists the writes between two restore points. The list has no values.
+    pub(super) fn period(&self, prefix: &str) -> Result<String, Reply> {
+        let since = format!("--since={}", self.point(FROM)?);
+        let namespace = self.request.field("namespace").map(|name| format!("--namespace={name}"));
+        let mut args = vec!["history", &since, "--write-out=json"];
+        args.extend(namespace.as_deref());
+        self.run_command(&args, &[&self.source(TO)?, prefix])
     }
 
     pub(super) fn prefixes(&self, prefix: &str) -> Result<String, Reply> {
@@ -169,7 +181,7 @@ impl<'a> ArchiveBrowser<'a> {
     /// Runs a command and returns its standard output. `operands` come from the request, so they
     /// are placed after `--`.
     fn run_command(&self, args: &[&str], operands: &[&str]) -> Result<String, Reply> {
-        if operands.iter().any(|it| it.contains('\0')) {
+        if args.iter().chain(operands).any(|it| it.contains('\0')) {
             return Err(Reply::error(
                 400,
                 "invalid key or prefix: it contains a NUL byte",

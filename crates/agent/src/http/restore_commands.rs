@@ -76,12 +76,11 @@ impl<'a> ClusterCommands<'a> {
         self.restore_point(archive, at.map(format_rfc3339).as_deref())
     }
 
-    /// Returns the command that undoes the deletions of the minute from `began` on. It needs a
+    /// Returns the command that undoes the incident that `began` at this time. It needs a
     /// cluster that is serving requests.
     pub(super) fn undo(&self, archive: &Archive, began: Timestamp) -> Option<Command> {
-        let end = began.checked_add(jiff::SignedDuration::from_mins(1)).ok()?;
         let undo = ShellCommand::rekindle("undo").location(&archive.place);
-        let undo = crate::state::mass_deletion::undo_between(undo, began, end);
+        let undo = crate::state::mass_deletion::undo_between(undo, began, began);
         let does = "Undo only this deletion, without downtime. Other keys are not changed. The \
                     command prints its plan and asks for confirmation.";
         let command = self.reading(archive, undo).to_string();

@@ -368,8 +368,8 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     browse_route(
         "/clusters/{cluster}/changes",
-        "Show the keys that differ between two points in time.",
-        &["archive", "from", "fromPoint", "to", "toPoint", "prefix"],
+        "Show the writes between two points in time, and the keys that differ.",
+        &["archive", "from", "fromPoint", "to", "toPoint", "prefix", "namespace"],
         HTML,
         Handler::BlockingPage(pages::differences),
     ),

@@ -137,8 +137,9 @@ impl Archive {
         let parts = ReadRange::all(base, tail);
         let mut sources = sources(self, entry, &parts)?;
         // Search the newest part first. Each part is read from its start, because dead records are
-        // indexed from there.
-        sources.sort_by_key(|source| std::cmp::Reverse(source.part));
+        // indexed from there. The log after the base backup has none, and is read from its end.
+        let is_tail = |it: &ObjectSource| matches!(parts.get(it.part), Some(ReadRange::Tail(_)));
+        sources.sort_by_key(|it| std::cmp::Reverse((it.part, it.span.filter(|_| is_tail(it)))));
         let objects = sources.into_iter().map(|it| {
             let listed = ListedObject { name: it.name.clone(), bytes: it.bytes };
             (it, listed)
@@ -158,7 +159,18 @@ impl Archive {
             if !part.is_some_and(|part| part.matches(&opened.header, &opened.run)) {
                 return Err(opened.corrupt(FormatError::BodyMismatch));
             }
-            current.search_object(&opened, &source, part, &query)?;
+            let clip = source.span.unwrap_or((Revision::default(), Revision::MAX));
+            let blocks = opened.run.blocks().filter(|(_, entry)| entry.overlaps(clip));
+            if is_tail(&source) {
+                for block in Vec::from_iter(blocks).into_iter().rev() {
+                    current.search_block(&opened, block, clip, part, &query)?;
+                    query.resolve(std::mem::take(&mut current.newest), &mut found);
+                }
+            } else {
+                for block in blocks {
+                    current.search_block(&opened, block, clip, part, &query)?;
+                }
+            }
         }
         query.resolve(current.newest, &mut found);
         found.sort_by_key(|record: &FoundRecord| record.key);
@@ -311,38 +323,36 @@ impl KeyQuery {
 }
 
 impl PartLookup {
-    fn search_object(
+    fn search_block(
         &mut self,
         opened: &IndexedObject,
-        source: &ObjectSource,
+        block: (std::ops::Range<usize>, &BlockEntry),
+        clip: RevisionSpan,
         part: Option<&ReadRange>,
         query: &KeyQuery,
     ) -> Result<(), Error> {
-        let clip = source.span.unwrap_or((Revision::default(), Revision::MAX));
         let is_dead = |number: u64| match (part, u32::try_from(number)) {
             (Some(ReadRange::Part(part)), Ok(number)) => part.dead.contains(number),
             _ => false,
         };
-        for block in opened.run.blocks().filter(|(_, entry)| entry.overlaps(clip)) {
-            let entry = block.1;
-            let is_whole =
-                is_in_span(entry.first.revision, clip) && is_in_span(entry.last.revision, clip);
-            if is_whole && !query.may_be_in(&entry.filter) {
-                self.records += entry.records;
+        let entry = block.1;
+        let is_whole =
+            is_in_span(entry.first.revision, clip) && is_in_span(entry.last.revision, clip);
+        if is_whole && !query.may_be_in(&entry.filter) {
+            self.records += entry.records;
+            return Ok(());
+        }
+        let mut records = opened.records(block)?;
+        while let Some(key) = records.advance() {
+            if !is_in_span(key.revision, clip) {
                 continue;
             }
-            let mut records = opened.records(block)?;
-            while let Some(key) = records.advance() {
-                if !is_in_span(key.revision, clip) {
-                    continue;
-                }
-                let name = etcd_key(opened, records.value())?;
-                if query.0.contains_key(name) && !is_dead(self.records) {
-                    let record = FoundRecord { key, value: records.value().to_vec() };
-                    self.newest.insert(name.to_vec(), record);
-                }
-                self.records += 1;
+            let name = etcd_key(opened, records.value())?;
+            if query.0.contains_key(name) && !is_dead(self.records) {
+                let record = FoundRecord { key, value: records.value().to_vec() };
+                self.newest.insert(name.to_vec(), record);
             }
+            self.records += 1;
         }
         Ok(())
     }
@@ -394,6 +404,12 @@ pub(super) fn write_time(
 }
 
 impl WriteTime {
+    /// The time, however exact it is.
+    pub fn moment(self) -> Moment {
+        let (Self::Observed(at) | Self::Estimated(at) | Self::NotAfter(at)) = self;
+        at
+    }
+
     /// Returns the more precise of two write times.
     fn more_precise(self, other: Self) -> Self {
         match (self, other) {

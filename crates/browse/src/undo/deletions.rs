@@ -2,7 +2,8 @@
 
 use super::facts::{containers_of, is_container};
 use super::grouping::Grouping;
-use super::rates::{Pace, Rates};
+use super::owners::Owners;
+use super::rates::{Pace, Rates, hash};
 use crate::text::printable;
 use crate::tree::prefixes;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
@@ -36,11 +37,18 @@ pub struct Deletion {
     pub uninstall: Option<(i64, String)>,
     /// How the deletion relates to the earlier ones of its kind.
     pub pace: Pace,
+    /// The revision at which the deletion of the object's owner began.
+    pub owner_deletion: Option<Revision>,
 }
 
 /// The part of a key that it shares with the objects of its resource and namespace, or its first two levels.
-pub(crate) fn kind_of(key: &[u8], is_object: bool) -> &[u8] {
-    prefixes(key, 0, if is_object { usize::MAX } else { 2 }).last().unwrap_or_default()
+pub fn kind_of(key: &[u8], is_object: bool) -> &[u8] {
+    let kind = if is_object {
+        key.iter().rposition(|byte| *byte == b'/').and_then(|last| key.get(..=last))
+    } else {
+        prefixes(key, 0, 2).last()
+    };
+    kind.unwrap_or_default()
 }
 
 impl Deletion {
@@ -70,17 +78,35 @@ impl Deletion {
 #[derive(Debug, Default)]
 pub struct DeletionLog {
     terminating: HashSet<Box<[u8]>>,
-    leased: HashSet<Box<[u8]>>,
+    /// The hashes of the keys that have a lease.
+    leased: HashSet<u64>,
     /// The namespaces and CRDs that were deleted and have not returned.
     swept: HashMap<ObjectKey, Pace>,
-    /// The keys of those. Most records need not be parsed.
+    /// The keys of those.
     swept_keys: HashSet<Box<[u8]>>,
     /// The Helm releases that are being uninstalled, with the start and the namespace.
     uninstalls: HashMap<Box<[u8]>, (i64, String)>,
     rates: Rates,
+    owners: Owners,
 }
 
 impl DeletionLog {
+    /// A log that already knows these owners.
+    pub fn with_owners(owners: Owners) -> Self {
+        Self { owners, ..Self::default() }
+    }
+
+    fn add_swept(&mut self, decoder: &Decoder, key: &[u8], container: ObjectKey, pace: Pace) {
+        if self.swept.len() >= SWEPT_MAX {
+            self.swept_keys.retain(|key| self.terminating.contains(key));
+            let left: HashSet<_> =
+                self.swept_keys.iter().filter_map(|key| decoder.key(key)).collect();
+            self.swept.retain(|name, _| left.contains(name));
+        }
+        self.swept.insert(container, pace);
+        self.swept_keys.insert(key.into());
+    }
+
     /// Adds a record that was written at the time `at`. Returns the deletion that it begins.
     pub fn add(
         &mut self,
@@ -88,18 +114,29 @@ impl DeletionLog {
         (record, kv): (RecordKey, &KeyValue<'_>),
         at: i64,
     ) -> Option<Deletion> {
-        let had_lease = self.leased.contains(kv.key);
-        if kv.lease != 0 && !had_lease {
-            self.leased.insert(kv.key.into());
-        } else if kv.lease == 0 && had_lease {
-            self.leased.remove(kv.key);
+        let name = decoder.key(kv.key);
+        if name.as_ref().map_or_else(|| decoder.is_internal(kv.key), is_transient) {
+            return None;
         }
-        let begins = if !record.tombstone && decoder.is_terminating(kv.key, kv.value) == Some(true)
-        {
+        let had_lease = self.leased.remove(&hash(kv.key));
+        self.leased.extend((kv.lease != 0).then(|| hash(kv.key)));
+        let is_marked = !record.tombstone && decoder.is_terminating(kv.key, kv.value) == Some(true);
+        let mut owner_deletion = None;
+        if let Some(name) = name.as_ref().filter(|name| !is_routine(name)) {
+            if !record.tombstone {
+                self.owners.write(decoder, name, kv);
+            }
+            if is_marked || record.tombstone {
+                owner_deletion = self.owners.delete((kv.key, name), record.revision, at);
+            } else {
+                self.owners.keep(name);
+            }
+        }
+        let begins = if is_marked {
             self.terminating.insert(kv.key.into())
         } else {
             if !record.tombstone && self.swept_keys.remove(kv.key) {
-                decoder.key(kv.key).map(|name| self.swept.remove(&name));
+                name.as_ref().map(|name| self.swept.remove(name));
             }
             let was_terminating = self.terminating.remove(kv.key);
             if was_terminating {
@@ -108,10 +145,6 @@ impl DeletionLog {
             !was_terminating && record.tombstone
         };
         if !begins && (record.tombstone || kv.version != 1) {
-            return None;
-        }
-        let name = decoder.key(kv.key);
-        if name.as_ref().map_or_else(|| decoder.is_internal(kv.key), is_transient) {
             return None;
         }
         let kind = kind_of(kv.key, name.is_some());
@@ -126,14 +159,7 @@ impl DeletionLog {
             None => self.rates.delete(kv.key, kind, at),
         };
         if let Some(container) = name.clone().filter(is_container) {
-            if self.swept.len() >= SWEPT_MAX {
-                self.swept_keys.retain(|key| self.terminating.contains(key));
-                let left: HashSet<_> =
-                    self.swept_keys.iter().filter_map(|key| decoder.key(key)).collect();
-                self.swept.retain(|name, _| left.contains(name));
-            }
-            self.swept.insert(container, pace);
-            self.swept_keys.insert(kv.key.into());
+            self.add_swept(decoder, kv.key, container, pace);
         }
         let uninstall = self.uninstalls.values().max().cloned();
         if !record.tombstone && Decoder::is_helm_release(kv.key) {
@@ -143,6 +169,7 @@ impl DeletionLog {
         Some(Deletion {
             uninstall,
             pace,
+            owner_deletion,
             is_swept: sweep.is_some(),
             is_undated: false,
             key: kv.key.into(),

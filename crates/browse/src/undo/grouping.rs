@@ -1,15 +1,19 @@
-//! Decides which deletions form one incident. `undo` applies it to the change log, and continuous backup to its watch.
+//! Decides which deletions form one incident. `undo`, `history`, the dashboard and the alert all use it.
 
 use super::deletions::Deletion;
 use super::facts::{containers_of, is_container};
 use super::rates::Pace;
+use rekindle_etcd::Revision;
 use rekindle_k8s::ObjectKey;
 use std::collections::HashMap;
 
 /// A longer pause ends a burst, in milliseconds.
 pub const PAUSE_MS: i64 = 10_000;
-/// Time for which the contents of a deleted namespace or CRD belong to its incident, in milliseconds.
-const SWEEP_MS: i64 = 600_000;
+/// Maximum number of bonds up to which deletions are remembered as those of possible owners.
+const BONDS_MAX: usize = 50_000;
+/// Time for which the contents of a deleted namespace or CRD, and the dependents of a deleted owner, belong to its
+/// incident, in milliseconds.
+pub(super) const SWEEP_MS: i64 = 600_000;
 
 /// What a deletion can have in common with an earlier one.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -17,14 +21,16 @@ enum Bond {
     Namespace(String),
     Kind(Box<[u8]>),
     /// The deletion of this namespace or CRD.
-    Container(ObjectKey),
+    Container(Box<ObjectKey>),
+    /// The deletion of an owner, which began at this revision.
+    Owner(Revision),
     /// The incident that began last.
     Newest,
 }
 
 /// Assigns deletions to incidents, in revision order. It remembers only the last minutes.
 #[derive(Debug, Default)]
-pub struct Grouping {
+pub(super) struct Grouping {
     /// The incident and the time of the last deletion with each bond.
     last: HashMap<Bond, (usize, i64)>,
     incidents: usize,
@@ -34,21 +40,22 @@ pub struct Grouping {
 
 impl Grouping {
     /// Returns the number of the deletion's incident. Incidents count from 0. A routine deletion has none, unless
-    /// its namespace or CRD was deleted.
-    pub fn add(&mut self, deletion: &Deletion) -> Option<usize> {
+    /// its namespace, CRD or owner was deleted.
+    pub(super) fn add(&mut self, deletion: &Deletion) -> Option<usize> {
         let at = deletion.at;
         if at.abs_diff(self.pruned_at) > SWEEP_MS.unsigned_abs() {
             self.pruned_at = at;
             self.last.retain(|_, (_, time)| at.abs_diff(*time) <= SWEEP_MS.unsigned_abs());
         }
         let containers = deletion.name.iter().filter(|_| deletion.is_swept).flat_map(containers_of);
-        let cause =
-            containers.filter_map(|it| self.within(&Bond::Container(it), at, SWEEP_MS)).max();
+        let owner = deletion.owner_deletion.map(Bond::Owner);
+        let causes = containers.map(|it| Bond::Container(it.into())).chain(owner);
+        let cause = causes.filter_map(|bond| self.within(&bond, at, SWEEP_MS)).max();
         if deletion.is_routine || deletion.pace == Pace::Routine {
             return cause;
         }
         if std::mem::replace(&mut self.is_undated, deletion.is_undated) != deletion.is_undated {
-            self.last.retain(|bond, _| matches!(bond, Bond::Container(_)));
+            self.last.retain(|bond, _| matches!(bond, Bond::Container(_) | Bond::Owner(_)));
         }
         let kind = || Bond::Kind(deletion.kind().into());
         if deletion.pace == Pace::Steady
@@ -61,10 +68,12 @@ impl Grouping {
         let scope = deletion.namespace().map_or_else(kind, |name| Bond::Namespace(name.to_owned()));
         let incident = cause.or_else(|| self.by_time(deletion, &scope)).unwrap_or(self.incidents);
         self.incidents = self.incidents.max(incident + 1);
-        let container =
-            deletion.name.as_ref().filter(|name| is_container(name)).cloned().map(Bond::Container);
+        let container = deletion.name.as_ref().filter(|name| is_container(name));
+        let container = container.map(|name| Bond::Container(name.clone().into()));
+        let may_own = deletion.name.is_some() && self.last.len() < BONDS_MAX;
+        let owner = may_own.then_some(Bond::Owner(deletion.revision));
         let newest = (incident + 1 == self.incidents).then_some(Bond::Newest);
-        let bonds = [scope, kind()].into_iter().chain(container).chain(newest);
+        let bonds = [scope, kind()].into_iter().chain(container).chain(owner).chain(newest);
         self.last.extend(bonds.map(|bond| (bond, (incident, at))));
         Some(incident)
     }

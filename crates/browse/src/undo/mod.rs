@@ -17,20 +17,23 @@ mod facts;
 mod grouping;
 mod incident;
 mod order;
+mod owners;
 mod plan;
 mod rates;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod versions;
 
 pub use addresses::{AddressState, Reservation, ReservationPlan, ServiceAddresses};
 pub use cluster::{ClusterState, Sampling};
-pub(crate) use deletions::kind_of;
-pub use deletions::{Deletion, DeletionLog};
+pub use deletions::{Deletion, DeletionLog, kind_of};
 pub use facts::{KeyState, ObjectFacts, containers_of, is_container};
-pub use grouping::{Grouping, PAUSE_MS};
+pub use grouping::PAUSE_MS;
 pub use incident::{BurstRole, Incident, ListedBurst, Period, REACH_MS};
 pub use order::transactions;
+pub use owners::Owners;
 pub use plan::{UndoAction, UndoNote, UndoSkip, UndoStep, plan_undo};
 pub use rates::{Pace, correct_beginnings};
+pub use stream::IncidentStream;
 pub use versions::{DeletedKey, VersionLog};

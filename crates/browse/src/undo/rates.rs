@@ -3,7 +3,7 @@
 use super::deletions::Deletion;
 use super::grouping::PAUSE_MS;
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 /// Time for which a creation or a window is remembered, in milliseconds.
 const MEMORY_MS: i64 = 3_600_000;
@@ -15,7 +15,7 @@ const WINDOWS_MAX: usize = 30;
 const WINDOWS_OF_MINUTE_MIN: usize = 4;
 const WINDOWS_OF_HOUR_MIN: usize = 12;
 /// A surge is noticed only after its first deletions, which precede it by at most this time.
-const SURGE_LEAD_MS: i64 = 2000;
+pub(super) const SURGE_LEAD_MS: i64 = 2000;
 
 /// How a deletion relates to the earlier ones of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -120,8 +120,8 @@ pub(super) struct Rates {
     pruned_at: i64,
 }
 
-fn hash(bytes: &[u8]) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes)
+pub(super) fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 impl Rates {

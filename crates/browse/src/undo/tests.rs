@@ -412,3 +412,20 @@ fn of_two_deleted_holders_of_an_address_the_later_one_returns() {
     let actions: Vec<_> = steps.iter().map(|step| step.action).collect();
     assert_eq!(actions, [UndoAction::Skip(UndoSkip::AddressInUse), UndoAction::Create]);
 }
+
+#[test]
+fn a_late_dependent_belongs_to_the_incident_of_its_owner() {
+    for (has_returned, incidents) in [(false, 1), (true, 2)] {
+        let mut log = Log::default();
+        log.put("deployments/shop/web", object("Deployment", "web"));
+        log.put("secrets/shop/key", owned("Secret", "key", ("Deployment", "web")));
+        log.mark("deployments/shop/web");
+        log.pause();
+        log.delete("deployments/shop/web");
+        if has_returned {
+            log.put("deployments/shop/web", object("Deployment", "web"));
+        }
+        log.delete("secrets/shop/key");
+        assert_eq!(find_bursts(&log.deletions()).len(), incidents);
+    }
+}

@@ -31,7 +31,7 @@ impl WriteActivity {
 }
 
 /// Whether `key` is a Kubernetes object that is not deleted in normal operation.
-pub(super) fn is_lasting_object(key: &[u8]) -> bool {
+fn is_lasting_object(key: &[u8]) -> bool {
     let mut prefixes =
         KUBERNETES_PREFIXES.iter().filter_map(|prefix| std::str::from_utf8(prefix).ok());
     let name = prefixes.find_map(|prefix| ObjectKey::parse(key, prefix));

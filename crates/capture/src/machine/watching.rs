@@ -9,6 +9,7 @@ use super::timeouts::{
     PROGRESS_TIMEOUT, SHUTDOWN_PROGRESS_INTERVAL,
 };
 use super::watch::WatchState;
+use crate::status::FirstDelete;
 use crate::status::Notice;
 use rekindle_archive::{Error, SegmentBuilder, SourceMember};
 use rekindle_client::Event as WatchEvent;
@@ -148,10 +149,10 @@ impl Machine {
             }
             let is_delayed = self.lag.is_delayed(revision, now);
             self.activity.count(revision, &records, is_delayed, now);
-            let grown = records
-                .iter()
-                .filter_map(|it| self.incidents.add(revision, it, now.wall, is_delayed));
-            self.activity.mass_deletion = grown.max().max(self.activity.mass_deletion);
+            let received = FirstDelete { at: now.wall, revision, is_delayed };
+            for change in &records {
+                self.incidents.add(change, received, &mut self.activity);
+            }
             self.buffer.since.get_or_insert(now.elapsed);
             self.continuity.advance(revision, self.buffer.witness, &records);
             self.buffer.look_up_leases(changes, &mut self.actions);

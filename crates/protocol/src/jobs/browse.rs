@@ -164,6 +164,59 @@ pub struct Change {
     pub after: Option<Value>,
 }
 
+/// What was created, changed and deleted in a period. It has no values.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PeriodChanges {
+    /// The writes that are not routine, oldest first.
+    pub changes: Vec<PeriodChange>,
+    /// The same writes, with like ones combined.
+    pub groups: Vec<ChangeGroup>,
+    /// The number of routine writes of each kind.
+    pub routine: std::collections::BTreeMap<String, u64>,
+    /// Revisions of the period that were not captured, or were pruned.
+    pub gaps: Vec<MissingRevisions>,
+    /// The words of the command that reverts the changes.
+    pub command: Option<Vec<String>>,
+}
+
+/// One write of a period.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PeriodChange {
+    /// Revision of the write.
+    pub revision: i64,
+    /// Time of the write.
+    pub time: String,
+    /// The etcd key.
+    pub key: String,
+    /// The object as kubectl names it, or else the key.
+    pub name: String,
+    /// `created`, `changed` or `deleted`.
+    pub action: String,
+    /// The field managers of the write.
+    pub managers: Vec<String>,
+    /// The paths of the changed fields.
+    pub fields: Vec<String>,
+}
+
+/// Writes that did the same to one kind of key at about the same time. Its texts are for people.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ChangeGroup {
+    /// Time of the first write.
+    pub time: String,
+    /// Time of the last write.
+    pub until: String,
+    /// Number of writes.
+    pub writes: usize,
+    /// What the writes did.
+    pub action: String,
+    /// Some names of the objects or keys.
+    pub names: String,
+    /// The field managers. Empty if they are unknown.
+    pub managers: String,
+    /// Some paths of the changed fields.
+    pub fields: String,
+}
+
 /// Differences between two restore points.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Differences {

@@ -20,7 +20,7 @@ pub const SECTION: Section = Section {
              and no base backup during that day. A namespace with 5,000 objects is deleted in the last minute. The \
              ratio is the time divided by that of `restore` from the same archive. The time with writes includes \
              the 10 s that `undo` waits before it reads back. Memory is the peak of `RssAnon`.",
-    columns: &["Work", "Updates in the log", "Undo", "Ratio", "Memory"],
+    columns: &["Work", "Updates in the log", "Time", "Ratio", "Memory"],
 };
 
 const NODES: &str = "100";
@@ -65,21 +65,29 @@ impl Bench<'_> {
             once: false,
         };
         let point = format!("{}@latest", archive.place);
-        for (work, flag) in [("plan for 5,000 objects", "--dry-run"), ("plan and writes", "--yes")]
-        {
+        let undo =
+            |flag| vec!["undo", &point, "-n=shop", flag, "-w=json", "--endpoints", &endpoint];
+        // The simulated day begins at the Unix epoch.
+        let [since, until] = ["--since=1970-01-01T23:40:00Z", "--until=1970-01-01T23:50:00Z"];
+        for (work, words) in [
+            ("`history --since` for ten minutes", vec!["history", &point, since, until, "-w=json"]),
+            ("plan for 5,000 objects", undo("--dry-run")),
+            ("plan and writes", undo("--yes")),
+        ] {
             let jobs = vec![
-                job(
-                    Who::Us,
-                    &["undo", &point, "-n=shop", flag, "-w=json", "--endpoints", &endpoint],
-                ),
+                job(Who::Us, &words),
                 job(Who::Reference("restore"), &["restore", &point, "--data-dir", &output]),
             ];
             let row = Row { memory_max: Some(MEMORY_MAX), ..row(&format!("{NAME}: {work}"), jobs) };
             let outcome = self.runner.run(row)?;
             let report: Value = serde_json::from_str(&outcome.printed)?;
-            let items = report["items"].as_array().context("the report has no `items`")?;
-            let count = items.iter().filter(|item| item["reason"].is_null()).count();
-            ensure!(count == OBJECTS, "undo selected {count} objects");
+            if let Some(items) = report["items"].as_array() {
+                let count = items.iter().filter(|item| item["reason"].is_null()).count();
+                ensure!(count == OBJECTS, "undo selected {count} objects");
+            } else {
+                let leases = report["routine"]["leases"].as_u64();
+                ensure!(leases >= Some(6000), "the list has {leases:?} renewals of leases");
+            }
             let undo = outcome.time(|who| who == Who::Us).context("a time is missing")?;
             let (_, restore) = outcome.reference().context("a time is missing")?;
             let memory = outcome.memory(Who::Us).context("the memory is missing")?;

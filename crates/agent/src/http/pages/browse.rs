@@ -76,8 +76,12 @@ pub(in crate::http) fn differences(server: &Server, request: &ApiRequest) -> Res
     let prefix = request.field("prefix").unwrap_or_default();
     let (from, to) = (request.time("from")?, request.time("to")?);
     let found = ArchiveBrowser::new(server, request).and_then(|browser| {
-        let found = browser.differences(prefix)?;
-        Ok(differences_section(request, &parse_output(&found)?))
+        let found = parse_output(&browser.differences(prefix)?)?;
+        let writes = super::period::writes(server, &browser, prefix);
+        Ok(html! {
+            (writes.or_else(|reply| inline_error(request, FROM, reply))?)
+            @if request.field("namespace").is_none() { (differences_section(request, &found)) }
+        })
     });
     let field =
         |at: Option<jiff::Timestamp>| at.map(|at| at.strftime("%Y-%m-%dT%H:%M:%S").to_string());
@@ -88,6 +92,7 @@ pub(in crate::http) fn differences(server: &Server, request: &ApiRequest) -> Res
             div { label for="from" { "From (UTC)" } input #from type="datetime-local" step="1" name="from" required value=[field(from)]; }
             div { label for="to" { "To (UTC, default: newest)" } input #to type="datetime-local" step="1" name="to" value=[field(to)]; }
             div { label for="prefix" { "Key prefix" } input #prefix name="prefix" value=(prefix); }
+            div { label for="namespace" { "Namespace" } input #namespace name="namespace" value=[request.field("namespace")]; }
             button { "Compare" }
         }
         @if from.is_some() { (found.or_else(|reply| inline_error(request, ambiguous_end(server, request, &reply), reply))?) } @else { p { "Choose the start time of the comparison." } }

@@ -9,6 +9,7 @@ mod cluster;
 mod fleet;
 mod outage;
 mod parts;
+mod period;
 mod plans;
 mod records;
 mod storage;

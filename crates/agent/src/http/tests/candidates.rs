@@ -69,8 +69,9 @@ fn ambiguous_time_offers_links_that_select_each_candidate() {
     // Each end of a comparison is chosen on its own.
     let from = links(&get("changes", &format!("from={TIME}")).1).remove(0);
     let to = links(&get("changes", &from).1).remove(1);
-    assert!(get("changes", &to).1.contains("Changed keys"));
-    assert_eq!(*sources.lock(), [format!("/backup@a1:{TIME}"), "/backup@b2:latest".to_owned()]);
+    let (_, changes) = get("changes", &to);
+    assert!(changes.contains("Changed keys") && changes.contains("&lt;script&gt;"), "{changes}");
+    assert_eq!(sources.lock()[..2], [format!("/backup@a1:{TIME}"), "/backup@b2:latest".to_owned()]);
 
     for point in ["x/../other", "other@latest"] {
         assert_eq!(get("inside", &format!("point={point}")).0, 400);

@@ -30,6 +30,10 @@ const CHANGES: &str = r#"{"revisions": [5100000, 5185000], "total": {"added": 2,
 {"added": 2, "removed": 0, "changed": 1, "resource": "configmaps", "namespace": "shop"},
 {"added": 0, "removed": 1, "changed": 0, "prefix": "/app/"}],
 "keys": [{"key": "/registry/configmaps/shop/web", "change": "changed"}, {"key": "/app/leader", "change": "removed"}]}"#;
+const PERIOD: &str = r#"{"changes": [], "gaps": [], "routine": {"leases": 6000}, "groups": [
+{"time": "2026-12-10T10:00:00Z", "until": "2026-12-10T10:00:05Z", "writes": 2, "action": "changed",
+ "names": "configmaps/web -n shop", "managers": "<script>", "fields": "data.colour"}],
+"command": ["rekindle", "put-back", "/backup@5099999", "--until", "5185000"]}"#;
 const RESTORE: &str = "Restore plan
 revision    5,185,000, will be bumped by 1,000,000,000
 omitted     6 revisions, 25 s
@@ -50,6 +54,7 @@ pub fn run(words: &[String]) -> io::Result<ChildOutput> {
         Some("keys") if has("--tree") => PREFIXES,
         Some("keys") => KEYS,
         Some("get") => VALUE,
+        Some("history") if words.iter().any(|it| it.starts_with("--since=")) => PERIOD,
         Some("history") => HISTORY,
         Some("diff") => CHANGES,
         Some("restore") if has("--dry-run") => RESTORE,

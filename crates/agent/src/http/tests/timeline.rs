@@ -2,7 +2,7 @@
 
 use super::{TestServer, minutes_ago, send_request, serve};
 use crate::state::restore_points::Span;
-use rekindle_protocol::capture::{ActivityLine, FirstDeleteLine};
+use rekindle_protocol::capture::{ActivityLine, FirstDeleteLine, IncidentLine};
 use std::sync::Arc;
 
 /// Serves a cluster in which revision 51 deleted 4,812 keys. Its change log has 40 to `last`.
@@ -18,7 +18,11 @@ fn serve_deletion(last: i64) -> TestServer {
             cluster_id: Some("cf4dadd9dd0de35c".to_owned()),
             puts: 900_000,
             deletes: 4812,
-            first_delete: Some(FirstDeleteLine { at, revision: 51, delayed: false }),
+            first_delete: None,
+            incident: Some(IncidentLine {
+                first: FirstDeleteLine { at, revision: 51, delayed: false },
+                keys: 4812,
+            }),
         });
         let (_, points) = state.listings.get_mut("/backup").unwrap().points.as_mut().unwrap();
         let span = Span { from: minutes_ago(60), to: minutes_ago(100 - last), first: 40, last };

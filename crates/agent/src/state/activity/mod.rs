@@ -1,7 +1,7 @@
 //! A cluster's puts and deletes over time, as this host's capture process saw them.
 
 use jiff::{SignedDuration, Timestamp};
-use rekindle_protocol::capture::{ActivityLine, FirstDeleteLine};
+use rekindle_protocol::capture::{ActivityLine, IncidentLine};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +15,6 @@ const RETENTION_SECONDS: i64 = 35 * 86_400;
 const LIST_LENGTH_MAX: usize = 2000;
 /// Signs of a restore within this time belong to the same restore.
 const RESTORE_DURATION: SignedDuration = SignedDuration::from_secs(60);
-/// Longest pause within a deletion, in seconds. Kubernetes deletes a namespace in several steps.
-const PAUSE_SECONDS_MAX: f64 = 10.0;
-/// Time over which the usual rate of deletes is averaged, in seconds.
-const USUAL_RATE_SECONDS: f64 = 1800.0;
 
 /// The write activity of about the last month. The number of buckets is bounded.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -32,7 +28,6 @@ pub struct Activity {
     pub(crate) restores: Vec<Restore>,
     /// The last known cluster ID.
     cluster_id: Option<String>,
-    detector: DeletionDetector,
 }
 
 /// The changes in one interval.
@@ -51,7 +46,7 @@ pub(crate) struct Bucket {
     pub deletion: Option<Deletion>,
 }
 
-/// A burst of deletes, in one revision or in many.
+/// An incident: deletes that belong together, and are not routine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Deletion {
@@ -84,49 +79,6 @@ pub(crate) struct Restore {
     pub at: Timestamp,
     /// The new cluster ID, in hexadecimal. Null if the cluster kept its ID.
     pub new_cluster_id: Option<String>,
-}
-
-/// Groups deletes into deletions. A deletion lasts while deletes arrive at more than twice their
-/// usual rate, so that it does not extend back through a cluster's routine deletes.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct DeletionDetector {
-    /// Moving average of the deleted keys per second.
-    usual_rate: f64,
-    /// The current deletion's deletes in excess of the threshold rate. It ends when none are left.
-    #[serde(skip)]
-    excess: f64,
-    #[serde(skip)]
-    current: Option<Deletion>,
-    /// End of the last reported period.
-    #[serde(skip)]
-    last_report: Option<Timestamp>,
-}
-
-impl DeletionDetector {
-    /// Returns the deletion to which the line's deletes belong, if it has any.
-    fn observe(&mut self, line: &ActivityLine) -> Option<Deletion> {
-        let last = self.last_report.replace(line.until).unwrap_or(line.until);
-        let seconds = line.until.duration_since(last).as_secs_f64().clamp(0.0, USUAL_RATE_SECONDS);
-        let threshold = 2.0 * self.usual_rate + 1.0 / PAUSE_SECONDS_MAX;
-        let (deletes, excess_max) = (line.deletes as f64, threshold * PAUSE_SECONDS_MAX);
-        // The limit keeps a mass deletion from raising the usual rate much.
-        let surprise = deletes.min(excess_max) - self.usual_rate * seconds;
-        self.usual_rate = (self.usual_rate + surprise / USUAL_RATE_SECONDS).max(0.0);
-        self.excess = (self.excess - threshold * seconds).max(0.0);
-        self.current.take_if(|_| self.excess <= 0.0);
-        let FirstDeleteLine { at, revision, delayed } = line.first_delete?;
-        self.excess = (self.excess + deletes).min(excess_max);
-        let deletion = self.current.get_or_insert_with(|| Deletion {
-            began: at,
-            revision_before: revision.saturating_sub(1),
-            cluster_id: line.cluster_id.clone(),
-            keys: 0,
-            delayed,
-        });
-        deletion.keys = deletion.keys.saturating_add(line.deletes);
-        Some(deletion.clone())
-    }
 }
 
 impl Deletion {
@@ -186,7 +138,13 @@ impl Activity {
                 None => push_bounded(&mut self.observed, Period { from, to: line.until }),
             }
         }
-        let deletion = self.detector.observe(line);
+        let deletion = line.incident.map(|IncidentLine { first, keys }| Deletion {
+            began: first.at,
+            revision_before: first.revision.saturating_sub(1),
+            cluster_id: line.cluster_id.clone(),
+            keys,
+            delayed: first.delayed,
+        });
         if line.puts == 0 && line.deletes == 0 {
             return;
         }
@@ -209,7 +167,6 @@ impl Activity {
 
     /// Records that the cluster has started a new history.
     pub fn record_restore(&mut self, at: Timestamp, new_cluster_id: Option<String>) {
-        self.detector.current = None;
         let is_same = |last: &&mut Restore| {
             at.duration_since(last.at).abs() < RESTORE_DURATION
                 && last.new_cluster_id.is_some() != new_cluster_id.is_some()

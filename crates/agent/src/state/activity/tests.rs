@@ -1,6 +1,7 @@
 //! Tests of the activity series, with one report per second.
 
 use super::*;
+use rekindle_protocol::capture::FirstDeleteLine;
 
 const ALL: Period = Period { from: Timestamp::MIN, to: Timestamp::MAX };
 
@@ -20,28 +21,20 @@ fn line(second: i64, deletes: u64) -> ActivityLine {
         puts: 20,
         deletes,
         first_delete: (deletes > 0).then_some(first),
+        incident: (deletes > 0).then_some(IncidentLine { first, keys: deletes }),
     }
 }
 
-/// The deletion starts small, pauses, and spans several buckets.
 #[test]
-fn deletion_begins_at_its_first_delete_despite_routine_deletes() {
-    // Routine deletes: their interval in seconds, and their number.
-    for (interval, routine) in [(1, 0), (1, 5), (5, 1), (60, 200)] {
-        let mut activity = Activity::default();
-        for second in 1..9000 {
-            let mass = match second {
-                7229 => 90,
-                7234..7300 => 50,
-                _ => 0,
-            };
-            activity.record(&line(second, mass + if second % interval == 0 { routine } else { 0 }));
-        }
-        let largest = activity.deletions(Period { from: at(3600), to: at(9000) })[0];
-        assert!((7223..=7228).contains(&largest.revision_before), "{interval}: {largest:?}");
-        assert!((3390..4000).contains(&largest.keys), "{interval}: {largest:?}");
-        assert!(largest.second_before() < at(7229));
+fn an_incident_over_several_buckets_is_one_deletion() {
+    let mut activity = Activity::default();
+    let first = line(100, 1).first_delete.unwrap();
+    for (second, keys) in (1..200).zip(1..) {
+        let incident = (100..=150).contains(&second).then_some(IncidentLine { first, keys });
+        activity.record(&ActivityLine { incident, ..line(second, 500) });
     }
+    let [only] = activity.deletions(ALL)[..] else { panic!("{activity:?}") };
+    assert_eq!((only.revision_before, only.keys, only.second_before()), (99, 150, at(99)));
 }
 
 #[test]

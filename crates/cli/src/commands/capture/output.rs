@@ -16,7 +16,7 @@ use rekindle_ops::runtime::text::{self, group_digits};
 use rekindle_ops::runtime::time::format_time;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::capture::{
-    ActivityLine, ArchiveLine, CaptureLine, FirstDeleteLine, MassDeletion,
+    ActivityLine, ArchiveLine, CaptureLine, FirstDeleteLine, IncidentLine, MassDeletion,
 };
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -547,10 +547,10 @@ fn format_disagreement(disagreement: &Disagreement) -> String {
 
 fn activity_line(activity: &WriteActivity) -> Option<ActivityLine> {
     let time = |at: Moment| Timestamp::from_millisecond(at.0).ok();
-    let first_delete = activity.first_delete.and_then(|first| {
+    let line = |first: rekindle_capture::FirstDelete| {
         let (revision, delayed) = (first.revision.get(), first.is_delayed);
         Some(FirstDeleteLine { at: time(first.at)?, revision, delayed })
-    });
+    };
     Some(ActivityLine {
         observed_since: activity.observed_since.and_then(time),
         until: time(activity.until?)?,
@@ -558,7 +558,10 @@ fn activity_line(activity: &WriteActivity) -> Option<ActivityLine> {
         puts: activity.puts,
         deletes: activity.deletes,
         object_deletes: activity.object_deletes,
-        first_delete,
+        first_delete: activity.first_delete.and_then(line),
+        incident: activity
+            .incident
+            .and_then(|(first, keys)| Some(IncidentLine { first: line(first)?, keys })),
         mass_deletion: activity.mass_deletion.and_then(|it| {
             Some(MassDeletion {
                 first: time(it.began)?,

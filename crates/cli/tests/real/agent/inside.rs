@@ -19,10 +19,14 @@ const SECRET: &str = r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"d
 
 /// Requests an API path as user `who`, and returns the raw response.
 fn ask(address: &str, who: &str, path: &str) -> String {
+    request(address, who, &format!("/api/v1/clusters/prod/{path}"))
+}
+
+fn request(address: &str, who: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,
-        "GET /api/v1/clusters/prod/{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\
+        "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\
          Authorization: Bearer {who}-0123456789abcdef\r\n\r\n"
     )
     .unwrap();
@@ -75,6 +79,19 @@ fn secrets_of_an_archive_are_masked_by_the_command_that_reads_it() {
     }
     let answer = ask(&address, "carol", "value?key=--help&secrets=shown");
     assert!(answer.starts_with("HTTP/1.1 404") && answer.contains("--help not found"), "{answer}");
+    cluster.etcdctl(["put", "/registry/secrets/shop/db", &SECRET.replace("aHVzaA==", "aHVzaHk=")]);
+    let changes = "/clusters/prod/changes?from=2020-01-01T00:00:00Z&fromPoint=2&namespace=shop";
+    let deadline = Instant::now() + DEADLINE;
+    let page = loop {
+        let page = request(&address, "alice", changes);
+        if page.contains("data.password") {
+            break page;
+        }
+        assert!(poll_again(deadline), "{page}");
+    };
+    assert!(page.contains("secrets/db -n shop") && !page.contains("aHVz"), "{page}");
+    assert!(page.contains("put-back") && page.contains(config.to_str().unwrap()), "{page}");
+    assert!(!request(&address, "stranger", changes).contains("secrets/db"));
     let token = place.path("token");
     fs::write(&token, "alice-0123456789abcdef\n").unwrap();
     let url = format!("http://{address}");

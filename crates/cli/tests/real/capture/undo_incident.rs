@@ -345,3 +345,31 @@ fn the_changes_of_a_period_are_listed_without_values() {
     done(revert.chain(["--yes", "--endpoints", &endpoints(&scene.cluster)]));
     assert_eq!(scene.get("/app/mode"), "good");
 }
+
+/// Both objects are older than the change log, and the owner's finalizer takes longer than a pause.
+#[test]
+fn the_late_deletion_of_a_dependent_leads_to_its_owner() {
+    let (cluster, place) = (Cluster::start(Version::V3_6, Members(1)), Place::new());
+    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": "1"});
+    let owned = json!({"metadata": {"ownerReferences": [owner]}});
+    for (path, kind, uid, more) in [
+        ("namespaces/shop", "Namespace", "0", json!({})),
+        ("configmaps/shop/owner", "ConfigMap", "1", json!({})),
+        ("secrets/shop/owned", "Secret", "2", owned),
+        ("namespaces/kube-system", "Namespace", "3", json!({})),
+    ] {
+        put(&cluster, &format!("/registry/{path}"), &object(kind, path, uid, &more));
+    }
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
+    let mut scene = Scene { capture, cluster, place, prefix: "/registry" };
+    scene.delete(&["configmaps/shop/owner"]);
+    scene.capture.listen_for(std::time::Duration::from_secs(12));
+    scene.delete(&["secrets/shop/owned"]);
+    let plan = done(scene.undo(&["-n=shop", "--dry-run"]));
+    assert!(plan.contains("Will restore 2 of 2 objects"), "{plan}");
+
+    let listed = exits(0, ["history", scene.place.archive().to_str().unwrap(), "--since=1h"]);
+    assert!(listed.stderr.contains("begins with the first backup"), "{}", listed.stderr);
+    assert!(listed.stdout.contains("deleted  secrets/owned -n shop"), "{}", listed.stdout);
+}

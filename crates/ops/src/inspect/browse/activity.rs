@@ -1,10 +1,13 @@
 //! Summarises the changes to many keys as a bounded number of bursts.
 //!
-//! Deletions and writes are summarised separately, so that routine writes do not blur the start of
-//! a mass deletion.
+//! Each incident is a burst of its own. Writes and the remaining deletions are summarised by their rates.
 
 use rekindle_archive::WriteTime;
+use rekindle_archive::format::header::Moment;
+use rekindle_browse::undo::IncidentStream;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_k8s::Decoder;
+use std::collections::{BTreeMap, HashMap};
 
 /// Length of the windows in which the rate of changes is measured, in milliseconds.
 const WINDOW_MS: u64 = 1000;
@@ -16,10 +19,12 @@ const UNTIMED_REVISION_MS: i64 = 100;
 const RATE_FACTOR: u64 = 10;
 /// Maximum number of bursts of each kind. Beyond it, the quietest neighbours are joined.
 const BURSTS_MAX: usize = 25;
+/// Number of the newest incidents that are listed whatever their size.
+const NEWEST_INCIDENTS: usize = 10;
 
 /// The revision and time of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChangePoint {
+pub(super) struct ChangePoint {
     /// The revision of the change.
     pub revision: Revision,
     /// The time of the change, if the source has times.
@@ -49,7 +54,7 @@ impl ChangePoint {
 
 /// Deletions, or writes, that belong together in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Burst {
+pub(super) struct Burst {
     /// The first change.
     pub first: ChangePoint,
     /// The last change.
@@ -62,6 +67,8 @@ pub struct Burst {
     pub deleted: u64,
     /// The most changes in one window.
     pub peak: u64,
+    /// If the burst is one incident, the time at which its last deletion began, in milliseconds.
+    pub incident_end: Option<i64>,
 }
 
 impl Burst {
@@ -71,12 +78,17 @@ impl Burst {
 
     fn join(self, later: Self) -> Self {
         Self {
-            first: self.first,
+            first: if later.first.revision < self.first.revision {
+                later.first
+            } else {
+                self.first
+            },
             last: if later.last.revision < self.last.revision { self.last } else { later.last },
             created: self.created + later.created,
             modified: self.modified + later.modified,
             deleted: self.deleted + later.deleted,
             peak: self.peak.max(later.peak),
+            incident_end: self.incident_end.max(later.incident_end),
         }
     }
 }
@@ -173,25 +185,76 @@ impl Track {
 
 /// Collects changes, each once. They should arrive in long runs of rising revisions.
 #[derive(Default)]
-pub struct Activity {
+pub(super) struct Activity {
     writes: Track,
+    /// The deletions that are routine, have no time, or belong to a small and old incident.
     deletions: Track,
+    stream: IncidentStream,
+    /// The incident of each key that is being deleted, and the start of its deletion.
+    begun: HashMap<Box<[u8]>, (usize, ChangePoint)>,
+    incidents: BTreeMap<usize, Burst>,
 }
 
 impl Activity {
-    /// Adds a record.
-    pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>, time: Option<WriteTime>) {
+    /// Adds a record. One that is not selected only shows which deletions belong together.
+    pub(super) fn add(
+        &mut self,
+        decoder: &Decoder,
+        (key, kv): (RecordKey, &KeyValue<'_>),
+        time: Option<WriteTime>,
+        is_selected: bool,
+    ) {
         let at = ChangePoint { revision: key.revision, time };
-        let none = Burst { first: at, last: at, created: 0, modified: 0, deleted: 0, peak: 1 };
+        let begun = at.millisecond().and_then(|at| self.stream.add(decoder, (key, kv), at));
+        let withdrawn = self.stream.take_withdrawn();
+        self.dissolve(withdrawn);
+        if !is_selected {
+            return;
+        }
+        if let Some((incident, deletion)) = begun {
+            let time = Some(WriteTime::Observed(Moment(deletion.at)));
+            let earlier = ChangePoint { revision: deletion.revision, time };
+            let start = if earlier.revision < at.revision { earlier } else { at };
+            self.begun.insert(deletion.key, (incident, start));
+        }
+        let none = Burst {
+            first: at,
+            last: at,
+            created: 0,
+            modified: 0,
+            deleted: 0,
+            peak: 1,
+            incident_end: None,
+        };
         match (key.tombstone, kv.version) {
-            (true, _) => self.deletions.add(Burst { deleted: 1, ..none }),
+            (true, _) => self.add_deletion(kv.key, Burst { deleted: 1, ..none }),
             (false, 1) => self.writes.add(Burst { created: 1, ..none }),
             (false, _) => self.writes.add(Burst { modified: 1, ..none }),
         }
     }
 
+    fn add_deletion(&mut self, key: &[u8], removal: Burst) {
+        let Some((incident, first)) = self.begun.remove(key) else {
+            return self.deletions.add(removal);
+        };
+        let own = Burst { first, incident_end: first.millisecond(), ..removal };
+        self.incidents.entry(incident).and_modify(|all| *all = all.join(own)).or_insert(own);
+        if self.incidents.len() > BURSTS_MAX {
+            let older = self.incidents.iter().take(self.incidents.len() - NEWEST_INCIDENTS);
+            let smallest = older.min_by_key(|(_, burst)| burst.deleted).map(|(number, _)| *number);
+            self.dissolve(smallest);
+        }
+    }
+
+    /// Counts the deletions of an incident with the remaining ones.
+    fn dissolve(&mut self, incident: Option<usize>) {
+        if let Some(burst) = incident.and_then(|number| self.incidents.remove(&number)) {
+            self.deletions.close(Burst { incident_end: None, ..burst });
+        }
+    }
+
     /// Returns the bursts by first revision. A burst of writes may overlap one of deletions.
-    pub fn finish(self) -> Vec<Burst> {
+    pub(super) fn finish(self) -> Vec<Burst> {
         let mut bursts = self.writes.finish();
         // Writes that only one snapshot dates have nothing that tells them apart.
         bursts.dedup_by(|later, earlier| {
@@ -204,6 +267,7 @@ impl Activity {
             is_same
         });
         bursts.extend(self.deletions.finish());
+        bursts.extend(self.incidents.into_values());
         bursts.sort_by_key(|burst| burst.first.revision);
         bursts
     }
@@ -212,18 +276,19 @@ impl Activity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_archive::format::header::Moment;
 
     /// Summarises revisions, given as a time in milliseconds and a number of deleted keys. Returns
     /// the start time and size of each burst.
-    fn summarise(mut revisions: Vec<(i64, u64)>) -> Vec<(i64, u64)> {
+    fn summarise(resource: &str, mut revisions: Vec<(i64, u64)>) -> Vec<(i64, u64)> {
         revisions.sort_unstable();
+        let (decoder, name) = (Decoder::default(), format!("/registry/{resource}/shop/a"));
+        let kv = KeyValue { key: name.as_bytes(), ..KeyValue::default() };
         let mut activity = Activity::default();
         for (revision, (at, count)) in (2..).zip(revisions) {
             let first = RecordKey::first_of(Revision::new(revision).unwrap());
             let (key, time) = (RecordKey { tombstone: true, ..first }, Moment(at));
             for _ in 0..count {
-                activity.add(key, &KeyValue::default(), Some(WriteTime::Observed(time)));
+                activity.add(&decoder, (key, &kv), Some(WriteTime::Observed(time)), true);
             }
         }
         let bursts = activity.finish().into_iter();
@@ -236,16 +301,42 @@ mod tests {
 
     #[test]
     fn a_mass_deletion_is_one_burst() {
-        assert_eq!(summarise(vec![(0, 1), (60_000, 50_000)]), [(0, 1), (60_000, 50_000)]);
-        assert_eq!(summarise(mass_deletion(990).collect()), [(990, 50_000)]);
-        assert_eq!(summarise(vec![(0, 900), (3000, 1), (6000, 950)]), [(0, 1851)]);
+        assert_eq!(
+            summarise("configmaps", vec![(0, 1), (60_000, 50_000)]),
+            [(0, 1), (60_000, 50_000)]
+        );
+        assert_eq!(summarise("configmaps", mass_deletion(990).collect()), [(990, 50_000)]);
+        assert_eq!(summarise("configmaps", vec![(0, 900), (3000, 1), (6000, 950)]), [(0, 1851)]);
+    }
+
+    #[test]
+    fn churn_under_the_prefix_is_no_part_of_an_incident() {
+        let (mut activity, mut revisions) = (Activity::default(), 2..);
+        for second in 0..600 {
+            let mut writes = Vec::from([false, true].map(|it| (format!("/app/jobs/{second}"), it)));
+            let is_due = [200, 300, 303, 306].contains(&second);
+            writes.extend(is_due.then(|| (format!("/app/orders/{second}"), true)));
+            for ((key, tombstone), revision) in writes.into_iter().zip(&mut revisions) {
+                let record = RecordKey {
+                    tombstone,
+                    ..RecordKey::first_of(Revision::new(revision).unwrap())
+                };
+                let kv = KeyValue { key: key.as_bytes(), version: 1, ..KeyValue::default() };
+                let time = Some(WriteTime::Observed(Moment(second * 1000)));
+                activity.add(&Decoder::default(), (record, &kv), time, true);
+            }
+        }
+        let bursts = activity.finish();
+        assert_eq!(bursts.iter().map(|it| it.deleted).sum::<u64>(), 604);
+        let incidents = bursts.iter().filter_map(|it| Some((it.incident_end?, it.deleted)));
+        assert_eq!(Vec::from_iter(incidents), [(200_000, 1), (306_000, 3)]);
     }
 
     #[test]
     fn routine_deletions_do_not_hide_a_mass_deletion() {
         for interval in [500, 60_000] {
             let routine = (0..2000).map(|index| (index * interval, 1));
-            let bursts = summarise(routine.chain(mass_deletion(300_990)).collect());
+            let bursts = summarise("events", routine.chain(mass_deletion(300_990)).collect());
             assert!(bursts.len() <= BURSTS_MAX);
             assert_eq!(bursts.iter().map(|burst| burst.1).sum::<u64>(), 52_000);
             let (start, size) = *bursts.iter().max_by_key(|burst| burst.1).unwrap();

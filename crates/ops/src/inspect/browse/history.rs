@@ -102,7 +102,7 @@ pub(crate) struct HistoryReport {
     /// The timelines that lead to the restore point, each with its last relevant revision.
     pub timelines: Vec<(TimelineId, Revision)>,
     /// The base backups of those timelines, oldest first.
-    bases: Vec<ObjectFacts>,
+    pub(super) bases: Vec<ObjectFacts>,
     /// The archive's location.
     location: String,
     /// The archive's other histories, newest first.

@@ -1,6 +1,6 @@
 //! Reads keys and Kubernetes objects from a backup or a running cluster.
 
-pub mod activity;
+mod activity;
 pub mod diff;
 pub mod get;
 pub(crate) mod halt;
@@ -11,6 +11,7 @@ mod list;
 pub mod live;
 pub mod objects;
 pub mod open;
+pub(crate) mod period;
 mod period_history;
 mod prefix_history;
 pub mod render;

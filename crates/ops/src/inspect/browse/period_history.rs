@@ -5,16 +5,16 @@ use super::history::{HistoryOptions, HistoryReport, format_gap};
 use super::lines::LineWriter;
 use super::objects;
 use super::open::BrowseSource;
-use super::render::format_object_key;
+use super::period::{ClusterPoints, time_of};
+use super::render::{format_object_key, to_json};
 use super::suggest::with_key;
 use super::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::report::Format;
 use crate::runtime::text::{group_digits, name_some};
-use crate::runtime::time::{format_time, now};
+use crate::runtime::time::format_time;
 use crate::source::ArchivePoint;
-use crate::source::point::{absolute_point, parse_selector};
 use rekindle_archive::WriteTime;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Catalog;
@@ -22,10 +22,11 @@ use rekindle_browse::{
     ChangeAction, ChangeList, KeyFilter, Keyspace, ListedChange, Target, printable, printable_json,
 };
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
-use rekindle_k8s::{Decoder, is_transient};
+use rekindle_k8s::Decoder;
 use rekindle_os::command::ShellCommand;
-use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::jobs::browse::{ChangeGroup, PeriodChange, PeriodChanges};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The selected keys between two restore points.
 struct Period<'a> {
@@ -52,21 +53,30 @@ pub(super) fn run(
     format: Format,
     lines: &mut LineWriter,
 ) -> Result<(), Failure> {
-    let (newest, context) = (point_of(source)?, &context.without_repeats());
-    let open = |point: &str| {
-        let mut point = absolute_point(point, &jiff::Zoned::now())?;
-        // The name of a restore point takes no cluster ID.
-        if parse_selector(&point, now()).is_ok() {
-            point = format!("{}:{point}", newest.entry.header.facts.cluster);
-        }
-        let location = format!("{}@{point}", newest.archive.store().location());
-        options.access.open(context, location.as_ref(), &options.store)
-    };
-    let (start, until) = (open(since)?, options.until.as_deref().map(open).transpose()?);
+    let HistoryOptions { access, store, .. } = options;
+    let context = &context.without_repeats();
+    let points = ClusterPoints { context, access, store, point: point_of(source)? };
+    let until = options.until.as_deref().map(|until| points.open_end(until)).transpose()?;
     let end = point_of(until.as_ref().unwrap_or(source))?;
-    let from = start.revision()?;
-    if from > end.revision() {
-        return Err(Failure::usage("--since is later than the end of the period"));
+    let mut coverage = HistoryReport::of_point(end, &Catalog::read(&end.archive)?)?;
+    let first =
+        coverage.bases.first().filter(|it| time_of(since).is_some_and(|at| at < it.state_at));
+    let start = match first {
+        Some(first) => {
+            let time = format_time(first.state_at);
+            context
+                .warn(format!("the list begins with the first backup of this history, at {time}"));
+            points.open(&format!("{}:{}", first.timeline, first.last))?
+        }
+        None => points.open(since)?,
+    };
+    let (from, timeline) = (start.revision()?, point_of(&start)?.entry.timeline());
+    if from > end.revision() || coverage.timelines.iter().all(|(id, _)| *id != timeline) {
+        let message =
+            "cannot list the writes: the period ends before it starts, or in another history";
+        return Err(Failure::new(Code::NotFound, message).remedy(
+            "check both times. Across a restore, compare two points with `rekindle diff`",
+        ));
     }
     let decoder = options.kubernetes.decoder(source)?;
     let targets = match objects::parse_resource_args(std::slice::from_ref(&options.key)) {
@@ -75,7 +85,6 @@ pub(super) fn run(
         }
         _ => None,
     };
-    let mut coverage = HistoryReport::of_point(end, &Catalog::read(&end.archive)?)?;
     coverage.gaps.retain(|gap| gap.last > from);
     for gap in &coverage.gaps {
         context.warn(format!(
@@ -87,7 +96,7 @@ pub(super) fn run(
     let list = period.read(from)?;
     let revert = period.revert_command(context, &list);
     let printed = match format {
-        Format::Json => vec![printable_json(&period.json(&list, revert).to_string())],
+        Format::Json => vec![printable_json(&to_json(&period.json(&list, revert)))],
         Format::Table => period.table(&list, revert),
         _ => return Err(Failure::usage("--since prints only a table or JSON")),
     };
@@ -128,15 +137,14 @@ impl<'a> Period<'a> {
             )?;
             errors.into_iter().next().map_or(Ok(()), |error| Err(Failure::from(error)))
         };
-        let mut keys = BTreeSet::new();
+        let mut keys = BTreeMap::new();
         scan(&mut |_, kv, _| {
-            if !keys.contains(kv.key)
-                && self.decoder.key(kv.key).is_some_and(|name| !is_transient(&name))
-            {
-                keys.insert(kv.key.to_vec());
+            if !keys.contains_key(kv.key) {
+                keys.insert(kv.key.to_vec(), ChangeList::needs_earlier_value(self.decoder, kv));
             }
         })?;
-        let (is_empty, keys) = (keys.is_empty(), KeyFilter::Keys(keys));
+        keys.retain(|_, is_needed| *is_needed);
+        let (is_empty, keys) = (keys.is_empty(), KeyFilter::Keys(keys.into_keys().collect()));
         let mut earlier = Keyspace::with_values(keys.clone());
         if !is_empty {
             ignore_early_stop(self.start.for_each(&keys, &mut |record, kv| {
@@ -149,11 +157,7 @@ impl<'a> Period<'a> {
             .into_iter()
             .filter_map(|(key, entry)| Some((key, entry.value.as_deref()?.into())));
         let mut list = ChangeList::new(self.decoder, values.collect());
-        scan(&mut |record, kv, when| {
-            let (WriteTime::Observed(at) | WriteTime::Estimated(at) | WriteTime::NotAfter(at)) =
-                when;
-            list.add(record, kv, at.0);
-        })?;
+        scan(&mut |record, kv, when| list.add(record, kv, when.moment().0))?;
         list.changes.sort_by_key(|change| change.revision);
         Ok(list)
     }
@@ -192,7 +196,7 @@ impl<'a> Period<'a> {
             self.end.revision(),
             format_time(self.end.time())
         )];
-        lines.extend(list.groups().iter().filter_map(|group| group_line(group)));
+        lines.extend(groups(list).map(group_line));
         lines.extend(list.changes.is_empty().then(|| "none".to_owned()));
         if !list.routine.is_empty() {
             let counts = list.routine.iter().map(|(kind, count)| {
@@ -219,24 +223,23 @@ impl<'a> Period<'a> {
         lines
     }
 
-    fn json(&self, list: &ChangeList<'_>, revert: Option<ShellCommand>) -> Value {
-        let change = |it: &ListedChange| {
-            json!({
-                "revision": it.revision.get(),
-                "time": format_time(Moment(it.at)),
-                "key": printable(&it.key),
-                "name": name(it),
-                "action": verb(it.action),
-                "managers": it.managers,
-                "fields": it.fields,
-            })
+    fn json(&self, list: &ChangeList<'_>, revert: Option<ShellCommand>) -> PeriodChanges {
+        let change = |change: &ListedChange| PeriodChange {
+            revision: change.revision.get(),
+            time: format_time(Moment(change.at)),
+            key: printable(&change.key),
+            name: name(change),
+            action: verb(change.action).to_owned(),
+            managers: change.managers.iter().cloned().collect(),
+            fields: change.fields.clone(),
         };
-        json!({
-            "changes": list.changes.iter().map(change).collect::<Value>(),
-            "routine": list.routine,
-            "gaps": self.coverage.coverage().gaps,
-            "command": revert.map(|command| command.words()),
-        })
+        PeriodChanges {
+            changes: list.changes.iter().map(change).collect(),
+            groups: groups(list).collect(),
+            routine: list.routine.clone(),
+            gaps: self.coverage.coverage().gaps,
+            command: revert.map(|command| command.words()),
+        }
     }
 }
 
@@ -252,24 +255,28 @@ fn verb(action: ChangeAction) -> &'static str {
     }
 }
 
-fn group_line(group: &[&ListedChange]) -> Option<String> {
-    let (first, last) = (group.first()?, group.last()?);
-    let names = Vec::from_iter(group.iter().map(|it| name(it)).collect::<BTreeSet<_>>());
-    let action = if first.is_temporary { "created and deleted" } else { verb(first.action) };
-    let mut line = format!("{}  {action}  {}", format_time(Moment(first.at)), name_some(&names));
-    if !first.managers.is_empty() {
-        line +=
-            &format!("  by {}", printable(name_some(&Vec::from_iter(&first.managers)).as_bytes()));
-    }
-    if !first.fields.is_empty() {
-        line += &format!(": {}", printable(name_some(&first.fields).as_bytes()));
-    }
-    if group.len() > 1 {
-        line += &format!(
-            "  ({} writes until {})",
-            group_digits(group.len()),
-            format_time(Moment(last.at))
-        );
-    }
-    Some(line)
+fn groups(list: &ChangeList<'_>) -> impl Iterator<Item = ChangeGroup> {
+    list.groups().into_iter().filter_map(|group| {
+        let (first, last) = (group.first()?, group.last()?);
+        let names: BTreeSet<_> = group.iter().map(|change| name(change)).collect();
+        let action = if first.is_temporary { "created and deleted" } else { verb(first.action) };
+        Some(ChangeGroup {
+            time: format_time(Moment(first.at)),
+            until: format_time(Moment(last.at)),
+            writes: group.len(),
+            action: action.to_owned(),
+            names: name_some(&Vec::from_iter(names)),
+            managers: printable(name_some(&Vec::from_iter(&first.managers)).as_bytes()),
+            fields: printable(name_some(&first.fields).as_bytes()),
+        })
+    })
+}
+
+fn group_line(group: ChangeGroup) -> String {
+    let ChangeGroup { time, until, writes, action, names, managers, fields } = group;
+    let mut line = format!("{time}  {action}  {names}");
+    line.extend((!managers.is_empty()).then(|| format!("  by {managers}")));
+    line.extend((!fields.is_empty()).then(|| format!(": {fields}")));
+    line.extend((writes > 1).then(|| format!("  ({} writes until {until})", group_digits(writes))));
+    line
 }

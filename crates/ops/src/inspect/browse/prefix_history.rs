@@ -20,6 +20,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Catalog;
 use rekindle_browse::{KeyFilter, Selection, printable, printable_json};
 use rekindle_etcd::Revision;
+use rekindle_k8s::Decoder;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::Coverage;
@@ -46,7 +47,8 @@ pub(super) fn run(
     format: Format,
     lines: &mut LineWriter,
 ) -> Result<(), Failure> {
-    let selection = select_objects(options, source)?;
+    let decoder = options.kubernetes.decoder(source)?;
+    let selection = select_objects(options, source, &decoder)?;
     let typed = TypedKey::new(&options.key);
     let is_wanted = |key: &[u8]| match &selection {
         Some(selection) => selection.match_key(key).is_some(),
@@ -58,16 +60,12 @@ pub(super) fn run(
         coverage.errors = point.archive.scan_versions(
             &coverage.timelines,
             Revision::default(),
-            is_wanted,
-            |key, kv, when| {
-                activity.add(key, kv, Some(when));
-            },
+            |_| true,
+            |key, kv, when| activity.add(&decoder, (key, kv), Some(when), is_wanted(kv.key)),
         )?;
     } else {
         ignore_early_stop(source.for_each_version(&mut |key, kv| {
-            if is_wanted(kv.key) {
-                activity.add(key, kv, None);
-            }
+            activity.add(&decoder, (key, kv), None, is_wanted(kv.key));
             Ok(())
         }))?;
     }
@@ -89,14 +87,14 @@ pub(super) fn run(
 fn select_objects(
     options: &HistoryOptions,
     source: &BrowseSource,
+    decoder: &Decoder,
 ) -> Result<Option<Selection>, Failure> {
     if options.namespace.is_none() {
         return Ok(None);
     }
-    let decoder = options.kubernetes.decoder(source)?;
     let targets = match objects::parse_resource_args(std::slice::from_ref(&options.key)) {
         _ if options.key.is_empty() => Some(Vec::new()),
-        Some(names) => objects::resolve_targets_in_history(&names, source, &decoder)?,
+        Some(names) => objects::resolve_targets_in_history(&names, source, decoder)?,
         None => None,
     };
     let targets = targets.ok_or_else(|| {
@@ -104,7 +102,7 @@ fn select_objects(
             .remedy("give a type such as deploy, or '' for all types; for a key prefix, remove -n")
     })?;
     let selector = SelectorOptions { namespace: options.namespace.clone(), ..Default::default() };
-    selector.selection(targets, &decoder).map(Some)
+    selector.selection(targets, decoder).map(Some)
 }
 
 impl PrefixHistory<'_> {
@@ -140,12 +138,20 @@ impl PrefixHistory<'_> {
             let [created, modified, deleted] = [burst.created, burst.modified, burst.deleted]
                 .map(|count| if count == 0 { "-".to_owned() } else { group_digits(count) });
             let from = format_when(burst.first.time);
-            lines.write_line(&row([&revisions, &from, &to, &created, &modified, &deleted]))?;
+            let mark = if burst.incident_end.is_some() { "  incident" } else { "" };
+            lines.write_line(
+                &(row([&revisions, &from, &to, &created, &modified, &deleted]) + mark),
+            )?;
         }
         gaps.try_for_each(|gap| lines.write_line(&gap_row(gap)))?;
         let deletions = || self.bursts.iter().filter(|burst| burst.deleted > 0);
-        let largest = deletions().max_by_key(|burst| (burst.peak, burst.deleted));
-        let newest = deletions().next_back().filter(|burst| Some(*burst) != largest);
+        let incidents = || deletions().filter(|burst| burst.incident_end.is_some());
+        // Routine deletions add up over time, so their rate counts.
+        let size = |burst: &Burst| burst.incident_end.map_or(burst.peak, |_| burst.deleted);
+        let largest =
+            deletions().max_by_key(|it| (size(it), it.incident_end.is_some(), it.deleted));
+        let newest = incidents().next_back().or_else(|| deletions().next_back());
+        let newest = newest.filter(|burst| Some(*burst) != largest);
         for (title, burst) in [("Largest", largest), ("Latest", newest)] {
             let Some(burst) = burst else { continue };
             lines.write_line(&self.describe_deletion(title, burst))?;
@@ -192,9 +198,12 @@ impl PrefixHistory<'_> {
         // Without times, the archive has only base backups of this period.
         let undo = match burst.first.millisecond().zip(burst.last.millisecond()) {
             Some((first, last)) => {
+                let (first, last) = burst
+                    .incident_end
+                    .map_or((first - MARK_TO_REMOVAL_MS, last), |end| (first, end));
                 let undo = ShellCommand::rekindle("undo").location(self.coverage.source());
                 let undo = undo
-                    .flag("--since", format_time(Moment(first - MARK_TO_REMOVAL_MS)))
+                    .flag("--since", format_time(Moment(first)))
                     .flag("--until", format_time(Moment(last)))
                     .arg("--whole-burst");
                 self.with_selection(undo, key, |undo| {
@@ -244,6 +253,7 @@ impl PrefixHistory<'_> {
                 created: burst.created,
                 modified: burst.modified,
                 deleted: burst.deleted,
+                incident: burst.incident_end.is_some(),
                 source_before,
                 commands: commands.map(|commands| commands.map(|command| command.to_string())),
             }
@@ -274,6 +284,7 @@ struct BurstJson {
     created: u64,
     modified: u64,
     deleted: u64,
+    incident: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     source_before: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -50,13 +50,13 @@ pub struct UndoOptions {
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["what", "namespace"])]
     pub prefix: Option<OsString>,
     /// Undo the last deletion of each selected key since this time, such as 10m or "2026-11-20 14:00"
-    /// [default: only the latest burst of deletions]
+    /// [default: only the latest incident]
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
     /// Ignore the deletions that began after this time.
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Undo all of a burst of deletions, also if it began before --since or ended after --until.
+    /// Undo all deletions of an incident, also if it began before --since or ended after --until.
     #[arg(long)]
     pub whole_burst: bool,
     /// Do not clear the cache of the Kubernetes garbage collector. Use this if you have restarted
@@ -212,11 +212,11 @@ fn find(
         let incident = search.select(period)?;
         let is_under_way = awaits_end && began.0.saturating_sub(incident.span().1) <= PAUSE_MS;
         if !is_under_way || Instant::now() >= deadline {
-            let found = Found { is_under_way, ..search.read_deleted(incident)? };
+            let found = Found { is_under_way, ..search.finish(incident, period)? };
             identity::ensure_same_cluster(options, &source, (&live, &decoder), &found)?;
             return Ok((found, live, decoder));
         }
-        context.info("the last deletion was only seconds ago; waiting for the burst to end");
+        context.info("the last deletion was only seconds ago; waiting for the incident to end");
         context.calls()?.sleep(Duration::from_millis(PAUSE_MS.unsigned_abs()))?;
     }
 }

@@ -8,24 +8,26 @@ use crate::inspect::browse::open::BrowseSource;
 use crate::inspect::browse::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::time::format_time;
+use crate::runtime::time::{format_time, now};
 use crate::source::ArchivePoint;
 use rekindle_archive::WriteTime;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::points::Catalog;
+use rekindle_archive::points::{Catalog, Outcome, Position, Selector, resolve};
 use rekindle_browse::undo::{
-    DeletedKey, Deletion, DeletionLog, Incident, KeyState, Pace, Period, REACH_MS, VersionLog,
-    containers_of, correct_beginnings, is_container,
+    DeletedKey, Deletion, DeletionLog, Incident, KeyState, Owners, Pace, Period, REACH_MS,
+    VersionLog, containers_of, correct_beginnings, is_container, kind_of,
 };
 use rekindle_browse::{KeyFilter, Keyspace, Target};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, ObjectKey, Resource};
 use rekindle_protocol::exit::Code;
+use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 
-/// The period that is searched first if `--since` is not given, in milliseconds.
-const RECENT_MS: i64 = 86_400_000;
+/// The periods that are searched in turn if `--since` is not given, in milliseconds. The whole log follows.
+const RECENT_MS: i64 = 2 * REACH_MS;
+const DAY_MS: i64 = 86_400_000;
 
 /// The key of the namespace that identifies a Kubernetes cluster, below its prefix.
 pub(super) const SYSTEM_NAMESPACE: &str = "/namespaces/kube-system";
@@ -62,9 +64,12 @@ pub(super) struct Search<'a> {
     source: &'a BrowseSource,
     point: &'a ArchivePoint,
     decoder: &'a Decoder,
+    catalog: Catalog<'a>,
     history: HistoryReport,
     /// Every deletion in the period that was searched, in revision order.
     deletions: Vec<Deletion>,
+    /// The owners that only the deleted versions have shown.
+    owners: Owners,
 }
 
 impl<'a> Search<'a> {
@@ -75,8 +80,19 @@ impl<'a> Search<'a> {
         decoder: &'a Decoder,
     ) -> Result<Self, Failure> {
         let point = archive_point(source)?;
-        let history = HistoryReport::of_point(point, &Catalog::read(&point.archive)?)?;
-        Ok(Self { context, options, source, point, decoder, history, deletions: Vec::new() })
+        let catalog = Catalog::read(&point.archive)?;
+        let history = HistoryReport::of_point(point, &catalog)?;
+        Ok(Self {
+            context,
+            options,
+            source,
+            point,
+            decoder,
+            catalog,
+            history,
+            deletions: Vec::new(),
+            owners: Owners::default(),
+        })
     }
 
     /// Visits the wanted records from `from` on. A corrupt object fails the search, because an older
@@ -94,15 +110,14 @@ impl<'a> Search<'a> {
     }
 
     fn read_deletions(&self, from: Revision) -> Result<Vec<Deletion>, Failure> {
-        let (mut log, mut deletions) = (DeletionLog::default(), Vec::new());
+        let mut log = DeletionLog::with_owners(self.owners.clone());
+        let mut deletions = Vec::new();
         self.scan(
             from,
             |_| true,
             |record, kv, when| {
-                let (WriteTime::Observed(at) | WriteTime::Estimated(at) | WriteTime::NotAfter(at)) =
-                    when;
                 let is_undated = matches!(when, WriteTime::NotAfter(_));
-                let found = log.add(self.decoder, (record, kv), at.0);
+                let found = log.add(self.decoder, (record, kv), when.moment().0);
                 deletions.extend(found.map(|deletion| {
                     let pace = if is_undated { Pace::Unusual } else { deletion.pace };
                     Deletion { is_undated, pace, ..deletion }
@@ -138,12 +153,23 @@ impl<'a> Search<'a> {
     pub(super) fn select(&mut self, period: Period) -> Result<Incident, Failure> {
         let targets = self.targets()?;
         let is_named = !targets.is_empty() && targets.iter().all(|target| target.name.is_some());
-        let recent = period.until.min(self.point.time().0).saturating_sub(RECENT_MS);
-        let recent = period.since.map_or(recent, |since| since.saturating_sub(REACH_MS));
-        let recent = self.history.revision_before(Moment(recent));
-        let older =
-            (period.since.is_none() && recent > Revision::default()).then(Revision::default);
-        for from in [recent].into_iter().chain(older) {
+        let end = period.until.min(self.point.time().0);
+        let starts = match period.since {
+            Some(since) => vec![since.saturating_sub(REACH_MS)],
+            None => vec![end.saturating_sub(RECENT_MS), end.saturating_sub(DAY_MS), i64::MIN],
+        };
+        let mut searched = None;
+        for start in starts {
+            let is_short = period.since.is_none() && start > end.saturating_sub(DAY_MS);
+            let from = if is_short {
+                let Some(from) = self.revision_at(Moment(start)) else { continue };
+                from
+            } else {
+                self.history.revision_before(Moment(start))
+            };
+            if !is_short && searched.replace(from) == Some(from) {
+                break;
+            }
             let mut all = self.read_deletions(from)?;
             let others = self.other_clusters(&all)?;
             let matches = |deletion: &Deletion| self.matches(&targets, deletion);
@@ -164,9 +190,14 @@ impl<'a> Search<'a> {
                 Incident::find(&all, matches, period, is_named)
             };
             let incident = Some(find(is_exact))
-                .filter(|it| !it.selected.is_empty())
+                .filter(|it| is_short || !it.selected.is_empty())
                 .unwrap_or_else(|| find(true));
-            if !incident.selected.is_empty() {
+            // Earlier records may have the start of the incident, another named object, or the lease of a key.
+            let needs_earlier = is_short
+                && (incident.span().0 < start.saturating_add(REACH_MS)
+                    || is_named
+                    || incident.selected.iter().any(|it| it.name.is_none()));
+            if !incident.selected.is_empty() && !needs_earlier {
                 if is_named {
                     ensure_each_found_once(&targets, &incident.selected)?;
                 }
@@ -184,6 +215,15 @@ impl<'a> Search<'a> {
             "check the selection and the times. Pods, Jobs and other keys that are deleted routinely must be selected. If continuous backup was \
              not running, use `rekindle put-back` with an earlier restore point",
         ))
+    }
+
+    /// The revision that the restore point's timeline had at `time`, if its change log shows that.
+    fn revision_at(&self, time: Moment) -> Option<Revision> {
+        let selector = Selector::in_timeline(self.point.entry.timeline(), Position::Time(time));
+        match resolve(&self.catalog, &selector, now()).ok()?.outcome {
+            Outcome::Point(point) => Some(point.revision()),
+            _ => None,
+        }
     }
 
     /// The resources and names in the arguments.
@@ -215,8 +255,27 @@ impl<'a> Search<'a> {
         is_in_namespace && (targets.is_empty() || targets.iter().any(|target| target.matches(name)))
     }
 
+    /// Reads the deleted versions. They may name owners whose earlier deletions belong to the incident.
+    pub(super) fn finish(
+        mut self,
+        mut incident: Incident,
+        period: Period,
+    ) -> Result<Found, Failure> {
+        loop {
+            let found = self.read_deleted(incident)?;
+            let states = found.keys.iter().chain(&found.rest).map(|key| &key.state);
+            let start = found.incident.span().0;
+            let earlier = start.saturating_sub(REACH_MS)..start;
+            let earlier = self.deletions.iter().filter(|it| earlier.contains(&it.at));
+            if !self.owners.learn(states, earlier) {
+                return Ok(Found { history: self.history, ..found });
+            }
+            incident = self.select(period)?;
+        }
+    }
+
     /// Reads the versions from before the deletions, also of the keys that were deleted with them.
-    pub(super) fn read_deleted(self, incident: Incident) -> Result<Found, Failure> {
+    fn read_deleted(&self, incident: Incident) -> Result<Found, Failure> {
         let whole: Vec<_> = incident.selected.iter().chain(&incident.others).collect();
         let first = whole.iter().map(|deletion| deletion.revision).min().unwrap_or_default();
         let mut versions = self.read_versions(&whole, first)?;
@@ -255,7 +314,6 @@ impl<'a> Search<'a> {
             .rev()
             .filter(|it| starts.get(&it.key).is_some_and(|start| it.revision >= *start));
         let times = own.map(|it| (it.key.clone(), it.at)).collect();
-        let history = self.history;
         Ok(Found {
             times,
             incident,
@@ -263,7 +321,7 @@ impl<'a> Search<'a> {
             rest,
             without_version,
             containers,
-            history,
+            history: HistoryReport::default(),
             is_under_way: false,
         })
     }
@@ -282,12 +340,18 @@ impl<'a> Search<'a> {
             cascade.chain(whole.iter().copied()).map(|it| &*it.key).collect();
         let containers: BTreeSet<&ObjectKey> =
             whole.iter().flat_map(|it| &it.name).filter(|name| is_container(name)).collect();
-        let is_wanted = |key: &[u8]| {
-            keys.contains(key)
-                || self.decoder.key(key).is_some_and(|name| {
-                    is_container(&name) || containers_of(&name).any(|it| containers.contains(&it))
-                })
+        // Parsing every key would take longer than reading it.
+        let kinds = RefCell::new(HashMap::<Box<[u8]>, bool>::new());
+        let is_kind_wanted = |key: &[u8]| {
+            let (kind, mut kinds) = (kind_of(key, true), kinds.borrow_mut());
+            kinds.get(kind).copied().or_else(|| {
+                let name = self.decoder.key(key)?;
+                let is_wanted =
+                    is_container(&name) || containers_of(&name).any(|it| containers.contains(&it));
+                Some(*kinds.entry(kind.into()).or_insert(is_wanted))
+            })
         };
+        let is_wanted = |key: &[u8]| is_kind_wanted(key) == Some(true) || keys.contains(key);
         let (mut versions, mut from) = (VersionLog::new(self.decoder, floor), Revision::default());
         let before = Revision::new(floor.get() - 1).and_then(|it| self.history.source_at(it));
         if let Some(before) = before {

@@ -263,7 +263,7 @@ impl Report<'_> {
             let kinds: Vec<_> =
                 kinds.map(|(kind, count)| format!("{} {kind}", group_digits(count))).collect();
             text += &format!(
-                "  {} outside the selection, deleted in the same burst and still missing ({}):\n    {}\n\
+                "  {} outside the selection, deleted in the same incident and still missing ({}):\n    {}\n\
                  To restore those too, run:\n  {command}\n",
                 group_digits(outside().count()),
                 kinds.join(", "),

@@ -1,12 +1,16 @@
 //! A build system that creates and deletes objects during the whole lane, and accidents among its writes.
 
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use xtask::tools;
 
 use super::accounting::words;
 use super::{Process, Scene, WITHIN, now};
+
+/// The period in which the bad patches must be found.
+const PERIOD: Duration = Duration::from_secs(240);
 
 const CHURN: &str = "for ((n = 0; ; n++)); do kubectl create secret generic build-$n -n ci; \
     kubectl create configmap build-$n -n ci; kubectl delete secret,configmap build-$n -n ci --wait=false; sleep 3; done";
@@ -50,11 +54,13 @@ impl Scene<'_> {
         let history = format!(
             "history archive --identity key.txt --encryption-config encryption.yaml --since {began}"
         );
-        // By then, the burst of the RoleBinding has ended too.
-        let listed = self.interrupt.until("six builds have run", WITHIN, || {
-            self.wait_for_archive()?;
-            Ok(self.rekindle(0, &history).ok().filter(|listed| listed.contains("-n ci and ")))
+        let end = Instant::now() + PERIOD;
+        self.interrupt.until("the period has passed", 2 * PERIOD, || {
+            Ok((Instant::now() >= end).then_some(()))
         })?;
+        self.wait_for_archive()?;
+        let listed = self.rekindle(0, &history)?;
+        ensure!(listed.contains("-n ci and "), "the builds are not listed: {listed}");
         print!("{listed}");
         let patches = [
             "by kubectl-set: spec.template.spec.containers[good].image",

@@ -3,7 +3,7 @@
 use super::{MINUTES, ago};
 use jiff::SignedDuration;
 use rekindle_agent::state::activity::Activity;
-use rekindle_protocol::capture::{ActivityLine, FirstDeleteLine};
+use rekindle_protocol::capture::{ActivityLine, FirstDeleteLine, IncidentLine};
 use std::sync::{Arc, LazyLock};
 
 /// Age of the mass deletion, in minutes.
@@ -35,6 +35,7 @@ pub(super) static MONTH: LazyLock<Arc<Activity>> = LazyLock::new(|| {
         let deletes = if is_deletion { 4812 } else { 1 + noise * step.unsigned_abs() / 300 };
         let revision = 1000 + 2 * (MINUTES * 60 - age);
         let id = if age / 60 < OUTAGE.start { "435a46320ea24dee" } else { "cf4dadd9dd0de35c" };
+        let first = FirstDeleteLine { at: until, revision, delayed: false };
         activity.record(&ActivityLine {
             object_deletes: 0,
             mass_deletion: None,
@@ -43,7 +44,8 @@ pub(super) static MONTH: LazyLock<Arc<Activity>> = LazyLock::new(|| {
             cluster_id: Some(id.to_owned()),
             puts: (step as f64 * (2.0 + 0.6 * daily + noise as f64 / 50.0)) as u64,
             deletes,
-            first_delete: Some(FirstDeleteLine { at: until, revision, delayed: false }),
+            first_delete: Some(first),
+            incident: Some(IncidentLine { first, keys: deletes }),
         });
     }
     Arc::new(activity)

@@ -411,7 +411,9 @@ fn append_records(file: &File, minute: i64, changes: &[Change]) -> Result<(), Fa
         let revision = minute.cast_unsigned() * 100_000 + number as u64 + 2;
         let mut record = Message::default().text(1, &change.key);
         if let Some(value) = &change.value {
-            record = record.number(2, revision).number(3, revision).number(4, 1).bytes(5, value);
+            let version = if minute == 0 { 1 } else { 2 };
+            record =
+                record.number(2, revision).number(3, revision).number(4, version).bytes(5, value);
         }
         let record = record.into_bytes();
         file.write_all(&u32::try_from(record.len())?.to_le_bytes())?;
