@@ -7,7 +7,9 @@ use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report, Tone};
 use crate::runtime::text::{self, group_digits};
 use crate::runtime::time::format_time;
-use crate::source::{AuthPolicy, LengthFault, Source, SourceKind, SourceOptions, WalSummary};
+use crate::source::{
+    AppliedState, AuthPolicy, LengthFault, Source, SourceKind, SourceOptions, WalSummary,
+};
 use clap::Args;
 use rekindle_bolt::Usage;
 use rekindle_etcd::digest::Sha256Digest;
@@ -338,8 +340,8 @@ impl StatusReport<'_> {
             "{} files, term {}, committed up to index {}",
             log.segments, state.hard_state.term, state.hard_state.commit
         );
-        let applied = self.facts.as_ref().ok().and_then(|facts| facts.consistent_index);
-        let fault = log.fault(applied.unwrap_or_default());
+        let applied = self.facts.as_ref().map(AppliedState::of);
+        let fault = log.fault(&applied.unwrap_or_default());
         match self.unapplied_entries(log) {
             0 if fault.is_some() => {}
             0 => line += "; all entries are applied to the database",

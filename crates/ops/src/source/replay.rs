@@ -1,7 +1,7 @@
 //! Applies the entries that are only in a stopped member's WAL to a copy of its database.
 
 use super::download::unnamed_file;
-use super::{Source, SourceBytes, SourceKind};
+use super::{AppliedState, Source, SourceBytes, SourceKind};
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -46,7 +46,7 @@ impl Source {
     pub(crate) fn ensure_no_wal_loss(&self, facts: &Facts) -> Result<(), Failure> {
         let SourceKind::DataDir(log) = &self.kind else { return Ok(()) };
         let stop = self.replayed.as_ref().and_then(|wal| wal.outcome.stop);
-        let reason = match (log.loss(facts.consistent_index.unwrap_or_default()), stop) {
+        let reason = match (log.loss(&AppliedState::of(facts)), stop) {
             (Some(fault), _) => fault.to_string(),
             (None, Some(stop @ Stop::Missing(_))) => stop.to_string(),
             (None, _) => return Ok(()),

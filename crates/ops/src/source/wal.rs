@@ -4,7 +4,7 @@ use crate::runtime::error::Failure;
 use rekindle_etcd::raft::Entry;
 use rekindle_etcd::replay::Wal;
 use rekindle_etcd::wal::{Ending, Record, SegmentEnd, SegmentName, WalCorruption, read_segments};
-use rekindle_etcd::{LogState, RaftIndex, snap};
+use rekindle_etcd::{Facts, Line, LogState, MemberId, RaftIndex, snap};
 use rekindle_protocol::exit::Code;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -61,9 +61,48 @@ pub enum WalFault {
     },
 }
 
+/// The facts of a member's database that decide what etcd requires of its WAL and raft snapshots.
+/// With the default, the strictest rules apply.
+#[derive(Clone, Debug, Default)]
+pub struct AppliedState {
+    /// The database's consistent index.
+    pub index: RaftIndex,
+    /// The release line that wrote the database, if it is known.
+    pub line: Option<Line>,
+    /// The voting members.
+    pub voters: Vec<MemberId>,
+}
+
+impl AppliedState {
+    /// The state of the database with these facts.
+    pub fn of(facts: &Facts) -> Self {
+        let voters = facts.members.iter().filter(|member| !member.is_learner);
+        Self {
+            index: facts.consistent_index.unwrap_or_default(),
+            line: facts.marks.written_by(),
+            voters: voters.map(|member| member.id).collect(),
+        }
+    }
+
+    /// Whether etcd reads .snap files. Since 3.7, it takes the raft snapshot from the WAL's record
+    /// (etcd `server/etcdserver/bootstrap.go`, `recoverSnapshot`).
+    pub fn needs_snap_files(&self) -> bool {
+        self.line < Some(Line::V3_7)
+    }
+}
+
 impl WalSummary {
-    /// The fault of the WAL that belongs to a database with the consistent index `applied`.
-    pub fn fault(&self, applied: RaftIndex) -> Option<WalFault> {
+    /// Whether a crash can leave the database ahead of this WAL. Since 3.6, a follower applies
+    /// committed entries while it saves them, and the leader sends them again after a restart.
+    /// Older versions save first (etcd 3.5 `server/etcdserver/raft.go`, `shouldWaitWALSync`).
+    fn may_trail(&self, database: &AppliedState) -> bool {
+        let Some(own) = self.state.metadata else { return false };
+        database.line >= Some(Line::V3_6) && database.voters.iter().any(|id| *id != own.member)
+    }
+
+    /// The fault of the WAL that belongs to `database`.
+    pub fn fault(&self, database: &AppliedState) -> Option<WalFault> {
+        let applied = database.index;
         let snapshot = self.state.snapshot().map(|mark| mark.index);
         let last = self.state.last_entry.map(|(_, index)| index).max(snapshot).unwrap_or_default();
         let commit = self.state.hard_state.commit;
@@ -71,17 +110,19 @@ impl WalSummary {
             Some(corruption) => WalFault::Corrupt(corruption.clone()),
             None if self.segments == 0 => WalFault::Missing,
             None if last < commit => WalFault::Commit { last, commit },
-            None if last < applied => WalFault::EndsEarly { last, applied },
+            None if last < applied && !self.may_trail(database) => {
+                WalFault::EndsEarly { last, applied }
+            }
             None => return None,
         })
     }
 
-    /// The fault, if it may have destroyed writes that a database at the index `applied` lacks. A
-    /// missing WAL does not count, because it may be in another directory.
-    pub fn loss(&self, applied: RaftIndex) -> Option<WalFault> {
-        self.fault(applied).filter(|fault| match fault {
+    /// The fault, if it may have destroyed writes that `database` lacks. A missing WAL does not
+    /// count, because it may be in another directory.
+    pub fn loss(&self, database: &AppliedState) -> Option<WalFault> {
+        self.fault(database).filter(|fault| match fault {
             WalFault::Missing => false,
-            WalFault::Corrupt(corruption) => corruption.may_hide_entries_after(applied),
+            WalFault::Corrupt(corruption) => corruption.may_hide_entries_after(database.index),
             WalFault::EndsEarly { .. } | WalFault::Commit { .. } => true,
         })
     }
@@ -167,19 +208,39 @@ pub fn newest_valid_snapshot(directory: &Path, newest: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_etcd::RaftTerm;
+    use rekindle_etcd::raft::Metadata;
+    use rekindle_etcd::{ClusterId, RaftTerm};
 
     #[test]
     fn finds_a_wal_that_lacks_entries() {
-        assert_eq!(WalSummary::default().fault(RaftIndex(0)), Some(WalFault::Missing));
+        assert_eq!(WalSummary::default().fault(&AppliedState::default()), Some(WalFault::Missing));
         for (commit, applied, want) in
             [(5, 5, ""), (3, 5, ""), (6, 5, "commit index is 6"), (5, 6, "applied index 6")]
         {
             let mut log = WalSummary { segments: 1, ..WalSummary::default() };
             log.state.last_entry = Some((RaftTerm(1), RaftIndex(5)));
             log.state.hard_state.commit = RaftIndex(commit);
-            let fault = log.fault(RaftIndex(applied)).map(|it| it.to_string()).unwrap_or_default();
+            let database = AppliedState { index: RaftIndex(applied), ..AppliedState::default() };
+            let fault = log.fault(&database).map(|it| it.to_string()).unwrap_or_default();
             assert!(fault.contains(want) && fault.is_empty() == want.is_empty(), "{fault}");
+        }
+    }
+
+    #[test]
+    fn only_a_follower_since_3_6_may_be_ahead_of_its_wal() {
+        let mut log = WalSummary { segments: 1, ..WalSummary::default() };
+        log.state.metadata = Some(Metadata { member: MemberId(1), cluster: ClusterId(9) });
+        log.state.last_entry = Some((RaftTerm(1), RaftIndex(5)));
+        for (line, voters, is_truncated) in [
+            (Some(Line::V3_6), 1..=3, false),
+            (Some(Line::V3_7), 2..=2, false),
+            (Some(Line::V3_7), 1..=1, true),
+            (Some(Line::V3_5), 1..=3, true),
+            (None, 1..=3, true),
+        ] {
+            let voters = voters.map(MemberId).collect();
+            let database = AppliedState { index: RaftIndex(6), line, voters };
+            assert_eq!(log.loss(&database).is_some(), is_truncated, "{database:?}");
         }
     }
 }

@@ -14,9 +14,13 @@ use super::{AutoRecoveryHost, local_state, random_bytes, restore_point};
 use crate::member::data_dir;
 use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
+use rekindle_etcd::wal::{Chain, Record, SegmentReader};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::time::format_time;
+use rekindle_ops::source::read_wal;
 use rekindle_protocol::auto_recovery::Phase;
+use std::fs::File;
+use std::io::BufReader;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -51,12 +55,13 @@ impl AutoRecoveryHost<'_> {
         has_started: bool,
     ) -> Result<(), Failure> {
         let mut state = self.durable.clone();
+        let wal = data_dir::wal_directory(&self.local.paths);
         let has_marker = read_mark(data).is_some();
         if self.settings.hosts.len() != 1 {
             state.emptied = None;
         } else if !has_started {
             return Ok(());
-        } else if has_marker || was_restored(data) || state.marked_at.is_none() {
+        } else if has_marker || was_restored(data, &wal) || state.marked_at.is_none() {
             if !has_marker {
                 write_marker(data)?;
             }
@@ -68,7 +73,7 @@ impl AutoRecoveryHost<'_> {
             }
             state.emptied = None;
         } else if let Some(created) =
-            creation_time(data).filter(|_| state.fenced.is_none() || !has_raft_snapshot(data))
+            creation_time(data).filter(|_| state.fenced.is_none() || !has_raft_snapshot(data, &wal))
         {
             // If fenced data has been used, the host's vote reports it instead.
             state.emptied = Some(to_moment(created).0);
@@ -93,7 +98,8 @@ impl AutoRecoveryHost<'_> {
         let window = ACCIDENT_WINDOW.saturating_add(self.settings.after_boot.0);
         let age = to_moment(SystemTime::now()).0.saturating_sub(emptied);
         let is_old = i64::try_from(window.as_millis()).is_ok_and(|window| age > window);
-        let why = if is_old || has_raft_snapshot(&self.local.paths.data_dir) {
+        let wal = data_dir::wal_directory(&self.local.paths);
+        let why = if is_old || has_raft_snapshot(&self.local.paths.data_dir, &wal) {
             "the new data directory has been used since then, or data was copied into it"
         } else if self.durable.marked_at.is_some_and(|known| emptied < known) {
             "this host's clock has moved backwards"
@@ -148,17 +154,34 @@ fn creation_time(data: &Path) -> Option<SystemTime> {
 }
 
 /// Whether the data was restored from a snapshot. Every tool that restores a single member creates
-/// this raft snapshot file. A new cluster has none before its first 10,000 entries, and then uses
-/// another index.
-fn was_restored(data: &Path) -> bool {
+/// this raft snapshot. A new cluster has none before its first 10,000 entries, and then uses
+/// another index. Since etcd 3.7, the record in the WAL is enough.
+fn was_restored(data: &Path, wal: &Path) -> bool {
     data.join("member/snap/0000000000000001-0000000000000001.snap").exists()
+        || starts_with_snapshot(wal)
+}
+
+/// Whether the WAL records a raft snapshot of its first entry.
+fn starts_with_snapshot(wal: &Path) -> bool {
+    let name = "0000000000000000-0000000000000000.wal";
+    let Ok(file) = File::open(wal.join(name)) else { return false };
+    let mut reader = SegmentReader::new(BufReader::new(file), name.to_owned(), Chain::start());
+    while let Ok(Some(record)) = reader.next_record() {
+        match record {
+            Record::Snapshot(mark) if mark.index.0 == 1 => return true,
+            Record::Entry(entry) if entry.index.0 > 1 => break,
+            _ => {}
+        }
+    }
+    false
 }
 
 /// Whether a raft snapshot exists. etcd has then written at least 10,000 entries, here or before
 /// the data was copied, so it did not just start empty.
-fn has_raft_snapshot(data: &Path) -> bool {
+fn has_raft_snapshot(data: &Path, wal: &Path) -> bool {
     let entries = std::fs::read_dir(data.join("member/snap")).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| entry.path().extension().is_some_and(|end| end == "snap"))
+        || read_wal(wal).is_ok_and(|log| log.state.snapshot().is_some_and(|mark| mark.index.0 > 0))
 }
 
 fn to_moment(time: SystemTime) -> Moment {
@@ -175,14 +198,15 @@ mod tests {
     #[test]
     fn copied_directory_does_not_count_as_emptied() {
         let data = tempfile::tempdir().unwrap();
+        let wal = data.path().join("member/wal");
         let snap = data.path().join("member/snap");
         std::fs::create_dir_all(&snap).unwrap();
         std::fs::write(snap.join("db"), "").unwrap();
-        assert!(!has_raft_snapshot(data.path()) && !was_restored(data.path()));
+        assert!(!has_raft_snapshot(data.path(), &wal) && !was_restored(data.path(), &wal));
         let name = |index: u64| snap.join(format!("{:016x}-{index:016x}.snap", 1));
         std::fs::write(name(10_001), "").unwrap();
-        assert!(has_raft_snapshot(data.path()) && !was_restored(data.path()));
+        assert!(has_raft_snapshot(data.path(), &wal) && !was_restored(data.path(), &wal));
         std::fs::write(name(1), "").unwrap();
-        assert!(was_restored(data.path()));
+        assert!(was_restored(data.path(), &wal));
     }
 }

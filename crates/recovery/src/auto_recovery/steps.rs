@@ -384,7 +384,7 @@ impl AutoRecoveryHost<'_> {
             cluster: facts.cluster,
             member: facts.member,
             term: facts.last_entry.0,
-            index: facts.last_entry.1,
+            index: facts.last_known_entry().1,
             revision: found.revision.saturating_add(wal_only),
             continued_to: None,
             conflicts_with_archive: false,

@@ -8,10 +8,10 @@ use crate::member::{MemberOptions, data_dir};
 use crate::remedy::input;
 use rekindle_datadir::Place;
 use rekindle_etcd::salvage::recover_frame;
-use rekindle_etcd::{Backend, BoltError, BoltReason, Error, KeyCount, RaftIndex};
+use rekindle_etcd::{Backend, BoltError, BoltReason, Error, KeyCount};
 use rekindle_ops::restore::data_dir::resolve_directories;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_ops::source::Source;
+use rekindle_ops::source::{AppliedState, Source};
 
 /// Completes `member`, which names only a data directory, with the member's name and peer URLs.
 /// If neither the cluster nor the database has them, they get dummy values and count as unknown.
@@ -55,13 +55,14 @@ pub(super) fn find_corruption(place: &Place) -> Option<Corruption> {
 
 fn inspect(place: &Place) -> Result<Option<Corruption>, Failure> {
     let directory = place.data_dir.join("member/snap");
-    let log = RaftLog::read(&directory, &data_dir::wal_directory(place))?;
+    let read_log = |applied| RaftLog::read(&directory, &data_dir::wal_directory(place), applied);
     let database = directory.join("db");
     let is_lost = database.metadata().map_or_else(
         |error| error.kind() == std::io::ErrorKind::NotFound,
         |_| Source::open(&database, None).is_ok_and(|source| source.is_empty_database()),
     );
     if is_lost {
+        let log = read_log(AppliedState::default())?;
         return Ok(Some(Corruption::NoDatabase { can_rebuild: log.can_rebuild_database() }));
     }
     let (applied, freelist) =
@@ -69,14 +70,14 @@ fn inspect(place: &Place) -> Result<Option<Corruption>, Failure> {
             Ok(checked) => checked,
             Err(corruption) => return Ok(Some(corruption)),
         };
-    Ok(match log.corruption(applied) {
+    Ok(match read_log(applied)?.corruption() {
         milder @ (None | Some(Corruption::RaftSnapshot { .. })) => freelist.or(milder),
         worse => worse,
     })
 }
 
-/// Checks the whole database, and returns its consistent index and any corruption of its freelist.
-fn check_database(source: &Source) -> Result<(RaftIndex, Option<Corruption>), Corruption> {
+/// Checks the whole database, and returns its applied state and any corruption of its freelist.
+fn check_database(source: &Source) -> Result<(AppliedState, Option<Corruption>), Corruption> {
     let backend = Backend::open(source).map_err(classify)?;
     let status = backend.status(KeyCount::Computed).map_err(classify)?;
     let damage = status.report.findings.first();
@@ -86,7 +87,7 @@ fn check_database(source: &Source) -> Result<(RaftIndex, Option<Corruption>), Co
     if let Some(record) = status.record_damage.first() {
         return Err(Corruption::Value(record.to_string()));
     }
-    let applied = backend.facts().map_err(classify)?.consistent_index.unwrap_or_default();
+    let applied = AppliedState::of(&backend.facts().map_err(classify)?);
     Ok((applied, damage.map(|damage| Corruption::Freelist(damage.to_string()))))
 }
 

@@ -8,9 +8,9 @@ use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
 use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::replay::Replay;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
-use rekindle_etcd::{Backend, Changed, KeyCount, RaftIndex, Revision, kind_of};
+use rekindle_etcd::{Backend, Changed, KeyCount, Revision, kind_of};
 use rekindle_ops::runtime::error::{Failure, FailureKind};
-use rekindle_ops::source::{Source, SourceKind, WalFault, find_database, read_wal};
+use rekindle_ops::source::{AppliedState, Source, SourceKind, WalFault, find_database, read_wal};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -252,7 +252,7 @@ pub fn facts(
     wal: Option<&Path>,
     since: Option<Revision>,
 ) -> Result<(MemberDataReport, Option<Failure>), Failure> {
-    inspect_source(Source::open(data, wal)?, since)
+    inspect_source(Source::open(data, wal)?, since).map(|found| (found.report, found.fault))
 }
 
 /// Like [`facts`], but any data on which etcd cannot start counts as corrupt.
@@ -261,27 +261,38 @@ pub(crate) fn inspect_stopped(
     wal: Option<&Path>,
     since: Option<Revision>,
 ) -> Result<(MemberDataReport, Option<Failure>), Failure> {
-    check_raft_log(facts(data, wal, since), data, wal)
+    let found = Source::open(data, wal).and_then(|source| inspect_source(source, since));
+    check_raft_log(found, data, wal)
+}
+
+/// A member's data, before its database is compared with its WAL and raft snapshots.
+struct Inspection {
+    report: MemberDataReport,
+    fault: Option<Failure>,
+    applied: AppliedState,
 }
 
 fn check_raft_log(
-    found: Result<(MemberDataReport, Option<Failure>), Failure>,
+    found: Result<Inspection, Failure>,
     data: &Path,
     wal: Option<&Path>,
 ) -> Result<(MemberDataReport, Option<Failure>), Failure> {
-    let Ok(database) = find_database(data) else { return found };
-    let report = match found {
-        Ok((report, None)) => report,
+    let Ok(database) = find_database(data) else {
+        return found.map(|found| (found.report, found.fault));
+    };
+    let (report, applied) = match found {
+        Ok(Inspection { report, fault: None, applied }) => (report, applied),
+        Ok(Inspection { report, fault, .. }) => return Ok((report, fault)),
         Err(failure)
             if failure.code == Code::BadData && failure.kind != FailureKind::CorruptWal =>
         {
             return Err(failure.of_kind(FailureKind::CorruptDatabase));
         }
-        found => return found,
+        Err(failure) => return Err(failure),
     };
     let snap_dir = database.parent().unwrap_or(data);
     let wal = wal.map_or_else(|| snap_dir.with_file_name("wal"), Path::to_owned);
-    let fault = match RaftLog::read(snap_dir, &wal)?.corruption(RaftIndex(report.applied)) {
+    let fault = match RaftLog::read(snap_dir, &wal, applied)?.corruption() {
         None | Some(Corruption::RaftSnapshot { can_start: true }) => None,
         Some(outdated @ Corruption::NoSnapshotDatabase { .. }) => {
             Some(corrupt(FailureKind::CorruptDatabase, outdated.describe().0))
@@ -308,10 +319,7 @@ pub(crate) fn inspect_running(
     }
 }
 
-fn inspect_source(
-    source: Source,
-    since: Option<Revision>,
-) -> Result<(MemberDataReport, Option<Failure>), Failure> {
+fn inspect_source(source: Source, since: Option<Revision>) -> Result<Inspection, Failure> {
     let source = source.with_read_ahead();
     let SourceKind::DataDir(log) = &source.kind else {
         return Err(Failure::new(Code::BadData, "the path is not an etcd data directory"));
@@ -366,7 +374,7 @@ fn inspect_source(
         newer,
         replay: if fault.is_none() { ReplayReport::of(&source)? } else { None },
     };
-    Ok((data, fault))
+    Ok(Inspection { report: data, fault, applied: AppliedState::of(&facts) })
 }
 
 fn corrupt(kind: FailureKind, message: impl Into<String>) -> Failure {

@@ -132,6 +132,12 @@ impl MemberData {
         self.voters.is_empty() || self.pending_conf_changes > 0 || self.voters.contains(&member)
     }
 
+    /// The WAL's last term, and the last index in the WAL or the database. A follower's database
+    /// can be ahead of its WAL.
+    pub(crate) fn last_known_entry(&self) -> (u64, u64) {
+        (self.last_entry.0, self.last_entry.1.max(self.committed_index))
+    }
+
     /// Upper bound of the revision after the WAL is applied. Each entry creates at most one
     /// revision.
     pub(crate) fn revision_max(&self) -> i64 {
@@ -195,7 +201,7 @@ pub(crate) fn choose_source(
     let fit = startable_hosts(hosts);
     let good = || fit.iter().filter_map(|at| Some((*at, intact_data(hosts.get(*at)?)?)));
     // The most advanced member decides how many voters there were.
-    let best = good().max_by_key(|(_, data)| (data.last_entry, data.revision));
+    let best = good().max_by_key(|(_, data)| (data.last_known_entry(), data.revision));
     if let Some((newest, best)) = best.filter(|_| !is_older_than_backup(hosts, backup)) {
         let voting_hosts = hosts.len().saturating_sub(best.learners);
         let voters = (best.voters.len() + best.pending_conf_changes).max(voting_hosts);

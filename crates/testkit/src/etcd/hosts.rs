@@ -379,6 +379,21 @@ impl Hosts {
         self.wait_until_healthy(&self.endpoints());
     }
 
+    /// Waits until a member of etcd 3.6 or later has recorded its version in its database.
+    ///
+    /// # Panics
+    ///
+    /// On timeout.
+    pub fn wait_for_storage_version(&self, number: usize) {
+        let deadline = Instant::now() + START_DEADLINE;
+        let host = self.host(number);
+        while !fs::read_to_string(host.directory.join("log"))
+            .is_ok_and(|log| log.contains("updated storage version"))
+        {
+            assert!(poll_again(deadline), "{}", host.log_tail());
+        }
+    }
+
     /// Waits until the named members answer a linearizable read.
     ///
     /// # Panics
@@ -491,9 +506,19 @@ impl Host {
     ///
     /// If its script cannot be read.
     pub fn also_listen(&self, urls: &str) {
-        let script = fs::read_to_string(self.directory.join("run")).unwrap();
         let flag = "--listen-client-urls ";
-        self.script("run", &script.replace(flag, &format!("{flag}{urls},")));
+        self.edit_start(flag, &format!("{flag}{urls},"));
+    }
+
+    /// Replaces a part of etcd's command line, from its next start.
+    ///
+    /// # Panics
+    ///
+    /// If the command line does not contain `old`.
+    pub fn edit_start(&self, old: &str, new: &str) {
+        let script = fs::read_to_string(self.directory.join("run")).unwrap();
+        assert!(script.contains(old), "{script}");
+        self.script("run", &script.replace(old, new));
     }
 
     /// The member's entry in `--initial-cluster`.
@@ -532,6 +557,11 @@ impl Host {
     /// Stops etcd.
     pub fn end(&self) {
         self.run(&self.stop, &[]);
+    }
+
+    /// Stops etcd, and gives it a minute to commit its database and finish a raft snapshot.
+    pub fn end_cleanly(&self) {
+        self.run(&self.stop, &[("PATIENCE", "3000")]);
     }
 
     /// Whether an etcd has its database open.

@@ -47,6 +47,7 @@ mod stalls;
 mod starts;
 mod topology;
 mod transports;
+mod version_rules;
 mod wal;
 mod wal_corruption;
 mod wrong_commands;

@@ -9,7 +9,7 @@ use crate::inspect::status::{alarm_name, compatibility_line};
 use crate::runtime::text;
 use crate::runtime::text::group_digits;
 use crate::runtime::time::format_time;
-use crate::source::{Source, SourceKind, WalFault};
+use crate::source::{AppliedState, Source, SourceKind, WalFault};
 use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
 use rekindle_etcd::replay::Outcome;
 use rekindle_etcd::restore::{AlarmAction, BumpRequest, LeaseAction, Plan, UNKNOWN_LEASE_S};
@@ -309,14 +309,14 @@ impl PlanFormatter<'_> {
 pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
     let mut warnings = Vec::new();
     if let SourceKind::DataDir(log) = &source.kind {
-        let applied = facts.consistent_index.unwrap_or_default();
-        let fault = log.fault(applied);
+        let applied = AppliedState::of(facts);
+        let fault = log.fault(&applied);
         let lost = "Writes that cannot be read from the WAL will be lost";
         warnings.extend(fault.as_ref().map(|fault| match fault {
             WalFault::Missing => {
                 format!("{fault}. {lost}. If the WAL is in another directory, set --source-wal-dir")
             }
-            _ if log.loss(applied).is_none() => {
+            _ if log.loss(&applied).is_none() => {
                 format!("{fault}. The database already has these entries")
             }
             _ => format!("{fault}. {lost}, even if they were committed"),

@@ -6,8 +6,8 @@ use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::source::point::parse_source;
 use crate::source::{
-    AuthPolicy, Source, SourceKind, SourceOptions, WalFault, WalSummary, find_database,
-    newest_valid_snapshot, read_required_wal,
+    AppliedState, AuthPolicy, Source, SourceKind, SourceOptions, WalFault, WalSummary,
+    find_database, newest_valid_snapshot, read_required_wal,
 };
 use rekindle_archive::{BaseRecords, Location};
 use rekindle_bolt::{Pair, ReadAt};
@@ -84,7 +84,11 @@ impl Inputs {
     /// files have. `applied` is the database's consistent index.
     pub(super) fn end_doubts(&self, applied: Option<RaftIndex>) -> Vec<String> {
         let fault = match self.wal() {
-            Some(wal) => wal.fault(applied.unwrap_or_default()),
+            Some(wal) => {
+                let facts = self.source.backend().ok().and_then(|backend| backend.facts().ok());
+                let known = facts.as_ref().map(AppliedState::of).unwrap_or_default();
+                wal.fault(&AppliedState { index: applied.unwrap_or_default(), ..known })
+            }
             None => self.is_data_dir().then_some(WalFault::Missing),
         };
         let fault = fault.map(|fault| match fault {
@@ -98,7 +102,9 @@ impl Inputs {
     /// between them.
     fn snapshot_doubt(&self, RaftIndex(applied): RaftIndex) -> Option<String> {
         let database = self.is_data_dir().then(|| find_database(&self.source.path))?.ok()?;
-        let snapshot = newest_valid_snapshot(database.parent()?, u64::MAX);
+        let recorded =
+            self.wal().and_then(|wal| wal.state.snapshot()).map_or(0, |mark| mark.index.0);
+        let snapshot = newest_valid_snapshot(database.parent()?, u64::MAX).max(recorded);
         let is_in_wal = self.wal().is_some_and(|wal| {
             wal.state.first_entry.is_some_and(|first| first.0 <= applied.saturating_add(1))
                 && wal.state.last_entry.is_some_and(|(_, last)| last.0 >= snapshot)

@@ -15,7 +15,7 @@ use rekindle_ops::runtime::options::PointOptions;
 use rekindle_ops::runtime::time::{format_time, now};
 use rekindle_ops::source::point::{parse_source, selector_from_options};
 use rekindle_ops::source::{
-    ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
+    AppliedState, ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
 };
 use rekindle_os::exec::find_in_path;
 use std::fs::File;
@@ -169,7 +169,7 @@ impl Backup {
         let replay = ReplayReport::of(&source)?;
         let revision = replay.as_ref().map_or(revision, |replay| replay.revision);
         let unapplied_entries = log.state.beyond(applied);
-        let wal_loss = log.loss(applied);
+        let wal_loss = log.loss(&AppliedState::of(&facts));
         let evidence = evidence::of_data_dir(&path, wal.as_deref()).unwrap_or_default();
         let etcd = find_in_path("etcd".as_ref());
         let directory =
