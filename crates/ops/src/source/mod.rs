@@ -65,7 +65,7 @@ pub use resolution::ambiguity_failure;
 pub(crate) use resolution::resolve_point;
 pub(crate) use visit::for_each_record;
 pub(crate) use wal::read_required_wal;
-pub use wal::{AppliedState, WalFault, WalSummary, newest_valid_snapshot, read_wal};
+pub use wal::{AppliedState, WalFault, WalSummary, newest_valid_snapshot, read_wal, visit_wal};
 
 /// The name of standard input in messages. Unlike `-`, it can be followed by `#ENTRY`.
 const STDIN_PATH: &str = "/dev/stdin";

@@ -158,7 +158,7 @@ pub fn read_wal(directory: &Path) -> Result<WalSummary, Failure> {
 }
 
 /// Passes each record before the first corrupt one to `visit`. The summary's state stays empty.
-fn visit_wal(directory: &Path, visit: impl FnMut(&Record<'_>)) -> Result<WalSummary, Failure> {
+pub fn visit_wal(directory: &Path, visit: impl FnMut(&Record<'_>)) -> Result<WalSummary, Failure> {
     let failure = |error: io::Error| Failure::io("reading", directory, &error);
     let mut segments = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(failure)? {

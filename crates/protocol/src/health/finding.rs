@@ -198,6 +198,8 @@ findings! {
     Unreached: Urgent,
     /// Rekindle cannot verify a member's certificate.
     UnsupportedAlgorithm: Warning,
+    /// The member has v2 data on which etcd 3.6 does not start.
+    V2BlocksUpgrade: Warning,
     /// The v2 store has keys, which no backup contains.
     V2Keys: Warning,
     /// Members run different etcd versions.

@@ -47,6 +47,7 @@ pub(super) fn check_host(
     let mut findings = check_data_dir(&dir, listed);
     findings.extend(check_flag_sources(&collect_flag_sources(local, observed, etcd, dir.wal_ids)));
     findings.extend(super::checks::check_start_settings(local, etcd, observed));
+    findings.extend(crate::member::v2_store::check_upgrade(&local.paths));
     // The latency test is skipped if the directory is not writable.
     if let Ok(durations) = measure_fsyncs(&disk_test_dir(local)) {
         findings.extend(check_disk_latency(&local.paths.data_dir.display().to_string(), durations));

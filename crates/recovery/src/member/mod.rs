@@ -28,6 +28,7 @@ mod salvage;
 mod started;
 mod step_lock;
 pub mod steps;
+pub(crate) mod v2_store;
 mod voters;
 pub mod wal_replay;
 

@@ -95,3 +95,40 @@ fn a_single_member_ahead_of_its_wal_is_corrupt() {
     let scene = with_database_ahead(Version::LATEST, 1);
     assert!(reports(&scene.hosts, &["Damaged"]));
 }
+
+#[test]
+fn doctor_warns_of_v2_data_until_3_6_can_start() {
+    let hosts = Hosts::with(Version::V3_5, Members(1)).start();
+    let host = hosts.host(0);
+    let warns = || reports(&hosts, &["V2BlocksUpgrade"]);
+    let restart = |env: &[(&str, &str)]| {
+        host.end_cleanly();
+        host.begin_with(env);
+        hosts.wait_until_they_serve();
+        hosts.put("written", "after the start");
+    };
+    let etcdctl_v2 = |words: [&str; 3]| {
+        let mut etcdctl = Command::new(Version::V3_5.binary("etcdctl"));
+        etcdctl.env("ETCDCTL_API", "2").args(["--timeout=60s", "--total-timeout=60s"]);
+        done(etcdctl.args(["--endpoints", &host.client_url]).args(words));
+    };
+    assert!(!warns());
+
+    restart(&[("ETCD_ENABLE_V2", "true")]);
+    etcdctl_v2(["set", "/old/key", "1"]);
+    assert!(warns(), "the key is in the WAL of a running member");
+    restart(&[("ETCD_SNAPSHOT_COUNT", "1")]);
+    host.end_cleanly();
+    assert!(warns(), "the key is in the raft snapshot of a stopped member");
+
+    restart(&[("ETCD_ENABLE_V2", "true")]);
+    etcdctl_v2(["rm", "-r", "/old"]);
+    assert!(warns(), "no raft snapshot has the deletion");
+    restart(&[("ETCD_SNAPSHOT_COUNT", "1")]);
+    host.end_cleanly();
+    assert!(!warns());
+
+    let binary = |version: Version| version.binary("etcd").display().to_string();
+    host.edit_start(&binary(Version::V3_5), &binary(Version::V3_6));
+    restart(&[]);
+}
