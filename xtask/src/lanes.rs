@@ -52,6 +52,7 @@ pub const LANES: &[Lane] = &[
         name: "systemd",
         summary: "Test the units of dist/systemd under a real systemd in an isolated test machine",
     },
+    Lane { name: "containers", summary: "Back up and recover etcd in real containers" },
     Lane {
         name: "kubeadm",
         summary: "Follow the incident page on a real kubeadm cluster of three control-plane nodes",

@@ -4,6 +4,7 @@
 
 mod alerts;
 mod bench;
+mod containers;
 mod fuzz;
 mod kubeadm;
 mod kubernetes;
@@ -41,6 +42,7 @@ const COMMANDS: &[Command] = &[
     alerts::COMMAND,
     pages::COMMAND,
     systemd::COMMAND,
+    containers::COMMAND,
     kubeadm::COMMAND,
     operator::COMMAND,
     package::COMMAND,

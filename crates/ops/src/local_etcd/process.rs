@@ -1,6 +1,7 @@
 //! Finds the etcd processes on this host and their flags.
 
 use super::config_file;
+use super::container::volumes::paths_on_host;
 use super::host::Host;
 use super::settings::{HostPath, SettingSource, Settings, Variables};
 use super::shell::is_proxy;
@@ -170,5 +171,11 @@ fn host_path(host: &Host, pid: u32, path: &Path) -> HostPath {
         return resolved;
     }
     let doubt = format!("{} is a path in the container of process {pid}", path.display());
-    HostPath { path: inside, doubt: Some(doubt) }
+    let [container, own] = [pid.to_string(), "self".to_owned()]
+        .map(|process| host.read(format!("/proc/{process}/mountinfo")).unwrap_or_default());
+    let file = host.file_id(&inside);
+    let on_volume = paths_on_host(&resolved.path, &container, &own)
+        .into_iter()
+        .find(|candidate| file.is_some() && host.file_id(candidate) == file);
+    HostPath { path: on_volume.unwrap_or(inside), doubt: Some(doubt) }
 }

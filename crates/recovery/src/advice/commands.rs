@@ -11,6 +11,7 @@ use crate::health::ObservedMember;
 use crate::member::data_dir::wal_metadata;
 use crate::remedy::{Action, input};
 use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::source::SALVAGED_FILE;
 use rekindle_os::command::{Input, ShellCommand};
@@ -191,11 +192,24 @@ impl Advisor<'_> {
             // The local etcd supplies no certificates to a command that names its endpoints.
             None => access_flags(&self.access()),
         };
+        let process = self.selected_process();
+        let endpoints = endpoints.or_else(|| {
+            let etcd = process.filter(|_| self.context.cluster().is_none())?;
+            Some(flag("endpoints", etcd.client().endpoints.join(",")).into())
+        });
+        let local_etcd = local_etcd.as_ref().filter(|_| process.is_none());
         self.configured(subcommand)
             .inputs(endpoints)
             .args(access)
             .args(from_manifest.as_deref().map(|path| path_flag("from-manifest", path)))
-            .args(local_etcd.as_ref().map(|which| flag("local-etcd", which)))
+            .args(local_etcd.map(|which| flag("local-etcd", which)))
+    }
+
+    /// The etcd that the user selected by its process ID. That ID ends with the process, so commands
+    /// get the settings instead.
+    fn selected_process(&self) -> Option<&LocalEtcd> {
+        self.connect.local_etcd.as_ref()?.parse::<u32>().ok()?;
+        self.etcd.filter(|etcd| etcd.supervisor == Supervisor::Unknown)
     }
 
     fn kubectl(&self) -> ShellCommand {
@@ -314,6 +328,9 @@ impl Advisor<'_> {
     /// The flags that describe this host's member.
     fn member_flags(&self) -> Vec<Argument> {
         let mut known = self.member.clone();
+        if let Some(local) = self.selected_process().and(self.local) {
+            local.pin_process_settings(&mut known, &mut ConnectOptions::default());
+        }
         let mut flags = Vec::new();
         if self.unknown.name {
             known.name = None;

@@ -1,7 +1,8 @@
-//! Adapts advice to an etcd or an agent that runs in pods, and so has no systemd unit.
+//! Adapts advice to an etcd or an agent that runs in pods or containers, and so has no systemd unit.
 
 use super::Advisor;
 use crate::health::Finding;
+use crate::host::StartCommand;
 use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::access::cluster::env_var;
 use rekindle_os::url::host_of;
@@ -28,6 +29,14 @@ impl Advisor<'_> {
         urls.map(String::as_str).find_map(namespace_of)
     }
 
+    /// Whether the start command of this host's member starts a container.
+    fn starts_container(&self) -> bool {
+        let configured =
+            self.context.cluster().and_then(|cluster| cluster.member.as_ref()?.start.as_deref());
+        let start = self.member.start_command.as_deref().or(configured);
+        start.is_some_and(|start| StartCommand::read(start).uses_container())
+    }
+
     /// The remedy for `finding` if etcd may have no unit. `None` if the usual one applies.
     pub(super) fn pod_remedy(&self, finding: &Finding) -> Option<Remedy> {
         finding.remedy.suggests(Action::EtcdStatus).then_some(())?;
@@ -37,6 +46,8 @@ impl Advisor<'_> {
             remedy!["run ", list, " and ", log, " on etcd's host"]
         } else if self.namespace().is_some() {
             remedy!["run ", Action::ListPods, " and ", Action::PodLog]
+        } else if self.starts_container() {
+            remedy!["check the state and the log of etcd's container"]
         } else if self.etcd.is_none() && is_in_pod() {
             remedy!["check etcd's state and its log"]
         } else {

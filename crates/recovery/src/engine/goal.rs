@@ -62,7 +62,7 @@ pub(crate) struct Goal {
     pub catch_up_timeout: Option<Duration>,
     /// The flags with which the user reached the cluster, the storage and the keys.
     pub inherited_flags: Vec<Argument>,
-    /// The names of the members that are excluded because their replacement is unfinished.
+    /// The names and peer URLs of the members that are excluded because their replacement is unfinished.
     pub half_replaced: Vec<String>,
     /// etcdctl with the flags that reach the cluster, if they are known.
     pub etcdctl: Option<ShellCommand>,
@@ -116,6 +116,7 @@ impl Goal {
 
     pub(super) fn is_excluded(&self, voter: &Voter) -> bool {
         self.half_replaced.contains(&voter.name)
+            || (voter.name.is_empty() && voter.has_any_url(&self.half_replaced))
             || self.options.lost.excluded.iter().any(|name| voter.matches_name(name))
     }
 

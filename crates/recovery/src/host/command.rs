@@ -14,11 +14,11 @@ const STDERR_BYTES_MAX: u64 = 4096;
 /// Size limit of a command's output, in bytes. A unit's command line and environment must fit.
 const STDOUT_BYTES_MAX: u64 = 4 << 20;
 /// Size limit of a file that is read as a script, in bytes.
-const SCRIPT_BYTES_MAX: u64 = 64 << 10;
+pub(super) const SCRIPT_BYTES_MAX: u64 = 64 << 10;
 /// Maximum depth of scripts that call other scripts.
-const SCRIPT_DEPTH_MAX: usize = 3;
+pub(super) const SCRIPT_DEPTH_MAX: usize = 3;
 /// The words after which a file holds commands or settings, even if it is not executable.
-const FILE_READERS: [&str; 7] =
+pub(super) const FILE_READERS: [&str; 7] =
     [".", "source", "sh", "bash", "dash", "--config-file", "--env-file"];
 
 /// Runs a user's shell command, with `settings` as `ETCD_*` variables.

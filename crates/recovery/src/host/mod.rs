@@ -6,6 +6,7 @@ mod edited_files;
 mod join;
 mod pod_processes;
 mod setting_text;
+mod start_command;
 mod static_pod;
 mod systemd;
 mod unit;
@@ -18,6 +19,7 @@ pub use rekindle_config::etcd_flags::{
     is_etcd,
 };
 pub use rekindle_config::static_pod::{current_manifest_path, patch};
+pub(crate) use start_command::StartCommand;
 pub(crate) use static_pod::{KubeletState, held_manifests, kubelet_state, restart_kubelet};
 pub(crate) use unit::is_missing;
 

@@ -402,11 +402,15 @@ pub fn run_step(
     let is_check = matches!(step, HostStep::Echo | HostStep::Readyz { .. });
     let _lock =
         (!is_transfer && !is_check).then(|| step_lock::acquire(context, &local)).transpose()?;
+    if matches!(step, HostStep::Fence { .. } | HostStep::Stage { .. }) {
+        local.end_failed_join()?;
+    }
     match step {
         HostStep::Look { id, since, allow_running } => {
             let since = since.and_then(Revision::new);
             let depth = if *allow_running { Depth::Always } else { Depth::Stopped };
             let mut report = inspect_host(&local, InspectOptions { id, since, depth })?;
+            local.report_failed_join(id, &mut report)?;
             let connect = &local.connect_options(context, connect);
             if report.is_running {
                 query_availability(context, connect, &local, &mut report)?;

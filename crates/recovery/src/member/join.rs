@@ -93,7 +93,7 @@ impl Joiner<'_> {
         clear_excluded_marker(&local.paths)?;
         local.host.start(&settings)?;
         self.wait_until_running(expected)
-            .map_err(|failure| self.fence_other_data(expected, failure))
+            .map_err(|failure| local.with_restore_advice(self.fence_other_data(expected, failure)))
     }
 
     /// Moves the old data back, and starts etcd as the member `expected`.
@@ -130,7 +130,7 @@ impl Joiner<'_> {
         let why = format!(
             "etcd started, but not as the member that was just added to the cluster. {RESUME_ADVICE}"
         );
-        let id = format!("{}-wrong", new_replacement_id());
+        let id = new_replacement_id() + super::failed_join::FENCE_SUFFIX;
         match self.local.fence(&id, &why) {
             Ok(()) => failure,
             Err(fence) => failure

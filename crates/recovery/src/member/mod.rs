@@ -7,6 +7,7 @@ pub mod data_dir;
 mod drain;
 pub(crate) mod empty_start;
 pub(crate) mod evidence;
+mod failed_join;
 pub(crate) mod fault;
 pub(crate) mod features;
 mod flag_sources;

@@ -139,6 +139,7 @@ impl LocalMember {
             manifest.ensure_takes_flags()?;
         }
         self.ensure_can_start(settings)?;
+        self.ensure_command_can_join()?;
         Ok(self.host.settings_diff(settings)?)
     }
 

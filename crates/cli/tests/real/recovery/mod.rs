@@ -5,6 +5,7 @@ mod auto_recovery;
 mod check;
 mod compaction;
 mod completion;
+mod containers;
 mod deployments;
 mod diverged;
 mod doctor;

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 
 #[cfg(test)]
 mod tests;
+pub(super) mod volumes;
 
 const MOUNT_TABLE: &str = "/proc/self/mountinfo";
 /// containerd's directories with one bundle for each container of Kubernetes: the default, and RKE2's.

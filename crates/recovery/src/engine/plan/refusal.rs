@@ -171,6 +171,19 @@ impl Planner<'_> {
     /// The objection to continuing without the hosts that could not be asked.
     pub(super) fn unreached_objection(&self) -> Objection {
         let hosts = self.survey.unreached(self.goal);
+        if let [only] = &*hosts
+            && self.survey.hosts.is_empty()
+            && self.goal.options.hosts.targets.is_empty()
+            && self.survey.roster(self.goal).voters.len() == 1
+        {
+            let remedy = Advice::from(
+                "run this command on the host of the cluster's only member. If etcd runs in a container \
+                 there, set `member` in the configuration, or add --name, --data-dir, \
+                 --initial-advertise-peer-urls, --start-command and --stop-command",
+            );
+            let remedy = remedy.describing([self.goal.with_named_hosts()]);
+            return Failure::refused(only.describe()).remedy(remedy).into();
+        }
         let reasons: Vec<_> = hosts.iter().map(|host| host.describe()).collect();
         let failure = Failure::refused(format!(
             "risk of two clusters: members that are not stopped may keep accepting writes, or have \

@@ -225,6 +225,9 @@ impl Survey {
         if has_no_cluster && !self.hosts.iter().all(SurveyedHost::is_being_replaced) {
             self.half_replaced = self.hosts.extract_if(.., |it| it.is_being_replaced()).collect();
             goal.half_replaced.extend(self.half_replaced.iter().map(|host| host.name.clone()));
+            // A learner that has never started has no name.
+            goal.half_replaced
+                .extend(self.half_replaced.iter().flat_map(|host| host.peer_urls.clone()));
         }
     }
 
