@@ -97,6 +97,7 @@ actions! {
     Defragment: "defragment the members with much unused space",
     DefragmentAll: "defragment all members",
     ClearNoSpace: "discard the history of all keys, free its space, and clear the NOSPACE alarm",
+    LargestPrefixes: "show the space that the keys under each prefix use",
     AlarmDisarm: "clear etcd's alarms",
     MemberPromote: "make the learner a voting member",
     MemberRemove: "remove the member from the cluster",
@@ -216,6 +217,17 @@ pub(crate) fn recover_cluster() -> Remedy {
         "run ",
         Action::Recover,
         ". It inspects every member, and asks before it runs the plan that loses the least data"
+    ]
+}
+
+/// The remedy for a NOSPACE alarm that live keys cause.
+pub(crate) fn make_room_for_keys() -> Remedy {
+    remedy![
+        rekindle_ops::cluster::live_keys::REMEDY,
+        ". To list the largest prefixes, run ",
+        Action::LargestPrefixes,
+        ". When there is room, clear the alarm with ",
+        Action::ClearNoSpace
     ]
 }
 

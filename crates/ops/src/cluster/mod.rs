@@ -2,3 +2,4 @@
 
 pub mod defragment;
 pub mod etcdctl;
+pub mod live_keys;

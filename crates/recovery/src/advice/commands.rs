@@ -47,6 +47,7 @@ impl Advisor<'_> {
                 self.connected("defragment").args(["--free-bytes=1", "--free-percent=0"])
             }
             Action::ClearNoSpace => self.connected("defragment").arg("--clear-nospace"),
+            Action::LargestPrefixes => self.connected("keys").args(["live", "--tree"]),
             Action::AlarmDisarm => self.etcdctl().args(["alarm", "disarm"]),
             Action::MemberPromote => self.etcdctl().args(["member", "promote"]).input(id),
             Action::MemberRemove => self.etcdctl().args(["member", "remove"]).input(id),

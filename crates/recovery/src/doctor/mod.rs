@@ -2,6 +2,7 @@
 
 mod backups;
 pub(crate) mod checks;
+mod full_database;
 mod histories;
 mod host_files;
 mod local_member;
@@ -137,6 +138,7 @@ pub fn diagnose(
     }
     if let Ok(client) = &client {
         examination.check_histories(context, &calls, client, &options.keys, &mut observed)?;
+        examination.explain_nospace(context, client, &observed);
     }
     let timeout = options.timeout;
     let running =

@@ -4,7 +4,9 @@ use super::alarms::Alarm;
 use super::finding::Finding;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
 use super::split::Split;
-use crate::remedy::{Action, Host, Remedy, check_silent_members, recover_cluster, regain_quorum};
+use crate::remedy::{
+    Action, Host, Remedy, check_silent_members, make_room_for_keys, recover_cluster, regain_quorum,
+};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
@@ -375,12 +377,16 @@ impl Evaluator {
         }
         let is_critical = share >= QUOTA_CRITICAL_PERCENT && !probe.is_quota_unknown;
         let severity = if is_critical { Severity::Urgent } else { Severity::Warning };
-        let remedy = remedy![
-            "run ",
-            Action::DefragmentAll,
-            " if much of the database is unused. Otherwise, find the client that writes the most, \
-             or raise --quota-backend-bytes"
-        ];
+        let remedy = if probe.is_full_of_live_keys() {
+            make_room_for_keys()
+        } else {
+            remedy![
+                "run ",
+                Action::DefragmentAll,
+                " if much of the database is unused. Otherwise, find the client that writes the \
+                 most, or raise --quota-backend-bytes"
+            ]
+        };
         let finding = Finding::new(FindingKind::Quota, message, remedy);
         self.add(Some(member), Finding { severity, ..finding });
     }
@@ -447,9 +453,12 @@ impl Evaluator {
 
     /// Reports each alarm once, although every member lists the alarms of the whole cluster.
     fn check_alarms(&mut self, observed: &ObservedCluster) {
+        let mut probes = observed.members.iter().flat_map(|member| &member.probes);
+        let is_full_of_live_keys = probes.any(EndpointProbe::is_full_of_live_keys);
         for Alarm { member, kind } in observed.alarms() {
             let whose = observed.members.iter().find(|it| member.is_some() && it.id == member);
             let (finding, remedy) = match kind {
+                "NOSPACE" if is_full_of_live_keys => (FindingKind::NoSpace, make_room_for_keys()),
                 "NOSPACE" => (
                     FindingKind::NoSpace,
                     remedy![
@@ -673,6 +682,7 @@ mod tests {
             is_proxy: false,
             is_quota_unknown: false,
             has_v2_keys: false,
+            is_fully_compacted: false,
         }
     }
 

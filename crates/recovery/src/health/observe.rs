@@ -8,7 +8,7 @@ use super::split::{Split, find_split};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::ancestry::has_restored_revisions;
 use rekindle_client::{Client, HashKv, Identity, Introduction, Member, MemberList, Status};
-use rekindle_client::{Comparison, DialFault, Divergence, EtcdFault, Membership};
+use rekindle_client::{Comparison, DialFault, Divergence, EtcdFault, Keys, Membership, Range};
 use rekindle_etcd::Version;
 use std::future::Future;
 use std::sync::OnceLock;
@@ -93,6 +93,8 @@ pub(crate) struct EndpointProbe {
     pub is_quota_unknown: bool,
     /// Whether the member has keys in the v2 store.
     pub has_v2_keys: bool,
+    /// Whether the member has no history left to discard. It is asked only during a NOSPACE alarm.
+    pub is_fully_compacted: bool,
 }
 
 /// The reason why a member's hash is missing.
@@ -193,6 +195,7 @@ impl EndpointProbe {
             is_proxy: false,
             is_quota_unknown: false,
             has_v2_keys: false,
+            is_fully_compacted: false,
         }
     }
 
@@ -313,7 +316,7 @@ async fn observe_at(
         asked.spawn(async move {
             let mut probe = probe_endpoint(member.clone(), deadline).await;
             // These facts are optional, so they may be missing when the time is up.
-            let _ = timeout_at(deadline, add_http_facts(&member, &mut probe)).await;
+            let _ = timeout_at(deadline, add_storage_facts(&member, &mut probe)).await;
             (number, probe)
         });
     }
@@ -566,6 +569,7 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
             is_proxy: introduction.is_some_and(|(it, _)| it.is_proxy),
             is_quota_unknown: status.as_ref().is_ok_and(lacks_quota),
             has_v2_keys: false,
+            is_fully_compacted: false,
             endpoint,
             identity,
             status,
@@ -582,14 +586,25 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
     }
 }
 
+/// Whether the member reports NOSPACE, and has compacted all revisions before its current one.
+async fn is_full_without_history(member: &Member, status: &Status) -> bool {
+    if !status.errors.iter().any(|error| error.contains("NOSPACE")) {
+        return false;
+    }
+    let previous = status.header.revision.saturating_sub(1);
+    let range = Range::new(Keys::one("health")).count_only().serializable().at_revision(previous);
+    member.range(range).await.is_err_and(|error| error.etcd_fault() == Some(EtcdFault::Compacted))
+}
+
 /// Whether the status comes from an etcd that does not report its quota.
 fn lacks_quota(status: &Status) -> bool {
     let version = Version::parse(&status.version);
     status.db_size_quota == 0 && version.is_some_and(|it| (it.major, it.minor) < (3, 6))
 }
 
-/// Adds the quota, if the status has none, and whether the v2 store is in use.
-async fn add_http_facts(member: &Member, probe: &mut EndpointProbe) {
+/// Adds the quota, if the status has none, whether the v2 store is in use, and whether a full
+/// database has any history.
+async fn add_storage_facts(member: &Member, probe: &mut EndpointProbe) {
     let Ok(status) = &mut probe.status else { return };
     if status.db_size_quota == 0
         && let Some(quota) = member.quota_from_metrics(status.header.member_id).await
@@ -597,6 +612,7 @@ async fn add_http_facts(member: &Member, probe: &mut EndpointProbe) {
         (status.db_size_quota, probe.is_quota_unknown) = (quota, false);
     }
     probe.has_v2_keys = member.has_v2_keys(status).await;
+    probe.is_fully_compacted = is_full_without_history(member, status).await;
 }
 
 /// Requests a member's status and identity. If the user may not read the status, the identity is

@@ -1,9 +1,18 @@
-//! Takes the quota from this host's etcd settings if the members do not report it.
+//! Finds the members' quota, and whether live keys fill it.
 
-use super::observe::ObservedCluster;
+use super::observe::{EndpointProbe, ObservedCluster};
+use rekindle_ops::cluster::live_keys::fills_quota;
 use rekindle_ops::local_etcd::{self, LocalEtcd};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::options::ConnectOptions;
+
+impl EndpointProbe {
+    /// Whether the member's database is full, and has neither history nor much unused space.
+    pub(crate) fn is_full_of_live_keys(&self) -> bool {
+        let Ok(status) = &self.status else { return false };
+        self.is_fully_compacted && fills_quota(status.db_size_in_use, status.db_size_quota)
+    }
+}
 
 impl ObservedCluster {
     /// Gives members with an unknown quota that of this host's etcd, if it is one of the members.

@@ -114,3 +114,38 @@ fn one_command_ends_a_nospace_alarm() {
     assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
     scene.has(5);
 }
+
+#[test]
+fn live_keys_that_fill_the_quota_are_named() {
+    for version in [Version::V3_5, Version::LATEST] {
+        let scene = Scene::of(Hosts::with(version, Members(1)).start(), None);
+        scene.fill(0, 5);
+        for number in 0..12 {
+            scene.hosts.put(&format!("/events/{number}"), &"v".repeat(100_000));
+        }
+        scene.save();
+        let host = scene.hosts.host(0);
+        host.end_cleanly();
+        host.edit_start("--quota-backend-bytes 2147483648", "--quota-backend-bytes 1000000");
+        host.begin();
+        scene.hosts.wait_until_they_serve();
+        assert!(scene.hosts.try_etcdctl(&["put", "one", "more"]).is_err());
+
+        let config = scene.path("m0.yaml");
+        let way_out = "delete the keys that you do not need";
+        let clear = ["defragment", "--clear-nospace", "--yes", "--config", &config];
+        for text in [verdict(&scene), exits(1, rekindle(clear)).all()] {
+            assert!(text.contains("/events/ (1.2 MB)") && text.contains(way_out), "{text}");
+            assert!(!text.contains("--clear-nospace`"), "{text}");
+        }
+        let checked = exits(10, rekindle(["check", "--config", &config])).all();
+        assert!(checked.contains(way_out), "{checked}");
+        assert!(
+            done(rekindle(["keys", "--config", &config, "live", "--tree"])).contains("/events/")
+        );
+
+        scene.hosts.etcdctl(&["del", "--prefix", "/events/"]);
+        done(rekindle(clear));
+        scene.has(5);
+    }
+}

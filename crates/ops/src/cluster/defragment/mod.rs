@@ -8,6 +8,7 @@ pub(crate) use permit::wait_for_permit;
 use crate::access::cluster::connect;
 use crate::access::discovery::single_cluster_client;
 use crate::access::topology::without_proxies;
+use crate::cluster::live_keys::{self, LiveKeys, fills_quota};
 use crate::runtime::calls::CallRunner;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -126,15 +127,53 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
         done.push(DefragmentedMember { number, db_size: status.db_size });
     }
     if options.clear_nospace {
-        for alarm in calls.wait(nospace_alarms(&client))? {
-            calls.wait(client.disarm(alarm))?;
-        }
-        context.info(
-            "cleared the NOSPACE alarm. etcd raises it again if a database is still too large",
-        );
+        clear_alarms(context, &calls, &client)?;
     }
     let order: Vec<_> = done.iter().map(|member| member.number).collect();
     Ok(result_output(&client, &statuses, &order, &done))
+}
+
+/// Clears the NOSPACE alarms of a defragmented cluster, unless the next write would raise one again.
+fn clear_alarms(context: &Context, calls: &CallRunner, client: &Client) -> Result<(), Failure> {
+    if let Some(status) = calls.wait(fullest_member(client))? {
+        let mut message = format!(
+            "live keys fill the quota: without any history, the database uses {} of {}",
+            text::format_bytes(status.db_size),
+            text::format_bytes(status.db_size_quota)
+        );
+        // The user may lack the permission to read the keys.
+        if let Ok(keys) = LiveKeys::scan(context, client) {
+            message += &format!(". {keys}");
+        }
+        if status.db_size >= status.db_size_quota {
+            let remedy =
+                format!("{}. Then repeat this command to clear the alarm", live_keys::REMEDY);
+            return Err(Failure::new(Code::Failed, message).remedy(remedy.as_str()));
+        }
+        context.warn(format!("{message}. The alarm will return unless you {}", live_keys::REMEDY));
+    }
+    for alarm in calls.wait(nospace_alarms(client))? {
+        calls.wait(client.disarm(alarm))?;
+    }
+    context
+        .info("cleared the NOSPACE alarm. etcd raises it again if a database is still too large");
+    Ok(())
+}
+
+/// The status of the member with the least room, among those whose database fills its quota.
+async fn fullest_member(client: &Client) -> Result<Option<Status>, Error> {
+    let mut full = Vec::new();
+    for member in client.members() {
+        let mut status = member.status().await?;
+        if status.db_size_quota == 0 {
+            let quota = member.quota_from_metrics(status.header.member_id).await;
+            status.db_size_quota = quota.unwrap_or_default();
+        }
+        if fills_quota(status.db_size, status.db_size_quota) {
+            full.push(status);
+        }
+    }
+    Ok(full.into_iter().min_by_key(|status| status.db_size_quota.saturating_sub(status.db_size)))
 }
 
 /// Compacts to the current revision, and waits until every member has deleted the old versions.

@@ -48,6 +48,11 @@ impl LiveCluster {
         Ok(Self { calls, client, revision: Cell::new(revision) })
     }
 
+    /// Reads the cluster of `client` over new connections, at the revision of the first page.
+    pub(crate) fn of(context: &Context, client: &Client) -> Result<Self, Failure> {
+        Ok(Self { calls: context.calls()?, client: client.disconnected(), revision: Cell::new(0) })
+    }
+
     /// The revision at which the keys are read.
     pub fn revision(&self) -> Revision {
         Revision::new(self.revision.get()).unwrap_or_default()
