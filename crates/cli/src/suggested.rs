@@ -12,7 +12,7 @@ const FOREIGN_FLAGS: &str = "--cipher-suites --config-file --decrypt --discovery
      --etcd-expose-metrics --snapshot-count --etcd-snapshot-dir --profile --format --all-versions \
      --client-cert-auth --raw --control-plane";
 /// Test code, and the scripts for the tools of Kubernetes distributions.
-const SKIPPED: [&str; 4] = ["tests", "tests.rs", "suggested.rs", "procedure.rs"];
+const SKIPPED: [&str; 4] = ["tests", "tests.rs", "suggested.rs", "procedure"];
 
 fn collect_sources(path: PathBuf, found: &mut Vec<PathBuf>) {
     if SKIPPED.iter().any(|name| path.ends_with(name)) {

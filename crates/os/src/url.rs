@@ -55,6 +55,15 @@ pub fn authority(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/')
 }
 
+/// The host and port of a URL, with one spelling for `localhost`.
+pub fn canonical_address(url: &str) -> String {
+    let address = authority(url.trim()).to_ascii_lowercase();
+    match address.rsplit_once(':') {
+        Some(("localhost" | "0.0.0.0" | "[::]" | "[::1]", port)) => format!("127.0.0.1:{port}"),
+        _ => address,
+    }
+}
+
 /// The host of a URL or an endpoint, without the brackets of an IPv6 address.
 pub fn host_of(url: &str) -> &str {
     let address = authority(url).split('/').next().unwrap_or_default();

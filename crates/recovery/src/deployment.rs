@@ -3,7 +3,7 @@
 
 use crate::health::{Finding, FindingKind};
 use crate::remedy::{Action, Host, Remedy};
-use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, env_var, etcdctl_var};
+use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, env_var};
 use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_ops::local_etcd::{
     LOCAL_ETCD_VAR, LocalEtcd, Selector, discover, distributions_on_host, selected,
@@ -11,7 +11,7 @@ use rekindle_ops::local_etcd::{
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::ConnectOptions;
-use rekindle_os::url::{authority, host_of, is_loopback_host};
+use rekindle_os::url::{canonical_address, host_of, is_loopback_host};
 
 /// This host's etcd, if it belongs to the cluster whose members have `peer_urls`.
 ///
@@ -31,21 +31,16 @@ pub(crate) fn related_etcd<'a>(
     let Some(endpoints) = named_endpoints(context, connect) else { return Ok(found) };
     let peer_urls: Vec<_> = peer_urls.map(String::as_str).collect();
     Ok(found.filter(|etcd| {
-        let urls = |name| etcd.flag(name).into_iter().flat_map(|urls| urls.split(','));
-        let clients = etcd.client().endpoints.iter().map(String::as_str);
-        let clients = clients.chain(urls("advertise-client-urls"));
-        let clients: Vec<_> = clients.chain(urls("listen-client-urls")).collect();
-        let peers: Vec<_> = urls("initial-advertise-peer-urls").collect();
+        let peers = etcd.flag("initial-advertise-peer-urls");
+        let peers: Vec<_> = peers.into_iter().flat_map(|urls| urls.split(',')).collect();
+        let clients = etcd.endpoint_urls();
         is_same_cluster((&endpoints, &peer_urls), (&clients, &peers))
     }))
 }
 
 /// The endpoints from the flags, the configuration or the environment, separated by commas.
 pub(crate) fn named_endpoints(context: &Context, connect: &ConnectOptions) -> Option<String> {
-    connect.endpoints.clone().or_else(|| match context.cluster() {
-        Some(cluster) => Some(cluster.endpoints.join(",")).filter(|list| !list.is_empty()),
-        None => etcdctl_var(&env_var, "ENDPOINTS"),
-    })
+    connect.selector().named_endpoints(context)
 }
 
 /// Compares a cluster's endpoints and peer URLs with a local etcd's client and peer URLs.
@@ -53,24 +48,15 @@ fn is_same_cluster(
     (endpoints, peer_urls): (&str, &[&str]),
     (own_clients, own_peers): (&[&str], &[&str]),
 ) -> bool {
-    let endpoints: Vec<_> = endpoints.split(',').map(address).collect();
-    let is_reached = own_clients.iter().any(|url| endpoints.contains(&address(url)));
+    let endpoints: Vec<_> = endpoints.split(',').map(canonical_address).collect();
+    let is_reached = own_clients.iter().any(|url| endpoints.contains(&canonical_address(url)));
     // Unrelated single members on different hosts have the same loopback peer URL.
     let has_local_endpoint = endpoints.iter().any(|endpoint| is_loopback_host(host_of(endpoint)));
-    let is_listed = own_peers.iter().map(|url| address(url)).any(|own| {
+    let is_listed = own_peers.iter().map(|url| canonical_address(url)).any(|own| {
         (has_local_endpoint || !is_loopback_host(host_of(&own)))
-            && peer_urls.iter().any(|url| address(url) == own)
+            && peer_urls.iter().any(|url| canonical_address(url) == own)
     });
     is_reached || is_listed
-}
-
-/// The host and port of a URL, with one spelling for `localhost`.
-fn address(url: &str) -> String {
-    let address = authority(url.trim()).to_ascii_lowercase();
-    match address.rsplit_once(':') {
-        Some(("localhost" | "0.0.0.0" | "[::]" | "[::1]", port)) => format!("127.0.0.1:{port}"),
-        _ => address,
-    }
 }
 
 /// The procedure of the distribution that owns the cluster, if one does. `etcd` is the result of
@@ -87,7 +73,7 @@ pub(crate) fn owner(
     let which = connect.local_etcd.clone().or_else(|| context.cluster()?.local_etcd.clone());
     let may_search = which.or_else(|| env_var(LOCAL_ETCD_VAR)).is_none();
     let is_local = named_endpoints(context, connect)
-        .is_none_or(|list| list.split(',').any(|url| address(url) == DEFAULT_ENDPOINT));
+        .is_none_or(|list| list.split(',').any(|url| canonical_address(url) == DEFAULT_ENDPOINT));
     let found = (may_search && is_local).then(distributions_on_host)?;
     found.into_iter().find_map(|distribution| distribution.procedure)
 }

@@ -104,7 +104,9 @@ fn load_local_etcd(
         // Only the other members need the certificates, and a sandbox may hide their source.
         (None, Some(cluster)) if cluster.has_only_plain_endpoints() => {
             let which = cluster.local_etcd.as_deref().filter(|which| *which != NO_SEARCH);
-            return Ok(which.and_then(|which| local_etcd::read_named(context, which).ok()));
+            return Ok(which.and_then(|which| {
+                local_etcd::read_named(context, which, options.selector()).ok()
+            }));
         }
         (_, Some(cluster)) => cluster.local_etcd.clone().filter(|_| cluster.endpoints.is_empty()),
         (which, None) => which.or_else(|| env_var(LOCAL_ETCD_VAR)),
@@ -112,7 +114,7 @@ fn load_local_etcd(
     let has_endpoints = options.endpoints.is_some() || etcdctl_var(&env_var, "ENDPOINTS").is_some();
     match which.as_deref() {
         Some(NO_SEARCH) => Ok(None),
-        Some(which) => local_etcd::read_named(context, which).map(Some),
+        Some(which) => local_etcd::read_named(context, which, options.selector()).map(Some),
         None if has_endpoints || configured.is_some() => Ok(None),
         None => search(context, options),
     }
@@ -120,7 +122,7 @@ fn load_local_etcd(
 
 /// Searches this host. If that yields no endpoint, etcdctl's default applies as long as it answers.
 fn search(context: &Context, options: &ConnectOptions) -> Result<Option<LocalEtcd>, Failure> {
-    let failure = match local_etcd::search_host(context) {
+    let failure = match local_etcd::search_host(context, options.selector()) {
         Ok(None) => return Ok(None),
         Ok(Some(local)) if local.client().endpoints.is_empty() => no_client_url_error(&local),
         Ok(Some(local)) => {

@@ -6,7 +6,7 @@ use super::model::{LocalEtcd, Supervisor};
 use super::settings::SettingSource;
 use crate::runtime::error::Failure;
 use rekindle_os::command::quote_for_display;
-use rekindle_os::url::EtcdUrl;
+use rekindle_os::url::{EtcdUrl, canonical_address};
 
 /// The URL that etcdctl connects to by default.
 const DEFAULT_URL: EtcdUrl<'static> = EtcdUrl { scheme: "http", host: "127.0.0.1", port: 2379 };
@@ -33,8 +33,13 @@ impl Purpose {
     }
 }
 
-/// The index of the etcd to use, if there is one.
-pub(super) fn choose(host: &Host, found: &[LocalEtcd], purpose: Purpose) -> Option<usize> {
+/// The index of the etcd to use, if there is one. `endpoints` are separated by commas.
+pub(super) fn choose(
+    host: &Host,
+    found: &[LocalEtcd],
+    purpose: Purpose,
+    endpoints: Option<&str>,
+) -> Option<usize> {
     let only = |rule: &dyn Fn(&LocalEtcd) -> bool| {
         let mut matching = found.iter().enumerate().filter(|(_, etcd)| rule(etcd));
         matching.next().filter(|_| matching.next().is_none()).map(|(index, _)| index)
@@ -44,7 +49,14 @@ pub(super) fn choose(host: &Host, found: &[LocalEtcd], purpose: Purpose) -> Opti
     let is_running = |etcd: &LocalEtcd| etcd.pid.is_some();
     let certain = only(&|_| true)
         .or_else(|| only(&|etcd| etcd.origin == kubeadm))
-        .or_else(|| only(&|etcd| is_used(etcd) && etcd.supervisor != Supervisor::External));
+        .or_else(|| only(&|etcd| is_used(etcd) && etcd.supervisor != Supervisor::External))
+        .or_else(|| only(&|etcd| etcd.distribution.owns_membership && !holds_events(etcd)));
+    if let Some(named) = endpoints.and_then(|list| only(&|etcd| has_endpoint(etcd, list))) {
+        // Endpoints name a cluster, not the member to change: `replace` is given the healthy ones.
+        // A distribution's member is never changed.
+        let is_read_only = purpose == Purpose::Connect || found[named].distribution.owns_membership;
+        return (is_read_only || certain == Some(named)).then_some(named);
+    }
     if certain.is_some() || purpose != Purpose::Connect {
         return certain;
     }
@@ -57,6 +69,12 @@ pub(super) fn choose(host: &Host, found: &[LocalEtcd], purpose: Purpose) -> Opti
         true => only(&is_running),
         false => only(&is_default),
     }
+}
+
+/// Whether one of the comma-separated `endpoints` is an address of this etcd.
+fn has_endpoint(etcd: &LocalEtcd, endpoints: &str) -> bool {
+    let own: Vec<_> = etcd.endpoint_urls().into_iter().map(canonical_address).collect();
+    endpoints.split(',').any(|endpoint| own.contains(&canonical_address(endpoint)))
 }
 
 /// Whether etcdctl reaches this etcd without flags, and it is not an events cluster.

@@ -47,6 +47,13 @@ impl ClientSettings {
 }
 
 impl LocalEtcd {
+    /// Every URL by which a client may name this etcd.
+    pub fn endpoint_urls(&self) -> Vec<&str> {
+        let lists = ["advertise-client-urls", "listen-client-urls"].map(|name| self.flag(name));
+        let urls = lists.into_iter().flatten().flat_map(|list| list.split(','));
+        self.client.endpoints.iter().map(String::as_str).chain(urls).collect()
+    }
+
     /// Adds `http://` to those of the comma-separated `endpoints` that have no scheme, if this etcd's
     /// listeners show that they are plain. With its certificates, they would use TLS.
     pub fn with_plain_schemes(&self, endpoints: &str) -> String {

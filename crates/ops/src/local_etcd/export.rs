@@ -45,7 +45,7 @@ pub fn export(root: &Path, directory: &Path, advice: &str) -> Result<String, Fai
 pub fn exports_are_equal(one: &Path, other: &Path) -> bool {
     let contents = |root: &Path| {
         let host = Host::mounted_at(root);
-        let etcd = search(&host, Purpose::Connect).ok()??.chosen;
+        let etcd = search(&host, Purpose::Connect, None).ok()??.chosen;
         let (exported, files) = read_client(&host, &etcd).ok()?;
         Some((exported.endpoints, exported.flags, files))
     };
@@ -53,7 +53,7 @@ pub fn exports_are_equal(one: &Path, other: &Path) -> bool {
 }
 
 pub(super) fn export_from(host: &Host, directory: &Path, advice: &str) -> Result<String, Failure> {
-    let found = search(host, Purpose::Connect).map(|found| found.map(|it| it.chosen));
+    let found = search(host, Purpose::Connect, None).map(|found| found.map(|it| it.chosen));
     // A manifest is moved away to stop etcd. The other members can still be backed up.
     if matches!(found, Ok(None)) && read(directory).is_ok() {
         return Ok("no etcd found on this host; keeping the previous settings".to_owned());

@@ -33,7 +33,11 @@ pub(super) struct SearchResult {
 
 /// Searches a host. Fails if several deployments may be meant, or if none was found and a
 /// source could not be read.
-pub(super) fn search(host: &Host, purpose: Purpose) -> Result<Option<SearchResult>, Failure> {
+pub(super) fn search(
+    host: &Host,
+    purpose: Purpose,
+    endpoints: Option<&str>,
+) -> Result<Option<SearchResult>, Failure> {
     let mut problems = Vec::new();
     let mut found = Vec::new();
     for distribution in &DISTRIBUTIONS {
@@ -70,7 +74,7 @@ pub(super) fn search(host: &Host, purpose: Purpose) -> Result<Option<SearchResul
     let index = match moved.first() {
         Some(_) if found.len() > 1 => None,
         Some(path) if purpose == Purpose::Manage => return Err(moved_manifest_error(path, &found)),
-        _ => choice::choose(host, &found, purpose),
+        _ => choice::choose(host, &found, purpose, endpoints),
     };
     let index = index.ok_or_else(|| choice::several_error(&found, purpose))?;
     let chosen = found.remove(index);
@@ -111,7 +115,7 @@ fn add_moved_manifests(host: &Host, found: &mut Vec<LocalEtcd>, purpose: Purpose
 
 /// The path of kubeadm's manifest, if it was moved aside and describes the host's only etcd.
 pub(super) fn moved_manifest(host: &Host) -> Option<PathBuf> {
-    match search(host, Purpose::Restore).ok()??.chosen.supervisor {
+    match search(host, Purpose::Restore, None).ok()??.chosen.supervisor {
         Supervisor::StaticPod { manifest } if manifest != host.locate(KUBEADM_PATH) => {
             Some(manifest)
         }

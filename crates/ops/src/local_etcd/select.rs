@@ -31,8 +31,25 @@ pub struct Selector<'a> {
     pub local_etcd: Option<&'a str>,
     /// `--unit`.
     pub unit: Option<&'a str>,
+    /// `--endpoints`, which only chooses among the results of a search.
+    pub endpoints: Option<&'a str>,
     /// What the command does with the etcd that a search finds.
     pub purpose: Purpose,
+}
+
+impl Selector<'_> {
+    /// The endpoints from the flags, the configuration or the environment, separated by commas.
+    pub fn named_endpoints(self, context: &Context) -> Option<String> {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        self.endpoints.map(str::to_owned).or_else(|| match context.cluster() {
+            Some(cluster) => Some(cluster.endpoints.join(",")).filter(|list| !list.is_empty()),
+            None => variable("REKINDLE_ENDPOINTS").or_else(|| variable("ETCDCTL_ENDPOINTS")),
+        })
+    }
+
+    fn search(self, context: &Context) -> Result<Option<SearchResult>, Failure> {
+        search::search(&Host::local(), self.purpose, self.named_endpoints(context).as_deref())
+    }
 }
 
 impl ConnectOptions {
@@ -41,6 +58,7 @@ impl ConnectOptions {
         Selector {
             from_manifest: self.from_manifest.as_deref(),
             local_etcd: self.local_etcd.as_deref(),
+            endpoints: self.endpoints.as_deref(),
             ..Selector::default()
         }
     }
@@ -56,19 +74,19 @@ pub fn selected(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
         unit: cluster.and_then(|cluster| cluster.member.as_ref()?.unit.as_deref()),
         ..selector
     };
-    for Selector { from_manifest: manifest, local_etcd, unit, purpose } in [selector, configured] {
+    for Selector { from_manifest: manifest, local_etcd, unit, .. } in [selector, configured] {
         if let Some(path) = manifest {
             return Ok(Some(from_manifest(Manifest::read(path)?)));
         }
         if let Some(which) = local_etcd.filter(|which| *which != NO_SEARCH) {
-            return read_for(context, which, purpose).map(Some);
+            return read_named(context, which, selector).map(Some);
         }
         if let Some(unit) = unit {
             return read_unit(unit).map(Some);
         }
     }
     let which = effective_value(context, selector).filter(|which| which != NO_SEARCH);
-    which.map(|which| read_for(context, &which, selector.purpose)).transpose()
+    which.map(|which| read_named(context, &which, selector)).transpose()
 }
 
 /// [`selected`], else the etcd that a search of this host finds. The search prints nothing, because
@@ -79,7 +97,7 @@ pub fn selected(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
 pub fn discover(context: &Context, selector: Selector<'_>) -> Result<Option<LocalEtcd>, Failure> {
     match selected(context, selector)? {
         None if effective_value(context, selector).is_none() => {
-            Ok(search::search(&Host::local(), selector.purpose)?.map(|found| found.chosen))
+            Ok(selector.search(context)?.map(|found| found.chosen))
         }
         etcd => Ok(etcd),
     }
@@ -134,12 +152,11 @@ pub(crate) fn from_manifest(manifest: Manifest) -> LocalEtcd {
 }
 
 /// Searches this host, and warns about the deployments that were not chosen.
-pub(crate) fn search_host(context: &Context) -> Result<Option<LocalEtcd>, Failure> {
-    search_for(context, Purpose::Connect)
-}
-
-fn search_for(context: &Context, purpose: Purpose) -> Result<Option<LocalEtcd>, Failure> {
-    let Some(SearchResult { chosen, others }) = search::search(&Host::local(), purpose)? else {
+pub(crate) fn search_host(
+    context: &Context,
+    selector: Selector<'_>,
+) -> Result<Option<LocalEtcd>, Failure> {
+    let Some(SearchResult { chosen, others }) = selector.search(context)? else {
         return Ok(None);
     };
     if !others.is_empty() {
@@ -154,19 +171,19 @@ fn search_for(context: &Context, purpose: Purpose) -> Result<Option<LocalEtcd>, 
 }
 
 /// Reads what a value of `--local-etcd` other than `none` names.
-pub(crate) fn read_named(context: &Context, which: &str) -> Result<LocalEtcd, Failure> {
-    read_for(context, which, Purpose::Connect)
-}
-
-fn read_for(context: &Context, which: &str, purpose: Purpose) -> Result<LocalEtcd, Failure> {
+pub(crate) fn read_named(
+    context: &Context,
+    which: &str,
+    selector: Selector<'_>,
+) -> Result<LocalEtcd, Failure> {
     if which != "auto" {
         return read_on(&Host::local(), which);
     }
     if let Some(directory) = std::env::var_os(EXPORT_VAR) {
         return export::read(Path::new(&directory));
     }
-    search_for(context, purpose)?.ok_or_else(|| {
-        Failure::new(Code::NotFound, "no etcd found on this host").remedy(purpose.remedy(
+    search_host(context, selector)?.ok_or_else(|| {
+        Failure::new(Code::NotFound, "no etcd found on this host").remedy(selector.purpose.remedy(
             "pass etcd's unit, manifest, configuration file or environment file with \
              --local-etcd=WHICH",
         ))

@@ -81,7 +81,8 @@ impl Layout {
     }
 
     fn search(&self) -> Result<Option<(LocalEtcd, usize)>, Failure> {
-        Ok(search(&self.host(), Purpose::Connect)?.map(|found| (found.chosen, found.others.len())))
+        Ok(search(&self.host(), Purpose::Connect, None)?
+            .map(|found| (found.chosen, found.others.len())))
     }
 
     /// The one etcd on this host.
@@ -456,7 +457,7 @@ fn paths_are_mapped_through_the_mounts_of_a_unit() {
 
 /// The `--local-etcd` value of the chosen etcd, or an empty text for a refusal.
 fn chosen(layout: &Layout, purpose: Purpose) -> String {
-    match search(&layout.host(), purpose) {
+    match search(&layout.host(), purpose, None) {
         Ok(found) => found.unwrap().chosen.selector_value().unwrap(),
         Err(failure) => {
             assert_eq!(failure.code, Code::Refused);
@@ -504,6 +505,28 @@ fn connecting_takes_the_likely_etcd_and_writing_only_a_certain_one() {
 }
 
 #[test]
+fn endpoints_choose_the_cluster_but_not_the_member_to_change() {
+    let mut layout = Layout::new();
+    let config = "name: k3s\nlisten-client-urls: https://127.0.0.1:2379\n";
+    layout.file("/var/lib/rancher/k3s/server/db/etcd/config", config);
+    let argv = "/bin/etcd --name app --data-dir /app --listen-client-urls http://0.0.0.0:3379 \
+                --advertise-client-urls http://10.0.0.1:3379";
+    layout.unit("etcd.service", argv, "");
+    layout.process(7, argv, "etcd.service", 1);
+    for (endpoints, purpose, want) in [
+        (None, Purpose::Connect, Some("k3s")),
+        (Some("localhost:2379"), Purpose::Manage, Some("k3s")),
+        (Some("10.0.0.2:3379,10.0.0.1:3379"), Purpose::Connect, Some("app")),
+        (Some("http://127.0.0.1:3379"), Purpose::Connect, Some("app")),
+        (Some("http://127.0.0.1:3379"), Purpose::Manage, None),
+    ] {
+        let found = search(&layout.host(), purpose, endpoints).ok().flatten();
+        let name = found.as_ref().and_then(|found| found.chosen.flag("name"));
+        assert_eq!(name, want, "{endpoints:?} {purpose:?}");
+    }
+}
+
+#[test]
 fn a_manifest_that_was_moved_aside_counts_for_writing() {
     let pod = "kind: Pod\nspec: {containers: [{name: etcd, command: [etcd, --data-dir=/d]}]}";
     for path in ["/etc/kubernetes/etcd.yaml", "/etc/kubernetes/stopped/etcd.yaml"] {
@@ -514,7 +537,7 @@ fn a_manifest_that_was_moved_aside_counts_for_writing() {
         assert_eq!(chosen(&layout, Purpose::Manage), "");
         layout.unit("etcd.service", "/usr/bin/etcd", "");
         assert_eq!(layout.only().description(), "unit etcd.service");
-        let message = search(&layout.host(), Purpose::Restore).unwrap_err().message;
+        let message = search(&layout.host(), Purpose::Restore, None).unwrap_err().message;
         assert!(message.contains(path) && message.contains("=etcd.service"), "{message}");
         layout.file("/etc/kubernetes/manifests/etcd.yaml", pod);
         assert!(chosen(&layout, Purpose::Restore).ends_with("/manifests/etcd.yaml"));

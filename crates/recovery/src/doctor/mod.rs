@@ -469,12 +469,23 @@ impl Examination {
             let status = observed.members.iter().find_map(|member| member.status());
             let version = status.map(|status| &*status.version);
             let values = default_procedure_values(context, snapshot, etcd, version);
-            text += "\nIf one member is lost, and the others have a quorum:\n\n";
-            text += &procedure.replace_steps(&values);
-            if !observed.members.iter().any(ObservedMember::is_serving) {
-                text += "If the quorum cannot be regained, restore a backup. The export \
-                     accepts ARCHIVE@POINT, where POINT is `latest`, a revision or a time, and any \
-                     snapshot or stopped member's data directory:\n\n";
+            let is_serving = observed.members.iter().any(ObservedMember::is_serving);
+            text.push('\n');
+            if is_serving || self.findings.iter().all(|it| it.kind != FindingKind::NoQuorum) {
+                text += "If one member is lost, and the others have a quorum:\n\n";
+                text += &procedure.replace_steps(&values);
+            }
+            if !is_serving {
+                if let Some(steps) = procedure.reset_steps(&values) {
+                    text += "If too few servers can be started for a quorum, reset the cluster to \
+                         a surviving server's data. This keeps the writes that are newer than the \
+                         backup:\n\n";
+                    text += &steps;
+                }
+                text += "If the quorum cannot be regained, restore a backup. This drops every \
+                     write that is newer than the backup. The export accepts ARCHIVE@POINT, where \
+                     POINT is `latest`, a revision or a time, and any snapshot or stopped member's \
+                     data directory:\n\n";
                 text += &procedure.restore_steps(&values);
             }
         }

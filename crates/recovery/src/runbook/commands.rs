@@ -30,11 +30,18 @@ impl RunbookFacts<'_> {
         let name = procedure.name;
         let mut text = format!(
             "\n## One member is lost, and the others are healthy\n\n{name} manages etcd's members, \
-             so use its own procedure. No backup is needed. Fill in the words in capitals.\n\n{}\
-             ## The quorum is lost, or the data is wrong\n\nStop the agent on every host that runs \
-             one: `systemctl stop rekindle`. ",
+             so use its own procedure. No backup is needed. Fill in the words in capitals.\n\n{}",
             procedure.replace_steps(&values)
         );
+        if let Some(steps) = procedure.reset_steps(&values) {
+            text += "## The quorum is lost, and a server still has its data\n\nIf the other \
+                 servers cannot be started again, try this before a restore. It keeps the writes \
+                 that are newer than the backup.\n\n";
+            text += &steps;
+        }
+        text += "## The quorum is lost, or the data is wrong\n\nA restore drops every write that \
+             is newer than the backup. Stop the agent on every host that runs one: `systemctl stop \
+             rekindle`. ";
         if first.is_archive {
             text += "Then choose a restore point:\n\n";
             text += &self.restore_point_choice();

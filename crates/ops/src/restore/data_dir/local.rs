@@ -36,7 +36,7 @@ pub(super) fn select(
     });
     let found = selected(
         context,
-        Selector { from_manifest, local_etcd, unit: None, purpose: Purpose::Restore },
+        Selector { from_manifest, local_etcd, purpose: Purpose::Restore, ..Selector::default() },
     );
     let found = found.map_err(|failure| match lacks_kubeadm {
         true => failure.remedy(

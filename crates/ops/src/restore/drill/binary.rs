@@ -64,10 +64,12 @@ impl EtcdBinary {
 }
 
 fn find_in_static_pod(context: &Context, cluster: Option<&Cluster>) -> Result<EtcdBinary, String> {
+    let endpoints = cluster.map(|cluster| cluster.endpoints.join(","));
     let selector = Selector {
         from_manifest: cluster.and_then(|cluster| cluster.manifest.as_deref()),
         local_etcd: cluster.and_then(|cluster| cluster.local_etcd.as_deref()),
         unit: None,
+        endpoints: endpoints.as_deref(),
         purpose: Purpose::Connect,
     };
     let local = discover(&context.without_config(), selector).map_err(|failure| failure.message)?;

@@ -89,6 +89,74 @@ fn k3s() {
 }
 
 #[test]
+fn a_second_etcd_does_not_hide_k3s() {
+    const OTHER: &str = "127.0.0.1:12379";
+    let mut host = Host::new(Version::V3_6);
+    let config = install_rancher_server(&host, "k3s");
+    host.start_remote_etcd(&[format!("--config-file={config}")]);
+    host.install_ca("/etc/app/ca.crt");
+    host.install_server("/etc/app/server");
+    let urls = ["https://127.0.0.1:12379", "https://127.0.0.1:12380"];
+    let mut flags = etcd_flags("app", "/var/lib/app", urls, "/etc/app/ca.crt", "/etc/app/server");
+    flags.push(format!("--initial-cluster=app={}", urls[1]));
+    host.start("etcd", &flags);
+    host.etcdctl(OTHER, &["put", "/registry/saved", "of the application"]);
+    assert!(host.check_works_without_flags(LOCAL).contains("k3s manages this etcd"));
+    check_defers_to_distribution(&host, LOCAL, "k3s server --cluster-reset");
+
+    let tls =
+        ["--cacert=/etc/app/ca.crt", "--cert=/etc/app/server.crt", "--key=/etc/app/server.key"];
+    for endpoint in [LOCAL, OTHER] {
+        let url = format!("https://{endpoint}");
+        let args = [&["runbook", "--endpoints", url.as_str()][..], &tls].concat();
+        let runbook = told(&host.rekindle(0, &args));
+        assert_eq!(runbook.contains("--cluster-reset"), endpoint == LOCAL, "{runbook}");
+    }
+}
+
+/// The first advice keeps a write that the backup lacks, and the restore's steps show its loss.
+#[test]
+fn a_surviving_k3s_server_is_reset_without_a_snapshot() {
+    const RESET: &str = "k3s server --cluster-reset --data-dir=/var/lib/rancher/k3s";
+    fn command<'a>(text: &'a str, start: &str) -> &'a str {
+        text.lines().map(str::trim).find(|line| line.starts_with(start)).expect(text)
+    }
+    let mut host = Host::new(Version::V3_6);
+    let config = install_rancher_server(&host, "k3s");
+    let flags = [format!("--config-file={config}")];
+    host.start("etcd", &flags);
+    host.etcdctl(LOCAL, &["put", "/registry/saved", "in-the-backup"]);
+    host.rekindle(0, &["save", SNAPSHOT]);
+    host.etcdctl(LOCAL, &["put", "/registry/newer", "only-on-disk"]);
+    // A second voting member that never starts takes the quorum away.
+    host.etcdctl(LOCAL, &["member", "add", "lost", "--peer-urls=https://127.0.0.12:2380"]);
+
+    let doctor = told(&host.rekindle(10, &["doctor", "--timeout=2s"]));
+    host.paste("kill $(grep -lx etcd /proc/[0-9]*/comm | cut -d/ -f3)");
+    host.wait_until_etcd_has_exited();
+    let runbook = told(&host.rekindle(0, &["runbook", SNAPSHOT]));
+    for text in [&doctor, &runbook] {
+        assert_eq!(command(text, "k3s server "), RESET);
+        assert!(text.contains("drops every write"), "{text}");
+    }
+    for (start, check) in [
+        ("rekindle status /var/lib/rancher", "| grep ' 3 |'"),
+        ("rekindle status /var/lib/snapshot", "| grep ' 2 |'"),
+        ("cp -a ", ""),
+        ("mkdir ", ""),
+        ("rekindle archive export ", ""),
+        ("rekindle diff ", "| grep /registry/newer"),
+    ] {
+        host.paste(&format!("{} {check}", command(&runbook, start)));
+    }
+    // k3s resets the cluster with this setting.
+    host.paste(&format!("echo 'force-new-cluster: true' >> {config}"));
+    host.start("etcd", &flags);
+    host.etcdctl(LOCAL, &["put", "/registry/after", "the reset"]);
+    assert!(host.etcdctl(LOCAL, &["get", "/registry/newer"]).contains("only-on-disk"));
+}
+
+#[test]
 fn k3s_without_etcd_and_its_data() {
     const SERVER: &str = "/var/lib/rancher/k3s/server";
     let host = Host::new(Version::V3_5);

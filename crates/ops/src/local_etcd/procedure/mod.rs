@@ -5,6 +5,7 @@
 //! | Placeholder | Value |
 //! |---|---|
 //! | `{export}` | `rekindle archive export SOURCE` |
+//! | `{status}` | `rekindle status SOURCE`, with its flags |
 //! | `{source-flags}` | The storage and key flags of the source |
 //! | `{restore-files}` | `rekindle restore-files ARCHIVE --host=HOST` |
 //! | `{access}` | The storage and key flags of the archive |
@@ -12,6 +13,10 @@
 //! | `{bump}` | The flags that bump the revision |
 //! | `{root}` | The distribution's own data directory |
 //! | `{version}` | etcd's version |
+
+mod rancher;
+
+pub(crate) use rancher::{K3S, RKE2};
 
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use std::fmt::Write;
@@ -34,6 +39,8 @@ pub struct Procedure {
     root: &'static str,
     /// Path of etcd's data directory inside `root`.
     etcd_dir: &'static str,
+    /// Regains the quorum from one member's own data. Empty if no such steps are known.
+    reset: &'static [Step],
     restore: &'static [Step],
     replace: &'static [Step],
 }
@@ -81,6 +88,12 @@ impl Procedure {
         ALL.into_iter().find(|procedure| procedure.name.eq_ignore_ascii_case(name))
     }
 
+    /// The numbered steps that regain the quorum from a surviving member's data, as Markdown. They
+    /// start by comparing that data with the backup, and are advised before a restore.
+    pub fn reset_steps(&self, values: &ProcedureValues) -> Option<String> {
+        (!self.reset.is_empty()).then(|| self.render(self.reset, values))
+    }
+
     /// The numbered steps that restore the whole cluster, as Markdown.
     pub fn restore_steps(&self, values: &ProcedureValues) -> String {
         self.render(self.restore, values)
@@ -94,12 +107,16 @@ impl Procedure {
     fn render(&self, steps: &[Step], values: &ProcedureValues) -> String {
         let ProcedureValues { source, archive, host, version, data_dir } = values;
         let export = ShellCommand::rekindle("archive export").location(&source.location);
+        // `status` requires no checksum, and so lacks the flag.
+        let flags = source.flags.iter().filter(|flag| flag.as_str() != "--skip-hash-check");
+        let status = ShellCommand::rekindle("status").location(&source.location).args(flags);
         let location = archive.as_ref().map_or("", |archive| &archive.location);
         let files = ShellCommand::rekindle("restore-files").location(location);
         let root = self.root_of(data_dir.as_deref());
         let placeholders = [
             ("{export}", export.to_string()),
             ("{restore-files}", files.arg(format!("--host={host}")).to_string()),
+            ("{status}", status.to_string()),
             ("{source-flags}", source.quoted_flags()),
             ("{access}", archive.as_ref().map(BackupArgs::quoted_flags).unwrap_or_default()),
             ("{files}", archive.iter().map(|_| "rekindle-restore/files").collect()),
@@ -159,102 +176,6 @@ const RESTART_CLIENTS: Step = (
     &[],
 );
 
-const RANCHER_EXPORT: Step = (
-    "Choose one server. On that server, as root, export the backup:",
-    &[MAKE_DIRECTORY, EXPORT_WITH_BUMP],
-);
-const RANCHER_TOKEN: Step = (
-    "Only if that server is new or has lost `server/token`: restore its files. The snapshot is \
-     unusable without the original token, which encrypts the cluster's keys inside it. If the \
-     configuration sets `token`, it must be the same one:",
-    &["{restore-files} --to=/ --replace{access}"],
-);
-const RANCHER_MOVE_DATA: &str = "mv {root}/server/db {root}/server/db.before-$(date +%s)";
-const RANCHER_SHOW_SERVICE: &str = "On the chosen server, note the service's flags in \
-     `ExecStart`, and its variables in `Environment` and in each `EnvironmentFile`:";
-const RANCHER_RESET: &str = "On the chosen server, remove `server` from the configuration and from \
-     the service if it is set, because a reset refuses it. Reset the cluster to the snapshot, wait \
-     for the command to exit, and start the service. The reset reads the default configuration \
-     file, but not the service's settings. Add the service's other flags to it, such as \
-     `--node-ip`, `--node-name` and `--config`, and export its variables. Otherwise the member \
-     can get another address than the service uses, and the service does not start:";
-const RANCHER_JOIN_ALL: &str = "On each other server, one at a time, set `server` in the \
-     configuration to the chosen server's URL, and `token` to the content of its `server/token`. \
-     Move the old data aside, and join again:";
-const RANCHER_DELETE_NODE: Step = (
-    "On a healthy server, delete the lost server's node. This also removes its etcd member:",
-    &["kubectl delete node NODE"],
-);
-const RANCHER_JOIN_ONE: &str = "On the lost server, set `server` in the configuration to a \
-     healthy server's URL, and `token` to the content of its `server/token`. Without `server`, it \
-     creates a new, empty cluster. Move the old data aside, and join again:";
-
-/// k3s, which runs etcd inside `k3s server`.
-pub(crate) static K3S: Procedure = Procedure {
-    name: "k3s",
-    preface: "These steps apply only to embedded etcd, whose data is in `server/db/etcd`. They do \
-              not apply to SQLite (`server/db/state.db`) or to a `datastore-endpoint`. Compare \
-              them with the documentation of your release: https://docs.k3s.io",
-    root: "/var/lib/rancher/k3s",
-    etcd_dir: "server/db/etcd",
-    restore: &[
-        RANCHER_EXPORT,
-        ("Stop k3s on every server:", &["systemctl stop k3s"]),
-        RANCHER_TOKEN,
-        (RANCHER_SHOW_SERVICE, &["systemctl cat k3s"]),
-        (
-            RANCHER_RESET,
-            &[
-                "k3s server --cluster-reset \
-                 --cluster-reset-restore-path=\"$PWD/rekindle-restore/snapshot.db\" \
-                 --data-dir={root} --etcd-s3=false",
-                "systemctl start k3s",
-            ],
-        ),
-        (RANCHER_JOIN_ALL, &[RANCHER_MOVE_DATA, "systemctl start k3s"]),
-        RESTART_CLIENTS,
-    ],
-    replace: &[
-        ("Stop k3s on the lost server:", &["systemctl stop k3s"]),
-        RANCHER_DELETE_NODE,
-        (RANCHER_JOIN_ONE, &[RANCHER_MOVE_DATA, "systemctl start k3s"]),
-    ],
-};
-
-/// Stopping the unit alone leaves etcd's container running.
-const RKE2_STOP: &[&str] = &["systemctl stop rke2-server", "rke2-killall.sh"];
-
-/// RKE2, which writes etcd's static pod manifest at each start.
-pub static RKE2: Procedure = Procedure {
-    name: "RKE2",
-    preface: "These steps apply only to embedded etcd, not to a `datastore-endpoint`. Compare them \
-              with the documentation of your release: https://docs.rke2.io",
-    root: "/var/lib/rancher/rke2",
-    etcd_dir: "server/db/etcd",
-    restore: &[
-        RANCHER_EXPORT,
-        ("Stop RKE2 and its containers on every server:", RKE2_STOP),
-        RANCHER_TOKEN,
-        (RANCHER_SHOW_SERVICE, &["systemctl cat rke2-server"]),
-        (
-            RANCHER_RESET,
-            &[
-                "rke2 server --cluster-reset \
-                 --cluster-reset-restore-path=\"$PWD/rekindle-restore/snapshot.db\" \
-                 --data-dir={root} --etcd-s3=false",
-                "systemctl start rke2-server",
-            ],
-        ),
-        (RANCHER_JOIN_ALL, &[RANCHER_MOVE_DATA, "systemctl start rke2-server"]),
-        RESTART_CLIENTS,
-    ],
-    replace: &[
-        ("Stop RKE2 and its containers on the lost server:", RKE2_STOP),
-        RANCHER_DELETE_NODE,
-        (RANCHER_JOIN_ONE, &[RANCHER_MOVE_DATA, "systemctl start rke2-server"]),
-    ],
-};
-
 /// The new name is outside the directory that `k0s reset` deletes.
 const K0S_MOVE_DATA: &str = "mv {root}/etcd {root}-etcd.before-$(date +%s)";
 const K0S_TOKEN: Step = (
@@ -277,6 +198,7 @@ pub(crate) static K0S: Procedure = Procedure {
               with the documentation of your release: https://docs.k0sproject.io",
     root: "/var/lib/k0s",
     etcd_dir: "etcd",
+    reset: &[],
     restore: &[
         (
             "Choose one controller. On that controller, as root, export the backup:",
@@ -350,6 +272,7 @@ pub(crate) static OPENSHIFT: Procedure = Procedure {
               restore\" in the documentation of your release: https://docs.redhat.com",
     root: "",
     etcd_dir: "",
+    reset: &[],
     restore: &[
         (
             "Choose one control-plane node. On that node, as root, export a backup from \
@@ -419,6 +342,7 @@ pub(crate) static KOPS: Procedure = Procedure {
               with the documentation of your release: https://kops.sigs.k8s.io",
     root: "",
     etcd_dir: "",
+    reset: &[],
     restore: &[
         (
             "Export the backup in the layout of an etcd-manager backup. A revision bump \
@@ -486,6 +410,7 @@ pub(crate) static TALOS: Procedure = Procedure {
               https://docs.siderolabs.com",
     root: "",
     etcd_dir: "",
+    reset: &[],
     restore: &[
         ("On a host with talosctl, export the backup:", &[MAKE_DIRECTORY, EXPORT_WITH_BUMP]),
         TALOS_FIND_VOLUME,
@@ -539,7 +464,9 @@ mod tests {
     #[test]
     fn every_procedure_exports_the_point_and_is_valid_shell() {
         for procedure in ALL {
-            let text = procedure.restore_steps(&values()) + &procedure.replace_steps(&values());
+            let text = procedure.restore_steps(&values())
+                + &procedure.replace_steps(&values())
+                + &procedure.reset_steps(&values()).unwrap_or_default();
             let commands: Vec<_> = text.lines().filter(|line| line.starts_with(' ')).collect();
             let export = commands[1].trim();
             assert!(export.starts_with(r"rekindle archive export '/srv/it'\''s {root}@42' "));
@@ -579,6 +506,24 @@ mod tests {
             (TALOS.replace_steps(&values()), "get volumestatus", "wipe=LABEL"),
         ] {
             assert!(text.split_once(lookup).unwrap().1.contains(command), "{text}");
+        }
+    }
+
+    #[test]
+    fn rancher_steps_check_before_the_reset_and_delete_nodes_before_the_join() {
+        for procedure in [&K3S, &RKE2] {
+            let reset = procedure.reset_steps(&values()).unwrap();
+            assert!(!reset.contains("restore-path"), "{reset}");
+            for (text, before) in [
+                (reset, ["rekindle status", "cp -a"]),
+                (procedure.restore_steps(&values()), ["rekindle diff", "--to-time=TIME"]),
+            ] {
+                let after = ["--cluster-reset", "delete node", "`--server`", "daemon-reload"];
+                let mut rest = text.as_str();
+                for part in before.into_iter().chain(after) {
+                    rest = rest.split_once(part).expect(part).1;
+                }
+            }
         }
     }
 
