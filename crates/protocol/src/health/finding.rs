@@ -98,6 +98,8 @@ findings! {
     Fenced: Urgent,
     /// etcd is running, but its files were deleted.
     FilesGone: Urgent,
+    /// etcd exits for a known reason that a replacement would not cure.
+    FailsToStart: Urgent,
     /// Two sources disagree about one of etcd's settings.
     Flags: Warning,
     /// A member's settings have `force-new-cluster`.

@@ -4,16 +4,15 @@ use super::checks::{DataDirFacts, KeyPair, check_data_dir, check_disk_latency};
 use super::stopped_member::find_corruption;
 use crate::engine::Replacement;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
-use crate::host::{ServiceManager, held_manifests};
-use crate::member::{FlagSource, LocalMember, MUST_MATCH_FLAGS, check_flag_sources, data_dir};
+use crate::host::{ServiceManager, held_manifests, version_of};
+use crate::plan::members::share_url;
+use crate::remedy::Action;
+use crate::member::{FlagSource, InstalledEtcd, LocalMember, MUST_MATCH_FLAGS, check_flag_sources, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
-use rekindle_etcd::{Boots, Version};
-use rekindle_ops::local_etcd::manifest::Manifest;
 use rekindle_ops::local_etcd::process::{EtcdProcess, etcd_processes};
-use rekindle_ops::local_etcd::{LocalEtcd, Mismatch};
+use rekindle_ops::local_etcd::{LocalEtcd, Mismatch, Supervisor};
 use rekindle_ops::restore::data_dir::real_path;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_ops::source::Source;
 use rekindle_os::exec::find_in_path;
 use rekindle_os::url::host_of;
 use std::collections::BTreeMap;
@@ -119,7 +118,7 @@ fn inspect_data_dir(
         .iter()
         .map(|path| path.display().to_string())
         .collect(),
-        incompatible_etcd: match has_member && !is_running && corruption.is_none() {
+        incompatible_etcd: match has_member && corruption.is_none() && (!is_running || is_manager_known(local)) {
             true => incompatible_etcd(local, etcd),
             false => None,
         },
@@ -133,25 +132,45 @@ fn inspect_data_dir(
     })
 }
 
-/// Describes this host's etcd binary or image if it is too old for the data.
+/// This host's etcd, if it is too old for the data.
 fn incompatible_etcd(local: &LocalMember, etcd: Option<&LocalEtcd>) -> Option<String> {
-    let (name, version) = match etcd.and_then(LocalEtcd::manifest).and_then(Manifest::image) {
-        Some(image) => (image.to_owned(), image.rsplit_once(':')?.1.to_owned()),
+    let version = if is_manager_known(local) {
+        local.host.etcd_version()?
+    } else {
         // A distribution brings its own etcd, whatever is in PATH.
-        None if etcd.is_some_and(|etcd| etcd.distribution.owns_membership) => return None,
-        None => {
-            let program = find_in_path(Path::new("etcd"))?;
-            let output = std::process::Command::new(&program).arg("--version").output().ok()?;
-            let output = String::from_utf8_lossy(&output.stdout).into_owned();
-            let version = output.lines().next()?.rsplit(' ').next()?.to_owned();
-            (program.display().to_string(), version)
-        }
+        version_of(&find_in_path(Path::new("etcd")).filter(|_| etcd.is_none())?)?
     };
-    let line = Version::parse(&version)?.line();
-    let wal = local.paths.wal.as_ref().map(|wal| wal.wal_dir.as_path());
-    let source = Source::open(&local.paths.data_dir, wal).ok()?;
-    let marks = source.backend().ok()?.facts().ok()?.marks;
-    (marks.boots_on(line) != Boots::Yes).then(|| format!("{name} ({version})"))
+    let installed = InstalledEtcd::new(version, Some(&local.paths.data_dir));
+    installed.newer_data.map(|line| format!("etcd {line}, but this host has etcd {version}"))
+}
+
+/// Whether the member's unit is more than an assumption.
+fn is_manager_known(local: &LocalMember) -> bool {
+    !matches!(local.host, ServiceManager::Systemd { .. })
+        || local.etcd.as_ref().is_some_and(|it| matches!(it.supervisor, Supervisor::Systemd { .. }))
+}
+
+/// Says why etcd has exited. The checks of the data advise on the causes that lie there, so those are only notes.
+pub(super) fn check_exit(
+    local: &LocalMember,
+    observed: &ObservedCluster,
+    findings: &mut Vec<Finding>,
+    notes: &mut Vec<String>,
+) {
+    let mut own = observed.members.iter().filter(|it| share_url(&it.peer_urls, &local.peer_urls));
+    let may_be_down = is_manager_known(local) && !own.any(|member| member.status().is_some());
+    let Some(exit) = may_be_down.then(|| local.awaited_exit()).flatten() else { return };
+    let lacks_data = |it: &Finding| matches!(it.kind, FindingKind::NoData | FindingKind::Damaged);
+    match exit.cause_outside_data() {
+        Some(cause) if findings.iter().any(lacks_data) => {
+            notes.push(format!("{}\n   what to do: {}", exit.describe(), cause.remedy));
+        }
+        Some(cause) => {
+            let remedy = remedy![cause.remedy, ". Then start etcd, or run ", Action::Recover];
+            findings.push(Finding::new(FindingKind::FailsToStart, exit.describe(), remedy));
+        }
+        None => notes.push(exit.describe()),
+    }
 }
 
 /// Collects the member's flags from each source: etcd's settings, Rekindle's settings, the running

@@ -327,6 +327,9 @@ impl Examination {
             Err(failure) => self.notes.push(not_checked_note(&failure)),
         }
         self.local = local.ok();
+        if let Some(local) = &self.local {
+            local_member::check_exit(local, observed, &mut self.findings, &mut self.notes);
+        }
         Ok(())
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct Backup {
     pub is_kubernetes: Option<bool>,
     /// Why this host's API server could not decrypt the data, and which key it needs.
     pub missing_key: Option<String>,
+    /// What shows the etcd version that wrote the data.
+    pub marks: rekindle_etcd::Marks,
     /// Whether the backup was made from a member's corrupt data.
     pub is_salvaged: bool,
     /// Time of the restore point. Only an archive has one.

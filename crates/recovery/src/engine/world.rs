@@ -7,6 +7,7 @@ use super::backup::Backup;
 use super::execute::Permit;
 use super::goal::Goal;
 use crate::etcd_calls::{Change, ClusterView, Query, Reply, Write};
+use crate::host::EtcdExit;
 use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::{HostReport, HostStep, MemberIdentity};
 use crate::plan::recover::Voter;
@@ -126,6 +127,10 @@ pub(crate) trait World: Sync {
     /// Runs a step that does not change the member: `compare`, `read`, `deliver` or `echo`. Returns the lines
     /// that `compare` replies.
     fn inspect(&self, host: &Host, step: &HostStep) -> Result<Vec<String>, Failure>;
+    /// The end of the last start of a host's etcd, if it has logged a fatal line and that can be read.
+    fn last_exit(&self, _host: &Host) -> Option<EtcdExit> {
+        None
+    }
     /// Returns the standard output of a step.
     fn change_host(
         &self,

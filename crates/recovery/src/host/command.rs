@@ -2,6 +2,7 @@
 
 use super::{Flags, HostError, StartSettings, env_var_name, forces_new_cluster};
 use rekindle_os::exec::is_executable;
+use std::fs::File;
 use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -26,13 +27,14 @@ pub(super) fn run_shell(
     text: &str,
     settings: &StartSettings,
     timeout: Duration,
+    stderr: std::io::Result<File>,
 ) -> Result<(), HostError> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", text]);
     for (flag, value) in settings {
         command.env(env_var_name(flag), value);
     }
-    run(command, text, timeout).map(drop)
+    run_with(command, text, timeout, stderr).map(drop)
 }
 
 /// Whether a shell command, or a script that it names, gives etcd this flag without reading its
@@ -95,16 +97,21 @@ fn find_force_new_cluster(text: &str, source: &str, depth: usize) -> Option<Stri
 }
 
 /// Runs a command and returns its standard output. `text` names the command in errors.
-pub(crate) fn run(
+pub(crate) fn run(command: Command, text: &str, timeout: Duration) -> Result<String, HostError> {
+    run_with(command, text, timeout, tempfile::tempfile())
+}
+
+fn run_with(
     mut command: Command,
     text: &str,
     timeout: Duration,
+    stderr: std::io::Result<File>,
 ) -> Result<String, HostError> {
     let fault = |why: String| HostError::Command { command: text.to_owned(), why, exit_code: None };
     let failed = |error: std::io::Error| fault(error.to_string());
     // Capture the output in files. A background process would keep a pipe open and block the read.
     let (mut stderr, mut printed) =
-        (tempfile::tempfile().map_err(failed)?, tempfile::tempfile().map_err(failed)?);
+        (stderr.map_err(failed)?, tempfile::tempfile().map_err(failed)?);
     command.stdin(Stdio::null());
     command.stdout(printed.try_clone().map_err(failed)?);
     command.stderr(stderr.try_clone().map_err(failed)?);
@@ -131,7 +138,7 @@ pub(crate) fn run(
     Err(HostError::Command { command: text.to_owned(), why, exit_code: status.code() })
 }
 
-fn read_captured(file: &mut std::fs::File, limit: u64) -> std::io::Result<String> {
+fn read_captured(file: &mut File, limit: u64) -> std::io::Result<String> {
     use std::io::{Seek, SeekFrom};
     file.seek(SeekFrom::Start(0))?;
     let mut bytes = Vec::new();
@@ -186,12 +193,12 @@ mod tests {
     #[test]
     fn command_gets_settings_and_reports_failure() {
         let settings = StartSettings::from([("initial-cluster-state", "existing".to_owned())]);
-        let run = |text| run_shell(text, &settings, Duration::from_secs(20));
+        let run = |text| run_shell(text, &settings, Duration::from_secs(20), tempfile::tempfile());
         run("test \"$ETCD_INITIAL_CLUSTER_STATE\" = existing").unwrap();
         let fault = run("echo broken >&2; exit 3").unwrap_err().to_string();
         assert!(fault.contains("broken") && fault.contains('3'), "{fault}");
         let fault =
-            run_shell("read x </dev/zero", &settings, Duration::from_millis(50)).unwrap_err();
+            run_shell("read x </dev/zero", &settings, Duration::from_millis(50), tempfile::tempfile()).unwrap_err();
         assert!(fault.to_string().contains("timed out"), "{fault}");
         // A background process does not delay the result.
         run("sleep 5 &").unwrap();

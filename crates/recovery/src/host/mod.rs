@@ -3,6 +3,8 @@
 mod api_server;
 mod command;
 mod edited_files;
+mod exit;
+mod installed;
 mod join;
 mod pod_processes;
 mod setting_text;
@@ -13,6 +15,8 @@ mod unit;
 
 pub(crate) use api_server::{Readiness, wait_until_ready};
 pub(crate) use command::{passes_flag, run as run_command, source_of_force_new_cluster};
+pub(crate) use exit::{EtcdExit, ExitWatch};
+pub(crate) use installed::version_of;
 pub(crate) use join::is_plain_value;
 pub use rekindle_config::etcd_flags::{
     Flags, StartSettings, env_var_name, flags_from_args, flags_from_env, forces_new_cluster,
@@ -164,7 +168,7 @@ impl ServiceManager {
     pub fn stop(&self) -> Result<(), HostError> {
         match self {
             Self::Command { stop, .. } => {
-                command::run_shell(stop, &StartSettings::new(), START_STOP_TIMEOUT)
+                command::run_shell(stop, &StartSettings::new(), START_STOP_TIMEOUT, tempfile::tempfile())
             }
             Self::Systemd { unit } => systemd::stop(unit),
             Self::StaticPod { manifest } => static_pod::stop(manifest),
@@ -178,7 +182,7 @@ impl ServiceManager {
     /// Fails if the settings cannot be applied, or if a command or file operation fails.
     pub fn start(&self, settings: &StartSettings) -> Result<(), HostError> {
         match self {
-            Self::Command { start, .. } => command::run_shell(start, settings, START_STOP_TIMEOUT),
+            Self::Command { start, .. } => command::run_shell(start, settings, START_STOP_TIMEOUT, exit::keep_output(start)),
             Self::Systemd { unit } => systemd::start(unit, settings),
             Self::StaticPod { manifest } => static_pod::start(manifest, settings),
         }

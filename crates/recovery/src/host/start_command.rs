@@ -11,7 +11,7 @@ const STATE_NAMES: [&str; 3] =
     ["ETCD_INITIAL_CLUSTER_STATE", "--initial-cluster-state", "initial-cluster-state:"];
 
 /// The text of a start command, followed by that of the scripts and settings files that it names.
-pub(crate) struct StartCommand(String);
+pub(crate) struct StartCommand(pub(super) String);
 
 impl StartCommand {
     pub(crate) fn read(start: &str) -> Self {

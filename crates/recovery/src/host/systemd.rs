@@ -94,7 +94,7 @@ fn apply(unit: &str, plan: &JoinPlan) -> Result<(), HostError> {
     edited_files::apply(&drop_in(unit, JOIN_EDITS), &plan.files)
 }
 
-fn load(unit: &str) -> Result<Unit, HostError> {
+pub(super) fn load(unit: &str) -> Result<Unit, HostError> {
     let shown = systemctl(&["show", &format!("--property={PROPERTIES}"), unit])?;
     let own = [JOIN_DROP_IN, JOIN_VARIABLES].map(|name| drop_in(unit, name));
     Ok(Unit::parse(&shown, |path| read_text(path).filter(|_| own.iter().all(|own| own != path))))

@@ -295,9 +295,9 @@ fn check_raft_log(
     let fault = match RaftLog::read(snap_dir, &wal, applied)?.corruption() {
         None | Some(Corruption::RaftSnapshot { can_start: true }) => None,
         Some(outdated @ Corruption::NoSnapshotDatabase { .. }) => {
-            Some(corrupt(FailureKind::CorruptDatabase, outdated.describe().0))
+            Some(corrupt(FailureKind::CorruptDatabase, outdated.describe()))
         }
-        Some(other) => Some(corrupt(FailureKind::CorruptWal, other.describe().0)),
+        Some(other) => Some(corrupt(FailureKind::CorruptWal, other.describe())),
     };
     Ok((MemberDataReport { sound: fault.is_none(), ..report }, fault))
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 /// The source argument that stands for the received database.
 pub(crate) const RECEIVED_SOURCE: &str = "-";
 /// The steps that are sent only to a host whose report lists them.
-pub(super) const OPTIONAL_STEPS: [&str; 3] = ["echo", "restart-kubelet", "readyz"];
+pub(super) const OPTIONAL_STEPS: [&str; 4] = ["echo", "restart-kubelet", "readyz", "last-exit"];
 /// Default timeout for the etcd process to appear after a start.
 const DEFAULT_START_TIMEOUT: &str = "60s";
 
@@ -183,6 +183,8 @@ pub enum HostStep {
     Rebuild,
     /// Restart the kubelet, and print as JSON whether this host has one that runs
     RestartKubelet,
+    /// Print the fatal line of etcd's last start as JSON, if there is one
+    LastExit,
     /// Wait until this host's kube-apiserver is ready, and print its state as JSON
     Readyz {
         /// Timeout for the API server to become ready
@@ -270,6 +272,7 @@ impl ToArgs for HostStep {
             }
             Self::Echo => args.arg("echo"),
             Self::Rebuild => args.arg("rebuild"),
+            Self::LastExit => args.arg("last-exit"),
             Self::RestartKubelet => args.arg("restart-kubelet"),
             Self::Readyz { ready_timeout } => {
                 args.arg("readyz").duration("--ready-timeout", Some(*ready_timeout))
@@ -399,7 +402,7 @@ pub fn run_step(
     let is_transfer =
         matches!(step, HostStep::Send { .. } | HostStep::Salvage { .. } | HostStep::Receive { .. })
             || matches!(step, HostStep::Stage { options, .. } if options.built);
-    let is_check = matches!(step, HostStep::Echo | HostStep::Readyz { .. });
+    let is_check = matches!(step, HostStep::Echo | HostStep::LastExit | HostStep::Readyz { .. });
     let _lock =
         (!is_transfer && !is_check).then(|| step_lock::acquire(context, &local)).transpose()?;
     if matches!(step, HostStep::Fence { .. } | HostStep::Stage { .. }) {
@@ -481,6 +484,7 @@ pub fn run_step(
         HostStep::Rebuild => Ok(()),
         // A reply is an object or an array.
         HostStep::RestartKubelet => print_reply(context, &[host::restart_kubelet()?]),
+        HostStep::LastExit => print_reply(context, &Vec::from_iter(local.awaited_exit())),
         HostStep::Readyz { ready_timeout } => {
             let readiness = host::wait_until_ready(&context.calls()?, &local.host, *ready_timeout)?;
             print_reply(context, &readiness)

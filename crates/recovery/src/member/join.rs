@@ -91,8 +91,7 @@ impl Joiner<'_> {
             }
         }
         clear_excluded_marker(&local.paths)?;
-        local.host.start(&settings)?;
-        self.wait_until_running(expected)
+        self.start(expected, &settings)
             .map_err(|failure| local.with_restore_advice(self.fence_other_data(expected, failure)))
     }
 
@@ -101,14 +100,16 @@ impl Joiner<'_> {
         let LocalMember { paths, host, .. } = self.local;
         Fence::locate(&RealDisk, paths, &self.local.replacement_id()?)?.undo(&RealDisk)?;
         host.restore_settings()?;
-        host.start(&StartSettings::new())?;
-        self.wait_until_running(expected)
+        self.start(expected, &StartSettings::new())
     }
 
-    fn wait_until_running(&self, expected: MemberIdentity) -> Result<(), Failure> {
+    fn start(&self, expected: MemberIdentity, settings: &StartSettings) -> Result<(), Failure> {
         let local = self.local;
+        let mut check_exit = local.watch_start();
+        local.host.start(settings)?;
         let deadline = Instant::now() + self.timeout;
         while !local.is_running_as(expected)? {
+            check_exit().map_err(|failure| local.stop_if_unidentified(failure))?;
             if Instant::now() >= deadline {
                 let seconds = self.timeout.as_secs();
                 let message = format!("{}: etcd did not start within {seconds} s", local.name);

@@ -8,6 +8,7 @@ mod drain;
 pub(crate) mod empty_start;
 pub(crate) mod evidence;
 mod failed_join;
+mod exits;
 pub(crate) mod fault;
 pub(crate) mod features;
 mod flag_sources;
@@ -35,6 +36,7 @@ pub mod wal_replay;
 
 pub(crate) use corruption::Corruption;
 pub use data_dir::{MemberDataReport, NewerKeyCounts, ReplayReport};
+pub(crate) use exits::InstalledEtcd;
 pub(crate) use flag_sources::{FlagSource, MUST_MATCH_FLAGS, check_flag_sources};
 pub use host_step::{HostStep, StageOptions, StepRestore, run_step};
 pub use obstacles::Obstacle;

@@ -64,7 +64,8 @@ impl Obstacle {
 
     /// The obstacle as a line of a plan.
     pub(crate) fn warning(&self) -> String {
-        format!("  warning: {}; {}\n", self.message, self.remedy)
+        let separator = if self.remedy.is_empty() { "" } else { "; " };
+        format!("  warning: {}{separator}{}\n", self.message, self.remedy)
     }
 
     /// Refuses if one of the obstacles is blocking.

@@ -6,7 +6,7 @@ use super::fault::DataFault;
 use super::features::Features;
 use super::record::Record;
 use super::steps::{data_paths, holder_id};
-use super::{LocalMember, Obstacle, REPLACE_FENCE_PREFIX, RestoredData, evidence};
+use super::{InstalledEtcd, LocalMember, Obstacle, REPLACE_FENCE_PREFIX, RestoredData, evidence};
 use crate::etcd_calls::{Proof, Write};
 use crate::health::{ObservedCluster, ObservedMember, observe, with_diagnosis};
 use crate::host::{ServiceManager, StartSettings};
@@ -189,6 +189,9 @@ pub struct HostReport {
     /// The members that this recovery stops, as in etcd's `--initial-cluster`. Version 0.2.0 reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) participants: Option<String>,
+    /// The etcd that the host will start, if that is known. Version 0.2.0 reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) installed: Option<InstalledEtcd>,
 }
 
 impl HostReport {
@@ -335,6 +338,8 @@ pub(crate) fn inspect_host(
         },
         restored_cluster: local.identity().filter(|_| opened).map(|member| member.cluster),
         evidence: own.as_ref().and_then(|(data, wal)| evidence::of_data_dir(data, wal.as_deref())),
+        installed: (local.host.etcd_version())
+.map(|version| InstalledEtcd::new(version, own.as_ref().map(|(data, _)| &**data))),
         has_journal: false,
         has_moved: false,
         old_address: OldAddress::Unused,
@@ -370,7 +375,8 @@ fn start_obstacles(local: &LocalMember) -> Vec<Obstacle> {
         let message = format!("{}: {}", local.name, failure.message);
         Obstacle::new(message, &failure.remedy.unwrap_or_default(), true)
     });
-    unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect()
+    let others = local.obstacles(&StartSettings::new());
+    unstartable.into_iter().chain(others).chain(local.exit_warning()).collect()
 }
 
 /// The backup that the user chose for the recovery `id`.

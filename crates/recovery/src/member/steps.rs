@@ -381,28 +381,22 @@ fn start(local: &LocalMember, settings: &StartSettings, timeout: Duration) -> Re
     if data_dir::is_running(&local.paths)? {
         return Ok(());
     }
-    if start_and_identify(local, settings, timeout)? {
-        return Ok(());
-    }
-    let message = format!("{}: etcd did not start within {timeout:?}", local.name);
-    let message = local.host.with_unit_state(message);
-    Err(local.stop_if_unidentified(
-        Failure::new(Code::Failed, message).remedy("check etcd's log on that host"),
-    ))
+    start_and_identify(local, settings, timeout)?.map_err(|it| local.stop_if_unidentified(it))
 }
 
-/// Starts etcd, and returns whether it has run in time as the member that its data directory holds.
-/// It may have exited again, which the caller's wait for the cluster detects.
+/// Starts etcd. The inner result is a failure unless it has run in time as the member that its data directory
+/// holds. It may have exited again, which the caller's wait for the cluster detects.
 fn start_and_identify(
     local: &LocalMember,
     settings: &StartSettings,
     timeout: Duration,
-) -> Result<bool, Failure> {
+) -> Result<Result<(), Failure>, Failure> {
     let expected = local.identity();
     // etcd writes to its database at each start, even if it exits before a poll sees it.
     let database = local.paths.data_dir.join("member/snap/db");
     let modified = || database.metadata().and_then(|it| it.modified()).ok();
     let before = modified();
+    let mut check_exit = local.watch_start();
     local.host.start(settings)?;
     let deadline = Instant::now() + timeout;
     while !expected
@@ -411,14 +405,19 @@ fn start_and_identify(
         let has_run =
             modified().is_some_and(|now| Some(now) != before) && local.identity() == expected;
         if has_run && !data_dir::is_running(&local.paths)? {
-            return Ok(true);
+            break;
+        }
+        if let exited @ Err(_) = check_exit() {
+            return Ok(exited);
         }
         if Instant::now() >= deadline {
-            return Ok(false);
+            let message = format!("{}: etcd did not start within {timeout:?}", local.name);
+            let failure = Failure::new(Code::Failed, local.host.with_unit_state(message));
+            return Ok(Err(failure.remedy("check etcd's log on that host")));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Ok(true)
+    Ok(Ok(()))
 }
 
 /// Starts etcd with its existing data, if that data is intact and belongs to the cluster.

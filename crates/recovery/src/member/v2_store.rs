@@ -13,7 +13,7 @@ use rekindle_ops::source::visit_wal;
 use std::path::Path;
 
 /// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
-pub(crate) const REMEDY: &str = "on etcd 3.5 with --enable-v2, copy the v2 keys that you need. \
+pub(crate) const REMEDY: &str = "run etcd 3.5 on every member. With --enable-v2, copy the v2 keys that you need. \
      Then delete all v2 keys, directories, users and roles (with ETCDCTL_API=2, etcdctl has ls \
      and rm -r). Restart each member once on 3.5, without --enable-v2 and with \
      --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. Remove that \

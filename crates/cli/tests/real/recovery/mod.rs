@@ -10,6 +10,7 @@ mod deployments;
 mod diverged;
 mod doctor;
 mod emptied;
+mod exits;
 mod forked_archive;
 mod forked_starts;
 mod forks;

@@ -26,7 +26,7 @@ fn log_steps(scene: &Scene, cases: &str) {
 fn steps(scene: &Scene) -> Vec<String> {
     let log = fs::read_to_string(scene.path("steps")).unwrap();
     let mut steps: Vec<_> = log.lines().map(|line| line[3..].to_owned()).collect();
-    let reads = ["look", "compare", "history", "etcd", "echo", "readyz"];
+    let reads = ["look", "compare", "history", "etcd", "echo", "readyz", "last-exit"];
     steps.retain(|step| !reads.contains(&step.as_str()));
     steps.dedup();
     steps

@@ -52,7 +52,7 @@ pub(crate) struct DataDirFacts {
     pub orphan_pid: Option<u32>,
     /// Static pod manifests that were moved out of the kubelet's directory.
     pub held_manifests: Vec<String>,
-    /// Description of this host's etcd, if it is too old for the data.
+    /// The versions of the data and of this host's etcd, if that is too old.
     pub incompatible_etcd: Option<String>,
     /// Whether the directory has no member data and no etcd is running on it.
     pub is_empty: bool,
@@ -77,8 +77,7 @@ pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) 
         |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(own) = &dir.incompatible_etcd {
         let message = format!(
-            "the data in {path} was written by a newer etcd version. etcd {own} rejects this data \
-             or does not support it"
+            "the data in {path} was written by {own}, which is too old to start on it"
         );
         add(
             FindingKind::NewerData,

@@ -5,7 +5,7 @@ use crate::remedy::{check_silent_members, recover_cluster};
 
 /// Findings that come before a repair of the members, most important first. The repair would fail,
 /// or an administrator must decide which data to keep.
-const PREREQUISITES: [FindingKind; 17] = [
+const PREREQUISITES: [FindingKind; 18] = [
     FindingKind::FilesGone,
     FindingKind::Fenced,
     FindingKind::Unfinished,
@@ -22,6 +22,7 @@ const PREREQUISITES: [FindingKind; 17] = [
     FindingKind::NoCertificate,
     FindingKind::Expired,
     FindingKind::NotYetValid,
+    FindingKind::FailsToStart,
     FindingKind::Connection,
 ];
 

@@ -28,6 +28,7 @@ impl Executor<'_> {
     /// Surveys until the cluster matches `expected`. Returns the reason if only the hosts' reports show that.
     pub(super) fn wait_for(&mut self, expected: &Expected) -> Result<Option<String>, Failure> {
         let began = self.world.elapsed();
+        let mut exits = self.watch_exits();
         loop {
             let waited = self.world.elapsed().saturating_sub(began);
             let is_late = waited >= RELAY_DELAY.min(self.goal.options.ready_timeout);
@@ -63,6 +64,7 @@ impl Executor<'_> {
                     return Err(self.timeout_failure(&why, &expected.serving));
                 }
                 Match::ByReports(_) | Match::No(_) => {
+                    self.check_exits(&mut exits, expected)?;
                     self.world.pause(POLL_INTERVAL)?;
                     continue;
                 }

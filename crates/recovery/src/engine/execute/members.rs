@@ -77,6 +77,7 @@ impl Executor<'_> {
                     if failure.code == Code::Failed
                         && matches!(step, Step::Join { has_data: true, .. }) =>
                 {
+                    self.ensure_replacement_can_help(0)?;
                     self.ui.info(&failure.message);
                 }
                 done => done.map_err(|failure| self.after_changes(failure, &taken))?,
@@ -115,6 +116,9 @@ impl Executor<'_> {
 
     pub(super) fn run_member_step(&mut self, step: &Step) -> Result<(), Failure> {
         let cluster = self.survey.cluster.id.unwrap_or_default();
+        if matches!(step, Step::Start(_) | Step::Join { .. }) {
+            self.started_at = self.world.elapsed();
+        }
         let (at, change) = match step {
             Step::Start(at) => return self.start_member(*at),
             Step::UpdatePeerUrls(at) => {
@@ -162,8 +166,7 @@ impl Executor<'_> {
         loop {
             let host = &self.survey.hosts[at];
             if host.has_exited() {
-                self.ui.info(format!("{}: etcd has exited", host.host.name()));
-                return Ok(());
+                return self.ensure_replacement_can_help(at);
             }
             if !host.is_running {
                 match self.run_on(&[at], None, |_| HostStep::Start { ready_timeout }) {
@@ -195,11 +198,15 @@ impl Executor<'_> {
     fn promote(&self, id: u64) -> Result<(), Failure> {
         let timeout = self.goal.catch_up();
         let mut last_error = String::new();
+        let mut exits = self.watch_exits();
+        let serving = Vec::from_iter((self.goal.intent == Intent::Replace).then_some(0));
+        let expected = Expected { serving, revision: 1, ..Expected::default() };
         let promoted = self.retry(Change::Promote(id), None, timeout, |failure| {
             if failure.message != last_error {
                 self.ui.info(format!("  waiting: {}", failure.message));
                 last_error.clone_from(&failure.message);
             }
+            self.check_exits(&mut exits, &expected)
         });
         promoted.map_err(|failure| {
             if failure.code != Code::Transient {
@@ -225,7 +232,7 @@ impl Executor<'_> {
 
     /// Makes a change through the available voters, except `without`.
     fn change(&self, change: Change, without: Option<u64>) -> Result<(), Failure> {
-        self.retry(change, without, CHANGE_TIMEOUT, |_| {})
+        self.retry(change, without, CHANGE_TIMEOUT, |_| Ok(()))
     }
 
     fn retry(
@@ -233,7 +240,7 @@ impl Executor<'_> {
         change: Change,
         without: Option<u64>,
         timeout: Duration,
-        mut on_retry: impl FnMut(&Failure),
+        mut on_retry: impl FnMut(&Failure) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let deadline = self.world.elapsed() + timeout;
         let endpoints = self.survey.cluster.endpoints(without);
@@ -247,7 +254,7 @@ impl Executor<'_> {
                 Err(failure)
                     if failure.code == Code::Transient && self.world.elapsed() < deadline =>
                 {
-                    on_retry(&failure);
+                    on_retry(&failure)?;
                 }
                 changed => return changed,
             }

@@ -4,6 +4,7 @@
 //! stops unless the approved plan covers what the planner then says.
 
 mod accept;
+mod exits;
 mod history;
 mod kubernetes;
 mod members;
@@ -67,6 +68,8 @@ struct Executor<'a> {
     discarded: Vec<u64>,
     /// The names of the members on whose hosts the kubelet was restarted.
     restarted_kubelets: Vec<String>,
+    /// When this run last started etcd on any host. Earlier exits may have other causes.
+    started_at: Duration,
 }
 
 pub(super) fn run(
@@ -91,6 +94,7 @@ pub(super) fn run(
         prepared,
         discarded,
         restarted_kubelets: Vec::new(),
+        started_at: world.elapsed(),
     };
     executor.run().map_err(|failure| executor.with_way_out(failure))
 }
@@ -265,6 +269,9 @@ impl Executor<'_> {
         expected: &mut Expected,
         unverified: &mut Vec<String>,
     ) -> Result<(), Failure> {
+        if matches!(step, Step::Activate(_) | Step::Release(_)) {
+            self.started_at = self.world.elapsed();
+        }
         match step {
             Step::Prepare => self.prepare(plan),
             Step::Fence if self.phase == Phase::Fenced => Ok(()),

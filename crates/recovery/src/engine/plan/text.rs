@@ -322,6 +322,11 @@ impl Planner<'_> {
         if let Some(warning) = survey.empty_start_warning() {
             let _ = writeln!(text, "  warning: {}", escape_controls(&warning));
         }
+        if let Source::Backup(backup) = source
+            && let Some(why) = self.newer_backup(backup, rekindle_etcd::Boots::Unsupported)
+        {
+            let _ = writeln!(text, "  warning: {why}. etcd does not support this downgrade");
+        }
         text.extend(source.missing_key().map(|why| format!("  warning: {why}\n")));
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
             let _ = writeln!(

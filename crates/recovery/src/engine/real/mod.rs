@@ -22,6 +22,7 @@ use crate::auto_recovery;
 use crate::etcd_calls::{self, Change, ClusterView, Query, Reply, Request};
 use crate::health::{ObservedCluster, evaluate, observe};
 use crate::health_report::health_text;
+use crate::host::EtcdExit;
 use crate::member::addresses::accepts_connections;
 use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::join::{Joiner, new_replacement_id};
@@ -183,6 +184,13 @@ impl World for RealWorld {
 
     fn look(&self, host: &Host, look: &HostStep) -> Result<HostReport, Failure> {
         if self.routes.is_none() { self.own_report() } else { self.transport(host).look(look) }
+    }
+
+    fn last_exit(&self, host: &Host) -> Option<EtcdExit> {
+        if self.routes.is_none() {
+            return self.own_member().ok()?.awaited_exit();
+        }
+        self.transport(host).run_json::<Vec<_>>(&HostStep::LastExit).ok()?.pop()
     }
 
     fn inspect(&self, host: &Host, step: &HostStep) -> Result<Vec<String>, Failure> {

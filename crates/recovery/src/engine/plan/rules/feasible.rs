@@ -16,6 +16,7 @@ use rekindle_protocol::suggestion::Suggestion;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
+    super::versions::check(planner, draft)?;
     match &draft.kind {
         Kind::Inspect => {
             let is_running = survey.reports().any(|host| host.is_running);

@@ -7,6 +7,7 @@ mod identity;
 mod newest_copy;
 mod one_cluster;
 mod serving;
+mod versions;
 mod way_out;
 
 use super::{Draft, Kind, Planner, Stop};

@@ -111,6 +111,9 @@ pub(super) struct HostFacts {
     /// etcd's settings name another data directory than the configuration.
     #[arg(long)]
     pub misconfigured: bool,
+    /// The host has this etcd, and the data and the backup are from 3.7.
+    #[arg(long)]
+    pub downgraded: Option<String>,
     /// A file that etcd needs is missing.
     #[arg(long)]
     pub lacks_certificate: bool,

@@ -179,6 +179,10 @@ impl Facts {
         }
         let peers = self.members_of(data).filter(|peer| peer.name != host.name);
         report.initial_peers = peers.map(HostFacts::peer_url).collect();
+        report.installed = host.downgraded.clone().map(|version| crate::member::InstalledEtcd {
+            version,
+            newer_data: report.evidence().map(|_| "3.7".to_owned()),
+        });
         report.is_left_out = host.left_out;
         report.chosen_backup = host.chosen.clone().filter(|_| host.recovery.is_some());
         report.backup_of_fence = host.chosen.clone().filter(|_| host.fenced.is_some());

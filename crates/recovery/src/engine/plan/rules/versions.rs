@@ -1,0 +1,68 @@
+//! The part of [feasible to the end](super::feasible) that concerns etcd's version: no plan relies on an etcd that
+//! is too old for the data which it would get.
+
+use super::super::{Draft, Kind, Planner, Source, Step, Stop};
+use crate::engine::backup::Backup;
+use crate::engine::survey::SurveyedHost;
+use crate::plan::members::is_quorum;
+use crate::plan::recover::startable_hosts;
+use rekindle_etcd::{Boots, Line};
+use rekindle_ops::runtime::error::Failure;
+
+pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+    let survey = planner.survey;
+    let accepts = |at: &usize| accepts_own_data(&survey.hosts[*at]);
+    match &draft.kind {
+        Kind::Restore(Source::Backup(backup)) => {
+            let Some(why) = planner.newer_backup(backup, Boots::No) else { return Ok(()) };
+            Err(Failure::refused(format!("etcd would not start: {why}"))
+                .remedy("install the newer etcd version on all hosts, or restore a backup from before the upgrade")
+                .into())
+        }
+        // Before 3.6, etcd starts on a restore of newer data.
+        Kind::Restore(Source::Host(at))
+            if survey.hosts[*at].installed.as_ref().is_some_and(|it| it.line() >= Some(Line::V3_6)) =>
+        {
+            accepts(at)
+        }
+        // The other members start if they are a quorum.
+        Kind::Start => {
+            let started = startable_hosts(&survey.host_facts());
+            let able = started.iter().filter(|at| accepts(at).is_ok()).count();
+            let voters = started.iter().filter_map(|at| Some(survey.hosts[*at].facts()?.voters.len()));
+            if is_quorum(able, voters.min().unwrap_or_default()) {
+                return Ok(());
+            }
+            started.iter().try_for_each(accepts)
+        }
+        _ => draft.steps.iter().try_for_each(|step| match step {
+            Step::Start(at) if !survey.hosts[*at].is_activated => accepts(at),
+            _ => Ok(()),
+        }),
+    }
+}
+
+fn accepts_own_data(host: &SurveyedHost) -> Result<(), Stop> {
+    let Some(installed) = &host.installed else { return Ok(()) };
+    let Some(line) = &installed.newer_data else { return Ok(()) };
+    Err(Failure::refused(format!(
+        "etcd would not start: the data of {} is from etcd {line}, but its host has etcd {}",
+        host.name, installed.version
+    ))
+    .remedy(format!("install etcd {line} on that host again. Then run this command again"))
+    .into())
+}
+
+impl Planner<'_> {
+    /// A sentence if the etcd of a host treats the backup as `boots` says.
+    pub(in super::super) fn newer_backup(&self, backup: &Backup, boots: Boots) -> Option<String> {
+        let writer = backup.marks.written_by()?;
+        self.survey.hosts.iter().find_map(|host| {
+            let (name, installed) = (&host.name, host.installed.as_ref()?);
+            (backup.marks.boots_on(installed.line()?) == boots).then(|| {
+                let own = &installed.version;
+                format!("the backup is from etcd {writer}, but the host of {name} has etcd {own}")
+            })
+        })
+    }
+}

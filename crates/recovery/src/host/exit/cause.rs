@@ -1,0 +1,135 @@
+//! The table of etcd's fatal messages. Pure.
+
+use crate::member::v2_store;
+
+/// Where a cause is, which decides what can cure it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// On the host or in the whole cluster. A new member would exit too.
+    Outside,
+    /// In another process, which may end.
+    Passing,
+    /// In this member's data.
+    Data,
+}
+
+/// A reason for which etcd exits.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ExitCause {
+    /// Parts of the fatal lines of etcd 3.4 to 3.7.
+    phrases: &'static [&'static str],
+    origin: Origin,
+    /// A clause that follows "because".
+    pub summary: &'static str,
+    pub remedy: &'static str,
+}
+
+const REPAIR: &str = "run `rekindle doctor` on that host. It prints the command that repairs the member";
+
+/// The first matching row counts. For example, etcd reports a full disk as a WAL that it cannot read.
+static CAUSES: [ExitCause; 11] = [
+    ExitCause {
+        phrases: &["no space left on device", "disk quota exceeded"],
+        origin: Origin::Outside,
+        summary: "its disk is full",
+        remedy: "enlarge the disk, or remove files that are not etcd's. etcd needs 128 MB. Never delete a file \
+                 in its directory `member`",
+    },
+    ExitCause {
+        phrases: &[
+            "flag provided but not defined",
+            "flag needs an argument",
+            "bad flag syntax",
+            "invalid value \"",
+            "invalid boolean value",
+            "failed to verify flags",
+            "error verifying flags",
+            "conflicting environment variable",
+        ],
+        origin: Origin::Outside,
+        summary: "one of its settings is invalid",
+        remedy: "correct or remove that setting. A new etcd version may have removed or renamed it",
+    },
+    ExitCause {
+        phrases: &["cannot assign requested address"],
+        origin: Origin::Outside,
+        summary: "it listens on an address that the host does not have",
+        remedy: "give the host that address again, or put the new address in etcd's URLs and certificates",
+    },
+    ExitCause {
+        phrases: &["address already in use"],
+        origin: Origin::Passing,
+        summary: "another process uses its port",
+        remedy: "stop the process that listens on that port",
+    },
+    ExitCause {
+        phrases: &["invalid downgrade", "cluster cannot be downgraded", ".0\" is not supported"],
+        origin: Origin::Outside,
+        summary: "it is older than its data",
+        remedy: "install the newer etcd version again. To downgrade, follow etcd's own procedure on the \
+                 running cluster",
+    },
+    ExitCause {
+        phrases: &["custom content in v2store", "illegal v2store content", "disallowed v2 WAL"],
+        origin: Origin::Outside,
+        summary: "the cluster has v2 keys, which etcd 3.6 and later reject",
+        remedy: v2_store::REMEDY,
+    },
+    ExitCause {
+        phrases: &["no such file or directory", "permission denied", "read-only file system", "tls: "],
+        origin: Origin::Outside,
+        summary: "it cannot use a file",
+        remedy: "restore that file, or correct its owner, its mode or its mount",
+    },
+    ExitCause {
+        phrases: &["recover v3 backend from snapshot", "recovering backend from snapshot error"],
+        origin: Origin::Data,
+        summary: "its database is outdated, empty or missing",
+        remedy: REPAIR,
+    },
+    ExitCause {
+        phrases: &[
+            "failed to get all reachable pages",
+            "Page expected to be",
+            "has unexpected type/flags",
+            "invalid page",
+            "invalid database",
+            "invalid freelist page",
+            "already freed",
+            "checksum error",
+            "unexpected fault address",
+            "file size too small",
+            "failed to unmarshal mvccpb.KeyValue",
+        ],
+        origin: Origin::Data,
+        summary: "its database is corrupt",
+        remedy: REPAIR,
+    },
+    ExitCause {
+        phrases: &["failed to read WAL", "read wal error", "walpb: ", "wal: ", "cannot use none as id", "state.commit"],
+        origin: Origin::Data,
+        summary: "its WAL is corrupt or incomplete",
+        remedy: REPAIR,
+    },
+    ExitCause {
+        phrases: &["tocommit(", "has already been bootstrapped"],
+        origin: Origin::Data,
+        summary: "it has lost data that the other members know it had",
+        remedy: REPAIR,
+    },
+];
+
+impl ExitCause {
+    pub(super) fn of(line: &str) -> Option<&'static Self> {
+        CAUSES.iter().find(|cause| cause.phrases.iter().any(|phrase| line.contains(phrase)))
+    }
+
+    pub(super) fn is_in_data(&self) -> bool {
+        self.origin == Origin::Data
+    }
+
+    /// Whether every start ends in the same way until an administrator acts.
+    pub(super) fn repeats(&self) -> bool {
+        self.origin != Origin::Passing
+    }
+}

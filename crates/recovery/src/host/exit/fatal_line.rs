@@ -1,0 +1,108 @@
+//! Finds the fatal line at the end of etcd's log, in each of its formats. Pure.
+
+use serde_json::{Map, Value};
+use std::time::SystemTime;
+
+/// Maximum number of characters that are kept of a line.
+const CHARS_MAX: usize = 400;
+/// The beginnings of the lines with which Go's runtime and its flag parser end a process.
+const GO_ERRORS: [&str; 8] = [
+    "panic: ",
+    "fatal error: ",
+    "unexpected fault address",
+    "flag provided but not defined",
+    "flag needs an argument",
+    "bad flag syntax",
+    "invalid value \"",
+    "invalid boolean value",
+];
+/// etcd exits after these messages, although they have a lower level.
+const FLAG_ERRORS: [&str; 2] = ["failed to verify flags", "error verifying flags"];
+
+enum Entry {
+    Fatal(String),
+    Ordinary,
+}
+
+/// The fatal line of the last start, with its time. `None` if etcd has continued or started again since.
+pub(super) fn find(log: &[(SystemTime, String)]) -> Option<(SystemTime, String)> {
+    let (mut last, mut lines_since) = (None::<(SystemTime, String)>, 0);
+    for (at, line) in log {
+        match parse(line) {
+            None => {}
+            Some(Entry::Ordinary) => lines_since += 1,
+            Some(Entry::Fatal(text)) => {
+                // Go repeats the message with fewer details, and cleaning up after a panic may panic again.
+                let is_repeat = |(_, earlier): &(_, String)| match text.strip_prefix("panic: ") {
+                    Some(message) => lines_since == 0 || earlier.contains(message),
+                    None => text == "fatal error: fault",
+                };
+                last = Some((*at, last.filter(is_repeat).map_or(text, |(_, earlier)| earlier)));
+                lines_since = 0;
+            }
+        }
+    }
+    // A hint, or the line of another thread, may follow.
+    let (at, text) = last.filter(|_| lines_since <= 1)?;
+    Some((at, text.chars().take(CHARS_MAX).collect()))
+}
+
+/// `None` for a line of a stack trace, or of another program.
+fn parse(line: &str) -> Option<Entry> {
+    if GO_ERRORS.iter().any(|start| line.starts_with(start)) {
+        return Some(Entry::Fatal(line.to_owned()));
+    }
+    let (level, text) = parse_zap(line).or_else(|| parse_capnslog(line))?;
+    let is_fatal = ["fatal", "panic", "C"].contains(&&*level)
+        || FLAG_ERRORS.iter().any(|start| text.starts_with(start));
+    Some(if is_fatal { Entry::Fatal(text) } else { Entry::Ordinary })
+}
+
+/// The level and the text of a line in JSON, or with tabs as `--log-format=console` writes it.
+fn parse_zap(line: &str) -> Option<(String, String)> {
+    let (columns, json) = line.split_at(line.find("{\"").unwrap_or(line.len()));
+    let mut fields: Map<String, Value> = serde_json::from_str(json).unwrap_or_default();
+    let mut take = |name| Some(fields.remove(name)?.as_str()?.to_owned());
+    let (level, message) = match Vec::from_iter(columns.trim_end().split('\t'))[..] {
+        [time, level, .., message] if !time.is_empty() => (level.to_owned(), message.to_owned()),
+        _ => (take("level")?, take("msg")?),
+    };
+    // etcd gives every failed start this message.
+    let message = Some(message).filter(|message| message != "discovery failed");
+    let mut text = Vec::from_iter(message.into_iter().chain(take("error"))).join(": ");
+    // Other fields may have the values of keys.
+    for (name, value) in &fields {
+        if name.ends_with("-version") || ["path", "environment-variable"].contains(&&**name) {
+            text += &format!(" {name}={value}");
+        }
+    }
+    Some((level, text))
+}
+
+/// The level and the text of a line of etcd 3.4: `DATE TIME LEVEL | PACKAGE: TEXT`.
+fn parse_capnslog(line: &str) -> Option<(String, String)> {
+    let (head, rest) = line.split_once(" | ")?;
+    let level = head.rsplit(' ').next().filter(|level| level.len() == 1)?;
+    Some((level.to_owned(), rest.split_once(": ").map_or(rest, |(_, text)| text).to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fatal(lines: &[&str]) -> Option<String> {
+        let log = lines.iter().map(|line| (SystemTime::UNIX_EPOCH, (*line).to_owned()));
+        find(&Vec::from_iter(log)).map(|(_, line)| line)
+    }
+
+    #[test]
+    fn only_the_last_start_counts() {
+        let info = r#"{"level":"info","msg":"a key has \"level\":\"fatal\""}"#;
+        let panic = r#"{"level":"panic","msg":"failed","error":"why","value":"secret"}"#;
+        let flag = "flag provided but not defined: -x";
+        assert_eq!(fatal(&[info, panic, info, info, "panic: failed", "\tmain.go"]).unwrap(), "failed: why");
+        assert_eq!(fatal(&[panic, flag, "Usage:"]).unwrap(), flag);
+        assert_eq!(fatal(&[flag, info, info]), None);
+        assert_eq!(fatal(&["12:00\tfatal\tetcd.go:1\tfailed\t{\"error\": \"why\"}"]).unwrap(), "failed: why");
+    }
+}

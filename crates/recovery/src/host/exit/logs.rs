@@ -1,0 +1,193 @@
+//! Finds and reads the end of etcd's log: in the journal, of a pod or a container, or of a start command.
+
+use crate::host::command;
+use crate::host::unit::words;
+use crate::host::{ServiceManager, StartCommand, current_manifest_path};
+use rekindle_ops::local_etcd::programs::file_name;
+use rustix::fs::OFlags;
+use serde_json::Value;
+use std::fs::File;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+/// How much is read of a log. The stacks of all threads can follow the fatal line.
+const TAIL_BYTES: u64 = 128 << 10;
+const TAIL_LINES: &str = "600";
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const POD_LOGS: &str = "/var/log/pods";
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Log {
+    Journal(String),
+    File(PathBuf),
+    /// A file in the format of the container runtime interface.
+    Pod(PathBuf),
+    /// The words of the command that prints a container's log.
+    Container(Vec<String>),
+}
+
+/// The places that may have the log of the etcd which `manager` starts.
+pub(super) fn of(manager: &ServiceManager) -> Vec<Log> {
+    match manager {
+        ServiceManager::Systemd { unit } => vec![Log::Journal(unit.clone())],
+        ServiceManager::StaticPod { manifest } => Vec::from_iter(pod_log(manifest).map(Log::Pod)),
+        ServiceManager::Command { start, .. } => {
+            let is_own = |path: &PathBuf| {
+                let user = rustix::process::geteuid().as_raw();
+                path.symlink_metadata().is_ok_and(|file| file.uid() == user)
+            };
+            let mut logs = named_in(&StartCommand::read(start).0);
+            logs.extend(Some(output_path(start)).filter(is_own).map(Log::File));
+            logs
+        }
+    }
+}
+
+/// The file for the standard error of a start command. An etcd in the background keeps writing to it, so it gets
+/// a name unless the command redirects that output.
+pub(in crate::host) fn keep_output(start: &str) -> io::Result<File> {
+    let text = StartCommand::read(start).0;
+    if text.contains("2>&1") || named_in(&text).iter().any(|log| !matches!(log, Log::File(_))) {
+        return tempfile::tempfile();
+    }
+    let kept = tempfile::NamedTempFile::new()?.persist(output_path(start));
+    Ok(kept.unwrap_or_else(|error| error.file.into_file()))
+}
+
+fn output_path(start: &str) -> PathBuf {
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(start);
+    std::env::temp_dir().join(format!("rekindle-start-{hash:016x}.log"))
+}
+
+/// The logs that shell code names.
+fn named_in(code: &str) -> Vec<Log> {
+    let code = code.replace('>', " > ").replace("file://", " > ");
+    let mut logs = Vec::new();
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with('#'));
+    for command in lines.flat_map(|line| line.split([';', '&', '|'])) {
+        let words: Vec<_> = words(command).collect();
+        let files = words.windows(2).filter(|pair| [">", "--log-outputs"].contains(&pair[0]));
+        let files = files.map(|pair| pair[1]).filter(|path| !path.starts_with("/dev/"));
+        logs.extend(files.filter(|path| path.starts_with('/')).map(|path| Log::File(path.into())));
+        logs.extend(words.split(|word| [">", "2"].contains(word)).next().and_then(log_of_command));
+    }
+    logs
+}
+
+/// The log of the unit or container that one command starts.
+fn log_of_command(words: &[&str]) -> Option<Log> {
+    const PROGRAMS: [&str; 5] = ["systemctl", "docker", "docker-compose", "podman", "nerdctl"];
+    let words = &words[words.iter().position(|word| PROGRAMS.contains(&file_name(word)))?..];
+    let verb = words.iter().position(|word| ["start", "restart", "up", "run"].contains(word))?;
+    let name = match &words[verb..] {
+        ["run", rest @ ..] => rest.windows(2).find(|pair| pair[0] == "--name")?[1],
+        [_, .., last] if !last.starts_with('-') => last,
+        _ => return None,
+    };
+    if file_name(words[0]) == "systemctl" {
+        return Some(Log::Journal(name.to_owned()));
+    }
+    let mut command = words[..verb].to_vec();
+    let is_compose = command.iter().any(|word| word.ends_with("compose"));
+    command.extend(["logs", "--timestamps", "--tail", TAIL_LINES]);
+    command.extend(is_compose.then_some("--no-log-prefix").into_iter().chain([name]));
+    Some(Log::Container(command.into_iter().map(str::to_owned).collect()))
+}
+
+/// The newest log of the static pod. The kubelet writes it to `NAMESPACE_POD-NODE_UID/CONTAINER/RESTARTS.log`.
+fn pod_log(manifest: &Path) -> Option<PathBuf> {
+    let text = std::fs::read_to_string(current_manifest_path(manifest)).ok()?;
+    let pod: Value = serde_saphyr::from_str(&text).ok()?;
+    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or("default");
+    let prefix = format!("{namespace}_{}-", pod["metadata"]["name"].as_str()?);
+    let container = pod["spec"]["containers"][0]["name"].as_str()?;
+    let list = |path: &Path| path.read_dir().into_iter().flatten().flatten();
+    let pods = list(Path::new(POD_LOGS)).filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
+    let files = pods.flat_map(|pod| list(&pod.path().join(container))).map(|file| file.path());
+    let files = files.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    files.max_by_key(|path| path.metadata().and_then(|file| file.modified()).ok())
+}
+
+impl Log {
+    /// The last lines, each with its time. The lines of a plain file all have the time of the last one.
+    pub(super) fn read(&self) -> Option<Vec<(SystemTime, String)>> {
+        let output = |program: &str, arguments: &[&str]| {
+            let mut command = Command::new(program);
+            command.args(arguments);
+            command::run(command, program, READ_TIMEOUT).ok()
+        };
+        let timed = |line: &str, columns: usize| {
+            let mut parts = line.splitn(columns, ' ');
+            let at: jiff::Timestamp = parts.next()?.parse().ok()?;
+            Some((at.into(), parts.nth(columns - 2)?.to_owned()))
+        };
+        Some(match self {
+            Self::Journal(unit) => {
+                let format = ["--all", "--output=json", "--output-fields=MESSAGE,PRIORITY,PACKAGE"];
+                let selection = ["--boot", "--unit", unit, "--lines", TAIL_LINES];
+                let text = output("journalctl", &[&format[..], &selection].concat())?;
+                text.lines().filter_map(journal_line).collect()
+            }
+            Self::File(path) => {
+                let (at, text) = tail(path).ok()?;
+                text.lines().map(|line| (at, line.to_owned())).collect()
+            }
+            Self::Pod(path) => tail(path).ok()?.1.lines().filter_map(|it| timed(it, 4)).collect(),
+            Self::Container(words) => {
+                let mut arguments = vec!["-c", "exec \"$@\" 2>&1", "sh"];
+                arguments.extend(words.iter().map(String::as_str));
+                output("/bin/sh", &arguments)?.lines().filter_map(|it| timed(it, 2)).collect()
+            }
+        })
+    }
+}
+
+fn journal_line(json: &str) -> Option<(SystemTime, String)> {
+    let entry: Value = serde_json::from_str(json).ok()?;
+    let microseconds = entry["__REALTIME_TIMESTAMP"].as_str()?.parse().ok()?;
+    let at = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(microseconds))?;
+    let message = entry["MESSAGE"].as_str()?;
+    // etcd 3.4 gives the journal its level and its package as fields.
+    Some(match (entry["PACKAGE"].as_str(), entry["PRIORITY"].as_str()) {
+        (Some(package), Some("2")) => (at, format!("C | {package}: {}", message.trim_end())),
+        (Some(package), _) => (at, format!("I | {package}: {}", message.trim_end())),
+        (None, _) => (at, message.to_owned()),
+    })
+}
+
+/// The time of a file's last change, and its end. A pipe cannot seek, so it is not read.
+fn tail(path: &Path) -> io::Result<(SystemTime, String)> {
+    let flags = OFlags::NONBLOCK.bits().cast_signed();
+    let mut file = File::options().read(true).custom_flags(flags).open(path)?;
+    let (metadata, mut bytes) = (file.metadata()?, Vec::new());
+    let length = metadata.len().min(TAIL_BYTES);
+    file.seek(SeekFrom::Start(metadata.len() - length))?;
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok((metadata.modified()?, String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_command_names_its_log() {
+        let container = |line: &str| Log::Container(line.split(' ').map(str::to_owned).collect());
+        for (code, log) in [
+            ("etcd >>/var/log/etcd.log 2>&1 </dev/null &", Log::File("/var/log/etcd.log".into())),
+            ("ctr task start -d --log-uri file:///l etcd", Log::File("/l".into())),
+            ("sudo systemctl start etcd3 2>/dev/null", Log::Journal("etcd3".into())),
+            ("docker rm e; docker run --name=e image", container("docker logs --timestamps --tail 600 e")),
+            (
+                "docker compose -f /c.yaml up -d e",
+                container("docker compose -f /c.yaml logs --timestamps --tail 600 --no-log-prefix e"),
+            ),
+        ] {
+            assert_eq!(named_in(code), [log]);
+        }
+    }
+}

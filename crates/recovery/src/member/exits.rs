@@ -1,0 +1,90 @@
+//! Why this host's member has exited, or would exit.
+
+use super::{LocalMember, Obstacle, data_dir};
+use crate::host::{EtcdExit, ExitWatch};
+use rekindle_datadir::FileSource;
+use rekindle_etcd::{Backend, Line, Version};
+use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::source::find_database;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Minimum time between two reads of etcd's log during a wait.
+const READ_INTERVAL: Duration = Duration::from_millis(400);
+/// Time in which an etcd that restarts in a loop gets from its database to its fatal line.
+const RESTART_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+
+impl LocalMember {
+    /// The end of etcd's last start, if etcd is down and has logged a fatal line.
+    pub(crate) fn last_exit(&self) -> Option<EtcdExit> {
+        let database = self.paths.data_dir.join("member/snap/db");
+        let is_down = data_dir::is_running(&self.paths) != Ok(true);
+        is_down.then(|| self.host.last_exit(database.metadata().and_then(|it| it.modified()).ok()))?
+    }
+
+    /// Like [`Self::last_exit`], but waits a moment. The line reaches the log after etcd has closed its database,
+    /// and a supervisor's next start hides it.
+    pub(crate) fn awaited_exit(&self) -> Option<EtcdExit> {
+        let deadline = Instant::now() + RESTART_TIME;
+        loop {
+            let exit = self.last_exit();
+            if exit.is_some() || Instant::now() >= deadline || !self.host.may_be_exiting() {
+                return exit;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// The last exit, as a warning for a plan.
+    pub(super) fn exit_warning(&self) -> Option<Obstacle> {
+        let exit = self.last_exit()?;
+        let remedy = match exit.cause_outside_data() {
+            Some(cause) => format!("unless that is corrected, etcd will exit again: {}", cause.remedy),
+            None => String::new(),
+        };
+        Some(Obstacle::new(format!("{}: {}", self.name, exit.describe()), &remedy.into(), false))
+    }
+
+    /// Call this before a start. The returned check fails once etcd keeps exiting.
+    pub(super) fn watch_start(&self) -> impl FnMut() -> Result<(), Failure> {
+        let (began, mut watch) = (Instant::now(), ExitWatch::default());
+        let mut last_read = began;
+        move || {
+            if last_read.elapsed() < READ_INTERVAL {
+                return Ok(());
+            }
+            let exit = watch.add(self.last_exit(), began.elapsed());
+            last_read = Instant::now();
+            exit.map_or(Ok(()), |exit| Err(exit.failure(&self.name)))
+        }
+    }
+}
+
+/// The etcd that a host will start.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct InstalledEtcd {
+    pub version: String,
+    /// The release line of the member's data, if this etcd refuses it as too new.
+    pub newer_data: Option<String>,
+}
+
+impl InstalledEtcd {
+    /// Compares an etcd with the directory `data`, which may be in use.
+    pub(crate) fn new(version: Version, data: Option<&Path>) -> Self {
+        let newer = || {
+            let backend = Backend::open(FileSource::open(&find_database(data?).ok()?).ok()?).ok()?;
+            let marks = backend.facts().ok()?.marks;
+            // Older versions do not read the storage version.
+            let storage = marks.storage.filter(|_| version.line() >= Line::V3_6);
+            marks.cluster.max(storage).map(Version::line).filter(|line| *line > version.line())
+        };
+        Self { version: version.to_string(), newer_data: newer().map(|line| line.to_string()) }
+    }
+
+    pub(crate) fn line(&self) -> Option<Line> {
+        Version::parse(&self.version).map(Version::line)
+    }
+}
