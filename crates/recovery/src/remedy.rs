@@ -23,6 +23,10 @@ pub(crate) mod input {
     pub(crate) const DATA_COPY: Input =
         Input::new("COPY", "the path of the copy of the member's data directory");
     pub(crate) const DATA_DIR: Input = Input::new("DATA-DIR", "the path of etcd's data directory");
+    pub(crate) const START_COMMAND: Input =
+        Input::new("START-COMMAND", "the shell command that starts etcd");
+    pub(crate) const STOP_COMMAND: Input =
+        Input::new("STOP-COMMAND", "the shell command that stops etcd");
     pub(crate) const FILE: Input = Input::new("FILE", "the path of the file");
     pub(crate) const HOST: Input = Input::new("HOST", "the ssh destination of the member's host");
     pub(crate) const HOSTS: Input = Input::new(

@@ -5,9 +5,11 @@ use super::stopped_member::find_corruption;
 use crate::engine::Replacement;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
 use crate::host::{ServiceManager, held_manifests, version_of};
+use crate::member::{
+    FlagSource, InstalledEtcd, LocalMember, MUST_MATCH_FLAGS, check_flag_sources, data_dir,
+};
 use crate::plan::members::share_url;
 use crate::remedy::Action;
-use crate::member::{FlagSource, InstalledEtcd, LocalMember, MUST_MATCH_FLAGS, check_flag_sources, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_ops::local_etcd::process::{EtcdProcess, etcd_processes};
 use rekindle_ops::local_etcd::{LocalEtcd, Mismatch, Supervisor};
@@ -118,7 +120,10 @@ fn inspect_data_dir(
         .iter()
         .map(|path| path.display().to_string())
         .collect(),
-        incompatible_etcd: match has_member && corruption.is_none() && (!is_running || is_manager_known(local)) {
+        incompatible_etcd: match has_member
+            && corruption.is_none()
+            && (!is_running || is_manager_known(local))
+        {
             true => incompatible_etcd(local, etcd),
             false => None,
         },

@@ -197,8 +197,13 @@ mod tests {
         run("test \"$ETCD_INITIAL_CLUSTER_STATE\" = existing").unwrap();
         let fault = run("echo broken >&2; exit 3").unwrap_err().to_string();
         assert!(fault.contains("broken") && fault.contains('3'), "{fault}");
-        let fault =
-            run_shell("read x </dev/zero", &settings, Duration::from_millis(50), tempfile::tempfile()).unwrap_err();
+        let fault = run_shell(
+            "read x </dev/zero",
+            &settings,
+            Duration::from_millis(50),
+            tempfile::tempfile(),
+        )
+        .unwrap_err();
         assert!(fault.to_string().contains("timed out"), "{fault}");
         // A background process does not delay the result.
         run("sleep 5 &").unwrap();

@@ -25,7 +25,9 @@ impl ServiceManager {
                 Version::parse(tag).filter(|version| version.major == 3)
             }
             Self::Systemd { unit } => version_among(&systemd::load(unit).ok()?.words()),
-            Self::Command { start, .. } => version_among(&Vec::from_iter(words(&StartCommand::read(start).0))),
+            Self::Command { start, .. } => {
+                version_among(&Vec::from_iter(words(&StartCommand::read(start).0)))
+            }
         }
     }
 }
@@ -36,8 +38,9 @@ fn version_among(words: &[&str]) -> Option<Version> {
         return None;
     }
     let paths = words.iter().filter(|it| it.starts_with('/')).flat_map(std::fs::canonicalize);
-    let mut programs: BTreeSet<_> =
-        paths.filter(|path| path.to_str().is_some_and(is_etcd) && is_trusted_binary(path)).collect();
+    let mut programs: BTreeSet<_> = paths
+        .filter(|path| path.to_str().is_some_and(is_etcd) && is_trusted_binary(path))
+        .collect();
     version_of(&programs.pop_first().filter(|_| programs.is_empty())?)
 }
 

@@ -167,9 +167,12 @@ impl ServiceManager {
     /// Fails if a command or file operation fails, or if a static pod does not stop in time.
     pub fn stop(&self) -> Result<(), HostError> {
         match self {
-            Self::Command { stop, .. } => {
-                command::run_shell(stop, &StartSettings::new(), START_STOP_TIMEOUT, tempfile::tempfile())
-            }
+            Self::Command { stop, .. } => command::run_shell(
+                stop,
+                &StartSettings::new(),
+                START_STOP_TIMEOUT,
+                tempfile::tempfile(),
+            ),
             Self::Systemd { unit } => systemd::stop(unit),
             Self::StaticPod { manifest } => static_pod::stop(manifest),
         }
@@ -182,7 +185,9 @@ impl ServiceManager {
     /// Fails if the settings cannot be applied, or if a command or file operation fails.
     pub fn start(&self, settings: &StartSettings) -> Result<(), HostError> {
         match self {
-            Self::Command { start, .. } => command::run_shell(start, settings, START_STOP_TIMEOUT, exit::keep_output(start)),
+            Self::Command { start, .. } => {
+                command::run_shell(start, settings, START_STOP_TIMEOUT, exit::keep_output(start))
+            }
             Self::Systemd { unit } => systemd::start(unit, settings),
             Self::StaticPod { manifest } => static_pod::start(manifest, settings),
         }

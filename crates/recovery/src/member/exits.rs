@@ -21,7 +21,8 @@ impl LocalMember {
     pub(crate) fn last_exit(&self) -> Option<EtcdExit> {
         let database = self.paths.data_dir.join("member/snap/db");
         let is_down = data_dir::is_running(&self.paths) != Ok(true);
-        is_down.then(|| self.host.last_exit(database.metadata().and_then(|it| it.modified()).ok()))?
+        is_down
+            .then(|| self.host.last_exit(database.metadata().and_then(|it| it.modified()).ok()))?
     }
 
     /// Like [`Self::last_exit`], but waits a moment. The line reaches the log after etcd has closed its database,
@@ -41,7 +42,9 @@ impl LocalMember {
     pub(super) fn exit_warning(&self) -> Option<Obstacle> {
         let exit = self.last_exit()?;
         let remedy = match exit.cause_outside_data() {
-            Some(cause) => format!("unless that is corrected, etcd will exit again: {}", cause.remedy),
+            Some(cause) => {
+                format!("unless that is corrected, etcd will exit again: {}", cause.remedy)
+            }
             None => String::new(),
         };
         Some(Obstacle::new(format!("{}: {}", self.name, exit.describe()), &remedy.into(), false))
@@ -75,7 +78,8 @@ impl InstalledEtcd {
     /// Compares an etcd with the directory `data`, which may be in use.
     pub(crate) fn new(version: Version, data: Option<&Path>) -> Self {
         let newer = || {
-            let backend = Backend::open(FileSource::open(&find_database(data?).ok()?).ok()?).ok()?;
+            let backend =
+                Backend::open(FileSource::open(&find_database(data?).ok()?).ok()?).ok()?;
             let marks = backend.facts().ok()?.marks;
             // Older versions do not read the storage version.
             let storage = marks.storage.filter(|_| version.line() >= Line::V3_6);

@@ -339,7 +339,7 @@ pub(crate) fn inspect_host(
         restored_cluster: local.identity().filter(|_| opened).map(|member| member.cluster),
         evidence: own.as_ref().and_then(|(data, wal)| evidence::of_data_dir(data, wal.as_deref())),
         installed: (local.host.etcd_version())
-.map(|version| InstalledEtcd::new(version, own.as_ref().map(|(data, _)| &**data))),
+            .map(|version| InstalledEtcd::new(version, own.as_ref().map(|(data, _)| &**data))),
         has_journal: false,
         has_moved: false,
         old_address: OldAddress::Unused,

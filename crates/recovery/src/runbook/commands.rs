@@ -187,6 +187,9 @@ impl RunbookFacts<'_> {
         if let Some(LocalMember { stop: Some(stop), start: Some(start), .. }) = member {
             return (script_line(stop), script_line(start));
         }
+        if self.is_manager_unknown() {
+            return (input::STOP_COMMAND.name.to_owned(), input::START_COMMAND.name.to_owned());
+        }
         let unit = member.and_then(|member| member.unit.as_deref()).or(self.discovered_unit());
         let systemctl = |verb| {
             ShellCommand::new("systemctl").args([verb, unit.unwrap_or(DEFAULT_UNIT)]).to_string()
@@ -204,6 +207,11 @@ impl RunbookFacts<'_> {
 
     /// The flags for the directories and for starting and stopping etcd.
     fn member_flags(&self) -> Vec<Argument> {
+        if self.is_manager_unknown() {
+            let start = value_flag("start-command", input::START_COMMAND);
+            let stop = value_flag("stop-command", input::STOP_COMMAND);
+            return [self.directory_flags(), vec![start, stop]].concat();
+        }
         let service = match self.member() {
             Some(LocalMember { start: Some(start), stop: Some(stop), .. }) => {
                 vec![flag("start-command", start), flag("stop-command", stop)]

@@ -524,6 +524,12 @@ impl<'a> RunbookFacts<'a> {
         }
     }
 
+    /// Whether etcd runs here without a unit or a manifest, as in a container.
+    fn is_manager_unknown(&self) -> bool {
+        self.member().is_none()
+            && self.etcd.as_ref().is_some_and(|it| it.supervisor == Supervisor::Unknown)
+    }
+
     /// etcd's unit, if the commands can read the member's settings from it.
     fn discovered_unit(&self) -> Option<&str> {
         match &self.etcd.as_ref()?.supervisor {

@@ -3,8 +3,9 @@
 use crate::harness::{BINARY, DEADLINE, done, exits, failed, rekindle};
 use crate::recovery::harness::member;
 use crate::recovery::scene::Scene;
+use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
-use rekindle_testkit::{Version, poll_again, program};
+use rekindle_testkit::{Version, poll_again};
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -47,7 +48,10 @@ fn check_messages(version: Version, older: Option<Version>) {
     let emptied = format!("rm -r $D; F=--initial-cluster={}", hosts.initial_cluster());
     let downgrade = older.map(|older| format!("E={}", older.binary("etcd").display()));
     let cases = [
-        ("F=--removed=1", "settings is invalid. It logged: flag provided but not defined: -removed"),
+        (
+            "F=--removed=1",
+            "settings is invalid. It logged: flag provided but not defined: -removed",
+        ),
         ("F=--heartbeat-interval=9000", "settings is invalid"),
         ("F=--listen-peer-urls=http://192.0.2.7:2380", "address that the host does not have"),
         (&in_use, "another process uses its port"),
@@ -178,7 +182,11 @@ fn the_output_of_a_start_command_is_read() {
     let hosts = Hosts::start(Version::V3_5, Members(1), false);
     let (host, temporary) = (hosts.host(0), tempfile::tempdir().unwrap());
     host.end();
-    edit(host, &format!("--listen-peer-urls {}", host.peer_url), "--listen-peer-urls http://192.0.2.7:2380");
+    edit(
+        host,
+        &format!("--listen-peer-urls {}", host.peer_url),
+        "--listen-peer-urls http://192.0.2.7:2380",
+    );
     program(host.start.as_ref(), &format!("{} &", run_script(host).display()));
     let mut recover = rekindle(["recover", "--yes", FOR_EVER]);
     let error = failed(1, recover.args(member(&hosts, host)).env("TMPDIR", temporary.path()));

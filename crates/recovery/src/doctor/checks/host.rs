@@ -76,9 +76,8 @@ pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) 
     let mut add =
         |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(own) = &dir.incompatible_etcd {
-        let message = format!(
-            "the data in {path} was written by {own}, which is too old to start on it"
-        );
+        let message =
+            format!("the data in {path} was written by {own}, which is too old to start on it");
         add(
             FindingKind::NewerData,
             message,

@@ -34,7 +34,11 @@ impl Executor<'_> {
     }
 
     /// Fails if the members that keep exiting rule out the `expected` outcome.
-    pub(super) fn check_exits(&self, exits: &mut Exits, expected: &Expected) -> Result<(), Failure> {
+    pub(super) fn check_exits(
+        &self,
+        exits: &mut Exits,
+        expected: &Expected,
+    ) -> Result<(), Failure> {
         let survey = &self.survey;
         if self.world.elapsed() < exits.asked_at + INTERVAL || expected.revision == 0 {
             return Ok(());
@@ -52,7 +56,8 @@ impl Executor<'_> {
         let votes = |at: &&usize| !survey.learners.iter().any(|it| survey.hosts[**at].has(it));
         let is_lost = |at: &&usize| failed.contains_key(at) || survey.hosts[**at].has_exited();
         let lost = down.iter().filter(votes).filter(is_lost).count();
-        let voters = survey.cluster.voters().count().max(survey.hosts.len() + expected.listed.len());
+        let voters =
+            survey.cluster.voters().count().max(survey.hosts.len() + expected.listed.len());
         let may_serve = survey.cluster.is_serving || is_quorum(voters - lost, voters);
         if may_serve && !expected.serving.iter().any(|at| failed.contains_key(at)) {
             return Ok(());

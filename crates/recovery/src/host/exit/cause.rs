@@ -24,7 +24,8 @@ pub(crate) struct ExitCause {
     pub remedy: &'static str,
 }
 
-const REPAIR: &str = "run `rekindle doctor` on that host. It prints the command that repairs the member";
+const REPAIR: &str =
+    "run `rekindle doctor` on that host. It prints the command that repairs the member";
 
 /// The first matching row counts. For example, etcd reports a full disk as a WAL that it cannot read.
 static CAUSES: [ExitCause; 11] = [
@@ -76,7 +77,12 @@ static CAUSES: [ExitCause; 11] = [
         remedy: v2_store::REMEDY,
     },
     ExitCause {
-        phrases: &["no such file or directory", "permission denied", "read-only file system", "tls: "],
+        phrases: &[
+            "no such file or directory",
+            "permission denied",
+            "read-only file system",
+            "tls: ",
+        ],
         origin: Origin::Outside,
         summary: "it cannot use a file",
         remedy: "restore that file, or correct its owner, its mode or its mount",
@@ -106,7 +112,14 @@ static CAUSES: [ExitCause; 11] = [
         remedy: REPAIR,
     },
     ExitCause {
-        phrases: &["failed to read WAL", "read wal error", "walpb: ", "wal: ", "cannot use none as id", "state.commit"],
+        phrases: &[
+            "failed to read WAL",
+            "read wal error",
+            "walpb: ",
+            "wal: ",
+            "cannot use none as id",
+            "state.commit",
+        ],
         origin: Origin::Data,
         summary: "its WAL is corrupt or incomplete",
         remedy: REPAIR,

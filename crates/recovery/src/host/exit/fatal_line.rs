@@ -100,9 +100,15 @@ mod tests {
         let info = r#"{"level":"info","msg":"a key has \"level\":\"fatal\""}"#;
         let panic = r#"{"level":"panic","msg":"failed","error":"why","value":"secret"}"#;
         let flag = "flag provided but not defined: -x";
-        assert_eq!(fatal(&[info, panic, info, info, "panic: failed", "\tmain.go"]).unwrap(), "failed: why");
+        assert_eq!(
+            fatal(&[info, panic, info, info, "panic: failed", "\tmain.go"]).unwrap(),
+            "failed: why"
+        );
         assert_eq!(fatal(&[panic, flag, "Usage:"]).unwrap(), flag);
         assert_eq!(fatal(&[flag, info, info]), None);
-        assert_eq!(fatal(&["12:00\tfatal\tetcd.go:1\tfailed\t{\"error\": \"why\"}"]).unwrap(), "failed: why");
+        assert_eq!(
+            fatal(&["12:00\tfatal\tetcd.go:1\tfailed\t{\"error\": \"why\"}"]).unwrap(),
+            "failed: why"
+        );
     }
 }

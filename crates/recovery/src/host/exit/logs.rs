@@ -106,7 +106,8 @@ fn pod_log(manifest: &Path) -> Option<PathBuf> {
     let prefix = format!("{namespace}_{}-", pod["metadata"]["name"].as_str()?);
     let container = pod["spec"]["containers"][0]["name"].as_str()?;
     let list = |path: &Path| path.read_dir().into_iter().flatten().flatten();
-    let pods = list(Path::new(POD_LOGS)).filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
+    let pods = list(Path::new(POD_LOGS))
+        .filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
     let files = pods.flat_map(|pod| list(&pod.path().join(container))).map(|file| file.path());
     let files = files.filter(|path| path.extension().is_some_and(|it| it == "log"));
     files.max_by_key(|path| path.metadata().and_then(|file| file.modified()).ok())
@@ -181,10 +182,15 @@ mod tests {
             ("etcd >>/var/log/etcd.log 2>&1 </dev/null &", Log::File("/var/log/etcd.log".into())),
             ("ctr task start -d --log-uri file:///l etcd", Log::File("/l".into())),
             ("sudo systemctl start etcd3 2>/dev/null", Log::Journal("etcd3".into())),
-            ("docker rm e; docker run --name=e image", container("docker logs --timestamps --tail 600 e")),
+            (
+                "docker rm e; docker run --name=e image",
+                container("docker logs --timestamps --tail 600 e"),
+            ),
             (
                 "docker compose -f /c.yaml up -d e",
-                container("docker compose -f /c.yaml logs --timestamps --tail 600 --no-log-prefix e"),
+                container(
+                    "docker compose -f /c.yaml logs --timestamps --tail 600 --no-log-prefix e",
+                ),
             ),
         ] {
             assert_eq!(named_in(code), [log]);

@@ -34,7 +34,8 @@ impl ServiceManager {
     /// The fatal line with which etcd's log ends. One from before `data_changed` concerns other data.
     pub(crate) fn last_exit(&self, data_changed: Option<SystemTime>) -> Option<EtcdExit> {
         let exits = logs::of(self).into_iter().filter_map(|log| fatal_line::find(&log.read()?));
-        let (at, line) = exits.max().filter(|(at, _)| at.checked_add(CLOCK_SLACK) >= data_changed)?;
+        let (at, line) =
+            exits.max().filter(|(at, _)| at.checked_add(CLOCK_SLACK) >= data_changed)?;
         Some(EtcdExit { line, age: at.elapsed().unwrap_or_default() })
     }
 
@@ -61,7 +62,8 @@ impl EtcdExit {
     }
 
     pub(crate) fn describe(&self) -> String {
-        let because = self.cause().map(|it| format!(", because {}", it.summary)).unwrap_or_default();
+        let because =
+            self.cause().map(|it| format!(", because {}", it.summary)).unwrap_or_default();
         format!("etcd exited{because}. It logged: {}", escape_controls(&self.line))
     }
 

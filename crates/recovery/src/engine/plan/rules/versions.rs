@@ -21,7 +21,10 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         }
         // Before 3.6, etcd starts on a restore of newer data.
         Kind::Restore(Source::Host(at))
-            if survey.hosts[*at].installed.as_ref().is_some_and(|it| it.line() >= Some(Line::V3_6)) =>
+            if survey.hosts[*at]
+                .installed
+                .as_ref()
+                .is_some_and(|it| it.line() >= Some(Line::V3_6)) =>
         {
             accepts(at)
         }
@@ -29,7 +32,8 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         Kind::Start => {
             let started = startable_hosts(&survey.host_facts());
             let able = started.iter().filter(|at| accepts(at).is_ok()).count();
-            let voters = started.iter().filter_map(|at| Some(survey.hosts[*at].facts()?.voters.len()));
+            let voters =
+                started.iter().filter_map(|at| Some(survey.hosts[*at].facts()?.voters.len()));
             if is_quorum(able, voters.min().unwrap_or_default()) {
                 return Ok(());
             }

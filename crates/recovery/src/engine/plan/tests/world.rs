@@ -161,7 +161,10 @@ impl World for ScenarioWorld<'_> {
             highest_revision: data.revision,
             is_explicit: point.is_some() && !self.goal.options.data.unless_newer,
             is_kubernetes: Some(true),
-            marks: rekindle_etcd::Marks { storage: rekindle_etcd::Version::parse("3.7"), ..Default::default() },
+            marks: rekindle_etcd::Marks {
+                storage: rekindle_etcd::Version::parse("3.7"),
+                ..Default::default()
+            },
             missing_key: self
                 .archive()?
                 .old_key
