@@ -75,6 +75,9 @@ pub trait Lock: std::fmt::Debug {}
 
 /// One or more new files that receive the same content.
 pub trait NewFile: io::Write + Send {
+    /// Spares the other users of the disk, as [`rekindle_os::gentle`] describes. Call it before the first write.
+    fn be_gentle(&mut self) {}
+
     /// Writes `bytes` at `offset`. Writing past the end of the file leaves a hole.
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()>;
 

@@ -3,9 +3,10 @@
 //! One thread writes full buffers while the caller fills the next. Another thread syncs in the
 //! background, so that the final sync is short and the kernel does not throttle the writer. This
 //! measured as fast as O_DIRECT, and an etcd that starts on the file finds it in memory. Several
-//! files can receive the same content.
+//! files can receive the same content. A routine job instead writes its one file within a [`WriteLimit`].
 
 use crate::disk::NewFile;
+use rekindle_os::gentle::{WriteLimit, is_on_local_disk};
 use rustix::fs::FallocateFlags;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Write};
@@ -39,6 +40,7 @@ pub(crate) struct Files {
     syncer: Option<Syncer>,
     /// Whether background syncing of written data is disabled.
     is_unsynced: bool,
+    limit: Option<WriteLimit>,
 }
 
 impl Files {
@@ -67,6 +69,7 @@ impl Files {
             writer: None,
             syncer: None,
             is_unsynced: false,
+            limit: None,
         }
     }
 
@@ -79,7 +82,7 @@ impl Files {
     fn hand_over(&mut self) -> io::Result<()> {
         let writer = match self.writer.take() {
             Some(writer) => writer,
-            None => Writer::start(&self.files)?,
+            None => Writer::start(&self.files, self.limit)?,
         };
         let full = std::mem::take(&mut self.buffer);
         let length = full.len();
@@ -95,13 +98,14 @@ impl Files {
     fn write_pending(&mut self) -> io::Result<()> {
         self.writer.take().map_or(Ok(()), Writer::end)?;
         let rest = std::mem::take(&mut self.buffer);
-        self.files.iter().try_for_each(|mut file| file.write_all(&rest))?;
+        append(&self.files, &mut self.limit, &rest)?;
         self.record_written(rest.len())
     }
 
     fn record_written(&mut self, written: usize) -> io::Result<()> {
         self.written += written as u64;
-        if self.written - self.sync_requested_at >= SYNC_INTERVAL_BYTES && !self.is_unsynced {
+        let is_due = self.written - self.sync_requested_at >= SYNC_INTERVAL_BYTES;
+        if is_due && !self.is_unsynced && self.limit.is_none() {
             self.sync_requested_at = self.written;
             let syncer = match self.syncer.take() {
                 Some(syncer) => syncer,
@@ -130,7 +134,7 @@ impl Write for Files {
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         self.write_pending()?;
         for piece in pieces {
-            self.files.iter().try_for_each(|mut file| file.write_all(piece))?;
+            append(&self.files, &mut self.limit, piece)?;
         }
         let written = pieces.iter().map(|piece| piece.len()).sum();
         self.record_written(written)?;
@@ -143,6 +147,10 @@ impl Write for Files {
 }
 
 impl NewFile for Files {
+    fn be_gentle(&mut self) {
+        self.limit = self.files.iter().all(is_on_local_disk).then(WriteLimit::default);
+    }
+
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_pending()?;
         self.files.iter().try_for_each(|file| file.write_all_at(bytes, offset))
@@ -171,6 +179,13 @@ impl NewFile for Files {
     }
 }
 
+fn append(files: &[File], limit: &mut Option<WriteLimit>, bytes: &[u8]) -> io::Result<()> {
+    files.iter().try_for_each(|mut file| match limit {
+        Some(limit) => limit.writer(file).write_all(bytes),
+        None => file.write_all(bytes),
+    })
+}
+
 /// Preallocates `length` bytes. If the file system cannot, the file is extended with a hole.
 fn reserve(file: &File, length: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length) {
@@ -187,7 +202,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn start(files: &Arc<Vec<File>>) -> io::Result<Self> {
+    fn start(files: &Arc<Vec<File>>, mut limit: Option<WriteLimit>) -> io::Result<Self> {
         let files = Arc::clone(files);
         let (full, to_write) = sync_channel::<Vec<u8>>(BUFFERS);
         let (written, empty) = sync_channel(BUFFERS);
@@ -198,7 +213,7 @@ impl Writer {
         let write = move || {
             for mut buffer in to_write {
                 for part in buffer.chunks(WRITE_BYTES) {
-                    files.iter().try_for_each(|mut file| file.write_all(part))?;
+                    append(&files, &mut limit, part)?;
                 }
                 buffer.clear();
                 // At the end, the receiver of spare buffers may already be dropped.

@@ -14,6 +14,7 @@ use rekindle_bolt::{Damage, Layout, ReadAt};
 use rekindle_etcd::Member;
 use rekindle_etcd::restore::{Content, Plan, PlannedFile, Root, Source, directory, rebuild};
 use rekindle_os::command::quote_for_display;
+use rekindle_os::gentle::DiskUse;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -145,6 +146,8 @@ pub struct Job<'a> {
     /// The time for directory names, such as `20261120T100000Z`. It must be later than the
     /// [`Place::used_times`] of all targets.
     pub time: &'a str,
+    /// How the database is written.
+    pub disk_use: DiskUse,
 }
 
 /// Builds the directories of all targets, calls `verify` to check the source, and only then swaps
@@ -395,7 +398,10 @@ fn write_databases<S: ReadAt>(
     let paths: Vec<_> = places.map(|place| place.database_in(&place.part())).collect();
     let paths: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
     let Some(first) = paths.first() else { return Err(Error::Interrupted) };
-    let files = disk.create_files(&paths, 0o600).at("creating", first)?;
+    let mut files = disk.create_files(&paths, 0o600).at("creating", first)?;
+    if job.disk_use == DiskUse::Gentle {
+        files.be_gentle();
+    }
     for (owners, path) in owners.iter().zip(&paths) {
         owners.data.give(disk, path)?;
     }

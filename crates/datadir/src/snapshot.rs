@@ -17,6 +17,7 @@ use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Bump, Source, copy};
 use rekindle_os::directory::{Directory, Owner, split};
 use rekindle_os::fs::{close, is_unsupported};
+use rekindle_os::gentle::WorkFile;
 use std::fs::{File, TryLockError};
 use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -40,6 +41,7 @@ pub struct NewSnapshot<'a> {
     guard: Option<File>,
     /// Whether `part` is still this snapshot's file.
     owns_part: bool,
+    work: Option<WorkFile>,
 }
 
 /// A summary of the database that was written into a snapshot.
@@ -69,8 +71,8 @@ impl NewSnapshot<'static> {
         Ok(Self::new(&RealDisk, path, Box::new(files)))
     }
 
-    /// Begins a snapshot in the staging directory, which is never published. It is not synced,
-    /// because etcd may use the same disk. Only its creator can read it.
+    /// Begins a snapshot in the staging directory, which is never published. It is not made durable.
+    /// Only its creator can read it.
     pub fn staged(path: &Path) -> Result<Self, Error> {
         let (spool, name) = split(path).at("creating", path)?;
         let directory = Directory::create(spool).at("creating", spool)?;
@@ -136,7 +138,29 @@ impl<'a> NewSnapshot<'a> {
 
     fn new(disk: &'a dyn Disk, path: &Path, file: Box<dyn NewFile + 'a>) -> Self {
         let part = part_of(path);
-        Self { disk, path: path.to_owned(), part, file: Some(file), guard: None, owns_part: true }
+        Self {
+            disk,
+            path: path.to_owned(),
+            part,
+            file: Some(file),
+            guard: None,
+            owns_part: true,
+            work: None,
+        }
+    }
+
+    /// Writes and removes the file as a routine job must. See [`rekindle_os::gentle`].
+    #[must_use]
+    pub fn gentle(mut self) -> Self {
+        self.file.iter_mut().for_each(|file| file.be_gentle());
+        self.work = WorkFile::open(&self.part);
+        self
+    }
+
+    /// Removes the file's name. Those who have it open can read it until the result is dropped.
+    #[must_use]
+    pub fn unlink(mut self) -> Option<WorkFile> {
+        self.work.take()
     }
 
     /// The path of the file until it is published.
@@ -300,5 +324,32 @@ impl Drop for NewSnapshot<'_> {
             // removes the file.
             let _ = self.disk.remove_file(&self.part);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_os::gentle::is_on_local_disk;
+
+    /// The bytes that this thread has deleted before they reached the disk, if the kernel counts them.
+    fn cancelled_bytes() -> Option<u64> {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|it| it.strip_prefix("cancelled_write_bytes: "))?.parse().ok()
+    }
+
+    #[test]
+    fn little_of_a_gentle_snapshot_waits_for_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut snapshot = NewSnapshot::staged(&directory.path().join("db")).unwrap().gentle();
+        snapshot.write(&[vec![7; 31 << 20]]).unwrap();
+        snapshot.close().unwrap();
+        let file = File::options().write(true).open(snapshot.part()).unwrap();
+        let _contents = snapshot.unlink();
+        assert_eq!(file.metadata().unwrap().len(), 31 << 20);
+        let before = cancelled_bytes().filter(|_| is_on_local_disk(&file));
+        file.set_len(0).unwrap();
+        let waiting = cancelled_bytes().zip(before).map(|(after, before)| after - before);
+        assert!(waiting <= Some(6 << 20), "{waiting:?}");
     }
 }

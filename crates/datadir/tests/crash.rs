@@ -14,6 +14,7 @@ use rekindle_datadir::{
 use rekindle_etcd::restore::{BumpRequest, LeaseAction, Plan, Request, SourceFacts, plan};
 use rekindle_etcd::wal::{Chain, SegmentReader};
 use rekindle_etcd::{Backend, InitialCluster, KeyCount, KeyValue, RecordKey, Revision, snap};
+use rekindle_os::gentle::DiskUse;
 use rekindle_testkit::sim_disk::SimDisk;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -105,7 +106,8 @@ impl Scenario {
         let member = self.plan.cluster.members[0].clone();
         let targets = [Target { member, place: self.place.clone() }];
         let layout = Layout::new(4096, 16384).unwrap();
-        let job = Job { plan: &self.plan, layout, targets: &targets, time };
+        let job =
+            Job { plan: &self.plan, layout, disk_use: DiskUse::Full, targets: &targets, time };
         restore(&self.disk, (&db).into(), &job, &Progress::default(), || Ok(()))
     }
 
@@ -402,7 +404,8 @@ fn an_etcd_that_starts_during_the_restore_keeps_its_directory() {
     let member = scenario.plan.cluster.members[0].clone();
     let targets = [Target { member, place: scenario.place.clone() }];
     let layout = Layout::new(4096, 4096).unwrap();
-    let job = Job { plan: &scenario.plan, layout, targets: &targets, time: T1 };
+    let job =
+        Job { plan: &scenario.plan, layout, disk_use: DiskUse::Full, targets: &targets, time: T1 };
     let start_etcd = || {
         scenario.disk.lock(&Path::new(DATA).join("member/snap/db"));
         Ok(())
@@ -485,7 +488,8 @@ fn an_invalid_source_changes_nothing() {
     let member = scenario.plan.cluster.members[0].clone();
     let targets = [Target { member, place: scenario.place.clone() }];
     let layout = Layout::new(4096, 4096).unwrap();
-    let job = Job { plan: &scenario.plan, layout, targets: &targets, time: T1 };
+    let job =
+        Job { plan: &scenario.plan, layout, disk_use: DiskUse::Full, targets: &targets, time: T1 };
     let bad = || Err(Error::Interrupted);
     assert!(restore(&scenario.disk, (&db).into(), &job, &Progress::default(), bad).is_err());
     assert!(scenario.is_old());

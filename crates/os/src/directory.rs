@@ -9,6 +9,7 @@
 //! - Root follows a link that another user could have placed only to a directory of that user.
 
 use crate::fs::{Durability, close, ignore_unsupported};
+use crate::gentle::{WriteLimit, is_on_local_disk, uncache};
 use crate::user::User;
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RenameFlags, Uid};
 use rustix::io::Errno;
@@ -319,6 +320,7 @@ pub struct PartialFile {
     /// Declared first, because some file systems cannot remove a file that is open.
     file: File,
     name: TemporaryName,
+    limit: WriteLimit,
 }
 
 /// Removes a directory entry when it is dropped.
@@ -338,7 +340,8 @@ impl PartialFile {
         owner: Owner,
     ) -> io::Result<Self> {
         let file = directory.create_file(&name, mode, owner)?;
-        Ok(Self { file, name: TemporaryName { directory, name, is_renamed: false } })
+        let name = TemporaryName { directory, name, is_renamed: false };
+        Ok(Self { file, name, limit: WriteLimit::default() })
     }
 
     /// Gives the file its final name, in place of an existing file.
@@ -374,9 +377,12 @@ impl PartialFile {
         durability: Durability,
         give_name: impl FnOnce(&mut TemporaryName) -> rustix::io::Result<()>,
     ) -> io::Result<()> {
-        let Self { file, mut name } = self;
+        let Self { file, mut name, limit } = self;
         if durability == Durability::Synced {
             file.sync_all()?;
+        }
+        if limit.is_large() && is_on_local_disk(&file) {
+            uncache(&file);
         }
         close(file)?;
         give_name(&mut name)?;
@@ -389,7 +395,7 @@ impl PartialFile {
 
 impl Write for PartialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(bytes)
+        self.limit.writer(&self.file).write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

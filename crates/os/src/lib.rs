@@ -10,6 +10,7 @@ pub mod command;
 pub mod directory;
 pub mod exec;
 pub mod fs;
+pub mod gentle;
 pub mod host_lock;
 pub mod hosts;
 pub mod panics;

@@ -10,6 +10,7 @@ use crate::format::{DIGEST_LEN, DigestDomain, FormatError, ObjectId, ObjectKind}
 use crate::keys::{self, DecryptFailure};
 use bytes::Bytes;
 use rekindle_etcd::{RecordKey, Revision};
+use rekindle_os::gentle::WriteLimit;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::iter;
@@ -73,9 +74,10 @@ pub(crate) fn build_in_file(
     let (digest, body_start) = (facts.digest(flags, generation), header::size(flags) as u64);
     let mut body = BufReader::with_capacity(COPY_BUFFER_BYTES, digest.as_slice().chain(content));
     file.seek(SeekFrom::Start(body_start))?;
+    let mut limit = WriteLimit::default();
     match &archive.keys().newest().recipient {
-        Some(recipient) => keys::encrypt_stream(recipient, &mut body, file)?,
-        None => _ = io::copy(&mut body, file)?,
+        Some(recipient) => keys::encrypt_stream(recipient, &mut body, &mut limit.writer(file))?,
+        None => _ = io::copy(&mut body, &mut limit.writer(file))?,
     }
     let end = file.stream_position()?;
     file.seek(SeekFrom::Start(body_start))?;

@@ -9,6 +9,7 @@ use crate::catalog::{Archive, object};
 use crate::error::Error;
 use crate::format::header::ObjectFacts;
 use crate::format::segment;
+use rekindle_os::gentle::{WriteLimit, free_if_unlinked};
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
@@ -31,11 +32,12 @@ impl<'a> MergedSegment<'a> {
             io::ErrorKind::NotFound => first.corrupt(&error),
             _ => spool_error(directory, &error),
         };
-        let mut blocks = tempfile::tempfile_in(directory).map_err(failed)?;
+        let blocks = tempfile::tempfile_in(directory).map_err(failed)?;
+        let mut limit = WriteLimit::default();
         let mut builder = SegmentBuilder::for_merge(first.first);
         for entry in entries {
             builder.add_segment(&entry.read()?)?;
-            builder.move_blocks_to(&mut blocks).map_err(failed)?;
+            builder.move_blocks_to(&mut limit.writer(&blocks)).map_err(failed)?;
         }
         let pending = builder.take_segment(last.source, last.state_at)?;
         Ok(Self { pending, blocks, directory })
@@ -58,11 +60,12 @@ impl<'a> MergedSegment<'a> {
             let content = sections.chain(blocks).chain(end);
             let bytes = object::build_in_file(archive, facts, content, &mut file)?;
             // Free the space in the spool, because the upload may be slow.
-            blocks.set_len(0)?;
+            free_if_unlinked(blocks);
             Ok((file, bytes))
         };
         let (file, bytes) = encode().map_err(|error| spool_error(self.directory, &error))?;
         archive.store().create_from_file(name, &file, bytes)?;
+        free_if_unlinked(&file);
         Ok(bytes)
     }
 }

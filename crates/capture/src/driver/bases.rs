@@ -17,6 +17,7 @@ use rekindle_archive::{
 use rekindle_client::{Member, Status};
 use rekindle_datadir::{FileSource, NewSnapshot, free_space};
 use rekindle_etcd::{Backend, ClusterId, Crc32c, MemberId, Revision};
+use rekindle_os::gentle::WorkFile;
 use rekindle_os::priority::lower_priority;
 use std::collections::BTreeSet;
 use std::io;
@@ -53,6 +54,8 @@ pub(super) struct SnapshotWorker {
 /// leaves nothing behind.
 pub(super) struct SpooledSnapshot {
     file: FileSource,
+    /// Frees the file. Its drop must not hold up the watch.
+    _contents: Option<WorkFile>,
     /// Path of the file before it was unlinked, for error messages.
     path: PathBuf,
     /// Revision of the snapshot.
@@ -186,7 +189,7 @@ impl SnapshotWorker {
     ) -> Result<SpooledSnapshot, String> {
         let path = self.spool.join(format!("capture-{}.db", self.cluster));
         // Do this before the space check, because it removes the file of a killed run.
-        let mut snapshot = NewSnapshot::staged(&path).map_err(|it| it.to_string())?;
+        let mut snapshot = NewSnapshot::staged(&path).map_err(|it| it.to_string())?.gentle();
         self.check_space(status.db_size)?;
         let mut stream = self.block_on(member.guarded_snapshot(status.header.into()))?;
         let sinks = Sinks { snapshot: &mut snapshot, upload: None };
@@ -197,7 +200,7 @@ impl SnapshotWorker {
         snapshot.close().map_err(|error| error.to_string())?;
         let path = snapshot.part().to_owned();
         let file = FileSource::open(&path).map_err(|error| spool(&path, &error).to_string())?;
-        drop(snapshot);
+        let contents = snapshot.unlink().map(WorkFile::without_waiting);
         let (revision, compact) =
             read_revisions(file.shared()).map_err(|error| error.to_string())?;
         if revision.get() < floor {
@@ -215,6 +218,7 @@ impl SnapshotWorker {
         };
         Ok(SpooledSnapshot {
             file,
+            _contents: contents,
             path,
             revision,
             compact_revision: compact,

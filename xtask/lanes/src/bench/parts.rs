@@ -68,9 +68,9 @@ pub const PARTS: &[Part] = &[
     Part {
         name: "write latency",
         sections: &[cost::LATENCY],
-        programs: &["fill", "puts", "drain", "drain_watch"],
+        programs: &["fill", "puts", "drain"],
         run: |bench, found| {
-            bench.cost(&bench.store.plain(bench.size())?)?.into_iter().for_each(found);
+            bench.cost()?.into_iter().for_each(found);
             Ok(())
         },
     },

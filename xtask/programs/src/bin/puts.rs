@@ -1,9 +1,9 @@
 //! Puts 1 KB values at a constant rate, without waiting for responses, and prints the latencies.
 //!
-//! `cargo run --release -p xtask-programs --bin puts -- ENDPOINT RATE SECONDS [TOGETHER]`
+//! `cargo run --release -p xtask-programs --bin puts -- ENDPOINT RATE SECONDS [TOGETHER [FILE]]`
 //!
 //! `TOGETHER` is the number of puts per transaction. A transaction is one revision, and one message
-//! to each watcher.
+//! to each watcher. With `FILE`, the load ends early when that file no longer exists.
 //!
 //! The output is JSON: `puts` (the number acknowledged), `perSecond`, `p50Ms`, `p99Ms`, `revision`
 //! (of the last put), and `tenthsOfMs` (a latency histogram with buckets of 0.1 ms). If the server
@@ -38,7 +38,7 @@ async fn main() -> Result<(), Failure> {
 async fn puts() -> Result<(), Failure> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [endpoint, rate, seconds, more @ ..] = &args[..] else {
-        return Err("usage: puts ENDPOINT RATE SECONDS [TOGETHER]".into());
+        return Err("usage: puts ENDPOINT RATE SECONDS [TOGETHER [FILE]]".into());
     };
     let (rate, seconds): (u64, u64) = (rate.parse()?, seconds.parse()?);
     let together: u64 = more.first().map_or(Ok(1), |together| together.parse())?;
@@ -53,7 +53,7 @@ async fn puts() -> Result<(), Failure> {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let (began, mut sent) = (Instant::now(), 0);
-    while sent < all {
+    while sent < all && more.get(1).is_none_or(|file| std::path::Path::new(file).exists()) {
         tick.tick().await;
         let due = rate * u64::try_from(began.elapsed().as_millis())? / 1000;
         let due = due.min(all) / together * together;

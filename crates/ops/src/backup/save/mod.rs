@@ -621,7 +621,7 @@ impl SaveAttempt<'_> {
     fn create_file(&self) -> Result<NewSnapshot<'static>, Failure> {
         let missing = missing_directories(self.target.staging_file());
         let snapshot = match self.target.spool() {
-            Some(spool) => NewSnapshot::staged(&spool.file)?,
+            Some(spool) => NewSnapshot::staged(&spool.file)?.gentle(),
             None => self.create_destination(self.target.staging_file())?,
         };
         for directory in missing {
@@ -634,10 +634,11 @@ impl SaveAttempt<'_> {
     /// the agent's scheduled snapshots.
     fn create_destination(&self, path: &Path) -> Result<NewSnapshot<'static>, Failure> {
         let agent = self.context.config().and_then(|(config, _)| state_owner(config));
-        Ok(match agent.filter(|_| is_scheduled_snapshot(self.context, path)) {
+        let snapshot = match agent.filter(|_| is_scheduled_snapshot(self.context, path)) {
             Some((user, group)) => NewSnapshot::for_agent(path, Owner::User(user, group))?,
             None => NewSnapshot::create(&RealDisk, path)?,
-        })
+        };
+        Ok(snapshot.gentle())
     }
 
     /// Stores the file as a base backup. The nested errors are as in [`Self::save`].

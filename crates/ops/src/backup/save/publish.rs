@@ -80,7 +80,7 @@ impl SaveAttempt<'_> {
             }
             SaveTarget::Stdout(_) => {
                 // Release the staging file's name, so that a slow reader blocks no other save.
-                drop(snapshot);
+                let _contents = snapshot.unlink();
                 saved.size = self.write_to_stdout(spooled, encryption)?;
                 (STANDARD_STREAM.to_owned(), None)
             }

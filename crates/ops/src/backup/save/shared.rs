@@ -16,11 +16,12 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use rekindle_archive::Recipient;
 use rekindle_capture::snapshot::{ReceiveError, Sinks, receive};
+use rekindle_os::gentle::WriteLimit;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::Read;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
@@ -58,7 +59,11 @@ pub(super) fn offer(
     DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
     if fs::hard_link(part, &file).is_err() {
         Spool::new(context, Some(directory), SNAPSHOT_FILE)?.check_space(saved.size)?;
-        if let Err(error) = fs::copy(part, &file) {
+        let copy = || {
+            let target = File::options().write(true).create_new(true).mode(0o600).open(&file)?;
+            std::io::copy(&mut File::open(part)?, &mut WriteLimit::default().writer(&target))
+        };
+        if let Err(error) = copy() {
             let _ = fs::remove_file(&file);
             return Err(failed(error));
         }

@@ -44,6 +44,7 @@ use rekindle_capture::archive_journals;
 use rekindle_datadir::{Place, RealDisk, check_resume, plan_roll_back, resume, roll_back};
 use rekindle_etcd::restore::SourceFacts;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::gentle::DiskUse;
 use report::PlanFormatter;
 pub(crate) use report::wal_loss_warnings;
 pub use rosters::{distinct_voters, rosters};
@@ -209,7 +210,7 @@ fn restore_from(
     }
     let places = prepared.targets.iter().map(|target| &target.place);
     let written: Vec<_> = places.flat_map(local::written_directories).collect();
-    let restored = prepared.execute(context, &now)?;
+    let restored = prepared.execute(context, &now, DiskUse::Full)?;
     note::leave(
         context,
         options.spool.directory(),
@@ -289,7 +290,7 @@ pub(crate) fn restore_for_drill(
     let prepared = PreparedRestore::new(context, &options, source, &settings)?;
     match prepared.refusal {
         Some(refusal) => Err(refusal),
-        None => Ok(prepared.execute(context, &time::filename_timestamp())?.size),
+        None => Ok(prepared.execute(context, &time::filename_timestamp(), DiskUse::Gentle)?.size),
     }
 }
 

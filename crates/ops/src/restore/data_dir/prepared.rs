@@ -19,6 +19,7 @@ use rekindle_datadir::{
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Plan, Request, Source as Content, SourceFacts, default_token, plan};
 use rekindle_etcd::{Backend, Facts, wal};
+use rekindle_os::gentle::DiskUse;
 use rekindle_protocol::exit::Code;
 use std::cell::RefCell;
 use std::path::Path;
@@ -143,9 +144,14 @@ impl<'a> PreparedRestore<'a> {
     }
 
     /// Builds the data directories. Nothing is moved into place until the source is verified.
-    pub(super) fn execute(&self, context: &Context, now: &str) -> Result<Restored, Failure> {
+    pub(super) fn execute(
+        &self,
+        context: &Context,
+        now: &str,
+        disk_use: DiskUse,
+    ) -> Result<Restored, Failure> {
         self.write(context, |content, layout, progress, verify| {
-            let job = Job { plan: &self.plan, layout, targets: &self.targets, time: now };
+            let job = Job { plan: &self.plan, layout, targets: &self.targets, time: now, disk_use };
             restore(&RealDisk, content, &job, progress, verify)
         })
     }

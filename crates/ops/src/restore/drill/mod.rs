@@ -149,6 +149,7 @@ fn restore_and_check(
     };
     let quota = quota::temporary_etcd_bytes(context, quota, restore()?);
     let restore_duration = restore_started.elapsed();
+    let database = sandbox::database_of(&data_dir);
     let at_rest_keys = decryption::check(&source, &data_dir)?;
     let probes = &settings.probes;
     let results = match &program {
@@ -162,6 +163,7 @@ fn restore_and_check(
                     // etcd has written to the files, so they are restored again.
                     std::fs::remove_dir_all(&data_dir)
                         .map_err(|error| Failure::io("removing", &data_dir, &error))?;
+                    drop(database);
                     restore()?;
                     let results = check_without_etcd(&history, &data_dir, &expected_hash, probes)?;
                     DrillResults { was_denied: true, ..results }

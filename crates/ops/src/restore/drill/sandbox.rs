@@ -7,6 +7,7 @@ use rekindle_os::advice;
 use rekindle_os::capabilities::{is_reachable_without_capabilities, spawn_without_capabilities};
 use rekindle_os::child::command_tied_to_parent;
 use rekindle_os::directory::{Directory, open_lock_file};
+use rekindle_os::gentle::WorkFile;
 use rekindle_protocol::exit::Code;
 use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -204,7 +205,13 @@ fn create(directory: &Path) -> io::Result<File> {
     Ok(rustix::fs::open(directory, flags, Mode::empty())?.into())
 }
 
+/// The database of a drill. If it is removed while the result exists, its space is freed gently.
+pub(super) fn database_of(data_dir: &Path) -> Option<WorkFile> {
+    WorkFile::open(&data_dir.join("member/snap/db"))
+}
+
 fn remove(directory: &Path) -> io::Result<()> {
+    let _database = database_of(&directory.join(DATA_DIR));
     match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
