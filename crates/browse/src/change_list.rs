@@ -1,6 +1,7 @@
 //! Lists what was created, changed and deleted in a period. It has names and field paths, but no values.
 
 use crate::changes::object_changes;
+use crate::keyspace::Entry;
 use crate::put_back::{Revert, field_managers, without_server_fields, writers_between};
 use crate::undo::kind_of;
 use crate::value::Secrets;
@@ -10,7 +11,9 @@ use rekindle_k8s::{
 };
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Like changes with pauses of at most this time share a line, in milliseconds.
+/// Number of keys that are created and deleted in a period, from which their kind counts as short-lived.
+const TEMPORARY_KEYS_MIN: usize = 3;
+/// Similar changes with pauses of at most this time share a line, in milliseconds.
 const GROUP_PAUSE_MS: i64 = 60_000;
 
 /// What happened to a key.
@@ -41,16 +44,18 @@ pub struct ListedChange {
     pub managers: BTreeSet<String>,
     /// The paths of the changed fields of an object that can be decoded.
     pub fields: Vec<String>,
-    /// Whether the key was created and then deleted in the period.
+    /// Whether the key was created and then deleted in the period, or was as short-lived as such keys of its kind.
     pub is_temporary: bool,
+    /// For a deletion, the number of revisions for which the key has existed.
+    lifetime: Option<i64>,
 }
 
 /// Collects the writes of a period, in revision order.
 #[derive(Debug)]
 pub struct ChangeList<'a> {
     decoder: &'a Decoder,
-    /// The last value of each object.
-    values: HashMap<Box<[u8]>, Box<[u8]>>,
+    /// The last version of each key. Only objects need their values.
+    values: HashMap<Box<[u8]>, Entry>,
     /// The indexes of the changes of each key that was created in the period.
     new_keys: HashMap<Box<[u8]>, Vec<usize>>,
     /// The writes that are not routine.
@@ -66,7 +71,8 @@ fn is_managed(name: &ObjectKey, object: &Object) -> bool {
 impl<'a> ChangeList<'a> {
     /// Whether the list needs the value that a key had before `first`, its first record of the period.
     pub fn needs_earlier_value(decoder: &Decoder, first: &KeyValue<'_>) -> bool {
-        decoder.key(first.key).is_some_and(|name| {
+        // A tombstone has version 0.
+        decoder.key(first.key).map_or(first.version == 0, |name| {
             let is_counted =
                 || decoder.decode(first.key, first.value, 0).is_ok_and(|it| is_managed(&name, &it));
             !(first.version == 1 || is_transient(&name) || (is_routine(&name) && is_counted()))
@@ -74,7 +80,7 @@ impl<'a> ChangeList<'a> {
     }
 
     /// `values` has the objects at the start of the period.
-    pub fn new(decoder: &'a Decoder, values: HashMap<Box<[u8]>, Box<[u8]>>) -> Self {
+    pub fn new(decoder: &'a Decoder, values: HashMap<Box<[u8]>, Entry>) -> Self {
         Self {
             decoder,
             values,
@@ -100,6 +106,7 @@ impl<'a> ChangeList<'a> {
             managers: BTreeSet::new(),
             fields: Vec::new(),
             is_temporary: false,
+            lifetime: None,
         };
         if let Some(kind) = self.describe(&mut change, kv) {
             *self.routine.entry(kind).or_default() += 1;
@@ -118,15 +125,22 @@ impl<'a> ChangeList<'a> {
 
     /// Adds the managers and the fields to `change`. Returns what it counts as, if it is routine.
     fn describe(&mut self, change: &mut ListedChange, kv: &KeyValue<'_>) -> Option<String> {
-        let Some(name) = &change.name else {
-            let is_internal = self.decoder.is_internal(kv.key) || kv.key == b"compact_rev_key";
-            return is_internal.then(|| "API server state".to_owned());
-        };
-        if is_transient(name) {
+        if let Some(name) = change.name.as_ref().filter(|name| is_transient(name)) {
             return Some(name.resource.clone());
         }
+        let earlier = self.values.insert(kv.key.into(), Entry::new(kv, change.name.is_some()));
+        change.lifetime =
+            earlier.as_ref().map(|it| change.revision.get().saturating_sub(it.create_revision));
+        let Some(name) = &change.name else {
+            if self.decoder.is_internal(kv.key) || kv.key == b"compact_rev_key" {
+                return Some("API server state".to_owned());
+            }
+            let has_lease =
+                kv.lease != 0 || earlier.is_some_and(|it| it.lease != 0 && kv.version == 0);
+            return has_lease.then(|| "keys with a lease".to_owned());
+        };
         let decode = |value: &[u8]| self.decoder.decode(kv.key, value, 0).ok();
-        let before = self.values.insert(kv.key.into(), kv.value.into()).and_then(|it| decode(&it));
+        let before = earlier.and_then(|it| decode(it.value.as_deref()?));
         let after = decode(kv.value).filter(|_| change.action != ChangeAction::Deleted);
         let mut versions = before.iter().chain(&after).peekable();
         if versions.peek().is_some() && versions.all(|it| is_managed(name, it)) {
@@ -148,11 +162,9 @@ impl<'a> ChangeList<'a> {
                 .extend(field_managers(&after, "").into_iter().filter(|_| kv.version == 1));
             return None;
         };
-        match Revert::default().concerns(&before, &after) {
-            None => return Some("status".to_owned()),
-            Some(false) => return Some("by controllers".to_owned()),
-            Some(true) => {}
-        }
+        let Some(is_by_client) = Revert::default().concerns(&before, &after) else {
+            return Some("status".to_owned());
+        };
         change.managers = writers_between(&before, &after);
         let [before, after] = [&before, &after].map(without_server_fields);
         let paths = object_changes(&before, &after, Secrets::Hidden).into_iter().map(|it| it.path);
@@ -161,7 +173,29 @@ impl<'a> ChangeList<'a> {
                 !path.starts_with("status") && !path.contains("last-applied-configuration")
             })
             .collect();
-        None
+        // A script that has once written a status looks like a controller.
+        let is_routine =
+            !is_by_client && change.fields.iter().all(|path| path.starts_with("metadata"));
+        is_routine.then(|| "by controllers".to_owned())
+    }
+
+    /// Sorts the changes, and finds the short-lived keys that were created just before the period.
+    pub fn finish(&mut self) {
+        self.changes.sort_by_key(|change| change.revision);
+        let kind = |change: &ListedChange| kind_of(&change.key, change.name.is_some()).to_vec();
+        let deletions = self.changes.iter_mut().filter(|it| it.action == ChangeAction::Deleted);
+        let (temporary, others): (Vec<_>, Vec<_>) = deletions.partition(|it| it.is_temporary);
+        let mut usual = HashMap::<_, (usize, i64)>::new();
+        for change in temporary {
+            let (count, longest) = usual.entry(kind(change)).or_default();
+            *count += 1;
+            *longest = change.lifetime.unwrap_or_default().max(*longest);
+        }
+        for change in others {
+            let usual = usual.get(&kind(change)).filter(|(count, _)| *count >= TEMPORARY_KEYS_MIN);
+            change.is_temporary =
+                usual.zip(change.lifetime).is_some_and(|((_, longest), own)| own / 2 <= *longest);
+        }
     }
 
     /// Groups the changes that did the same to one kind of key at about the same time. The temporary keys of a
@@ -171,9 +205,14 @@ impl<'a> ChangeList<'a> {
         for change in &self.changes {
             let what =
                 (!change.is_temporary).then_some((change.action, &change.managers, &change.fields));
-            let (index, last) = open
-                .entry((kind_of(&change.key, change.name.is_some()), what))
-                .or_insert((groups.len(), change.at));
+            // A loop makes the same change in many namespaces.
+            let kind = match &change.name {
+                Some(name) if what.is_some() && !change.fields.is_empty() => {
+                    name.resource.as_bytes()
+                }
+                name => kind_of(&change.key, name.is_some()),
+            };
+            let (index, last) = open.entry((kind, what)).or_insert((groups.len(), change.at));
             if change.at.saturating_sub(std::mem::replace(last, change.at)) > GROUP_PAUSE_MS
                 && !change.is_temporary
             {

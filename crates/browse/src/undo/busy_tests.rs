@@ -71,6 +71,16 @@ fn churn_changes_no_incident() {
 }
 
 #[test]
+fn the_beginning_of_churn_is_no_incident_however_long_its_keys_live() {
+    for (interval, lifetime) in [(3, 20), (6, 120), (60, 30)] {
+        let removals = series(200, interval, 40, "secrets/ci/#");
+        let creations = removals.iter().map(|it| (it.0 - lifetime, it.1.clone(), false)).collect();
+        let writes = [creations, removals, deleted(220, "secrets/shop/password")];
+        assert_eq!(incidents(&writes), ["secrets/password in shop, 1 object"], "{interval}");
+    }
+}
+
+#[test]
 fn deletions_elsewhere_do_not_join_two_bursts() {
     let writes = [
         series(0, 6, 15, "secrets/ci/#"),

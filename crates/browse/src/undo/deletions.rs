@@ -37,6 +37,8 @@ pub struct Deletion {
     pub uninstall: Option<(i64, String)>,
     /// How the deletion relates to the earlier ones of its kind.
     pub pace: Pace,
+    /// The time for which the key has existed, in milliseconds. It is `i64::MAX` if that is unknown.
+    pub lifetime: i64,
     /// The revision at which the deletion of the object's owner began.
     pub owner_deletion: Option<Revision>,
 }
@@ -52,7 +54,8 @@ pub fn kind_of(key: &[u8], is_object: bool) -> &[u8] {
 }
 
 impl Deletion {
-    pub(super) fn kind(&self) -> &[u8] {
+    /// See [`kind_of`].
+    pub fn kind(&self) -> &[u8] {
         kind_of(&self.key, self.name.is_some())
     }
 
@@ -153,9 +156,9 @@ impl DeletionLog {
             return None;
         }
         let sweep = name.iter().flat_map(containers_of).find_map(|it| self.swept.get(&it).copied());
-        let pace = match sweep {
-            Some(Pace::Routine) => Pace::Routine,
-            Some(_) => Pace::Unusual,
+        let (pace, lifetime) = match sweep {
+            Some(Pace::Routine) => (Pace::Routine, 0),
+            Some(_) => (Pace::Unusual, i64::MAX),
             None => self.rates.delete(kv.key, kind, at),
         };
         if let Some(container) = name.clone().filter(is_container) {
@@ -169,6 +172,7 @@ impl DeletionLog {
         Some(Deletion {
             uninstall,
             pace,
+            lifetime,
             owner_deletion,
             is_swept: sweep.is_some(),
             is_undated: false,

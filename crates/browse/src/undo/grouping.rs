@@ -58,10 +58,12 @@ impl Grouping {
             self.last.retain(|bond, _| matches!(bond, Bond::Container(_) | Bond::Owner(_)));
         }
         let kind = || Bond::Kind(deletion.kind().into());
-        if deletion.pace == Pace::Steady
-            && let Some(own) = self.within(&kind(), at, SWEEP_MS)
+        let pause = if deletion.pace == Pace::Steady { SWEEP_MS } else { PAUSE_MS };
+        if matches!(deletion.pace, Pace::Steady | Pace::Replaced)
+            && !deletion.name.as_ref().is_some_and(is_container)
+            && let Some(own) = self.within(&kind(), at, pause)
         {
-            // A long series joins nothing else.
+            // A series that may be routine joins nothing else.
             self.last.insert(kind(), (own, at));
             return Some(own);
         }

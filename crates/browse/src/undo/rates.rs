@@ -14,6 +14,10 @@ const WINDOWS_MAX: usize = 30;
 /// A kind has a usual rate if this many windows of the last minute had deletions, or this many of the last hour.
 const WINDOWS_OF_MINUTE_MIN: usize = 4;
 const WINDOWS_OF_HOUR_MIN: usize = 12;
+/// Time after the first record in which an unseen creation says nothing about a key's age, in milliseconds.
+const LEARNING_MS: i64 = 90_000;
+/// Longest pause among the deletions with which a routine begins, in milliseconds.
+const ROUTINE_PAUSE_MS: i64 = 300_000;
 /// A surge is noticed only after its first deletions, which precede it by at most this time.
 pub(super) const SURGE_LEAD_MS: i64 = 2000;
 
@@ -22,6 +26,8 @@ pub(super) const SURGE_LEAD_MS: i64 = 2000;
 pub enum Pace {
     /// The kind has no usual rate, and the key is known to be new.
     Early,
+    /// The kind has no usual rate yet, but a new key has taken this one's place during the burst.
+    Replaced,
     /// The kind has no usual rate, or the key is older than those that are usually deleted.
     Unusual,
     /// The kind is deleted much faster than usual.
@@ -56,6 +62,9 @@ struct Kind {
     windows: VecDeque<Window>,
     has_new_key: bool,
     usual: Option<Usual>,
+    last_deletion: i64,
+    /// The keys that were created during the present burst, and have not replaced a deleted one.
+    spare_keys: u64,
 }
 
 impl Kind {
@@ -82,7 +91,11 @@ impl Kind {
         })
     }
 
-    fn delete(&mut self, at: i64, lifetime: i64) -> Pace {
+    fn delete(&mut self, at: i64, lifetime: i64, is_learning: bool) -> Pace {
+        let pause = at.saturating_sub(std::mem::replace(&mut self.last_deletion, at));
+        if pause > PAUSE_MS {
+            self.spare_keys = 0;
+        }
         let age = |window: &Window| at.saturating_sub(window.start);
         let is_new_window = self.windows.back().is_none_or(|last| age(last) >= PAUSE_MS);
         if is_new_window {
@@ -105,7 +118,11 @@ impl Kind {
         match self.usual {
             Some(usual) if recent.any(|window| window.deletions > usual.deletions) => Pace::Surge,
             Some(usual) => usual.pace,
-            None if lifetime <= PAUSE_MS => Pace::Early,
+            None if self.spare_keys > 0 && (lifetime < i64::MAX || is_learning) => {
+                self.spare_keys -= 1;
+                Pace::Replaced
+            }
+            None if lifetime < i64::MAX => Pace::Early,
             None => Pace::Unusual,
         }
     }
@@ -118,6 +135,7 @@ pub(super) struct Rates {
     created: HashMap<u64, i64>,
     kinds: HashMap<u64, Kind>,
     pruned_at: i64,
+    began: Option<i64>,
 }
 
 pub(super) fn hash(value: impl Hash) -> u64 {
@@ -135,29 +153,44 @@ impl Rates {
         if self.created.len() < CREATIONS_MAX {
             self.created.insert(hash(key), at);
         }
-        self.kinds.entry(hash(kind)).and_modify(|kind| kind.has_new_key = true);
+        self.kinds.entry(hash(kind)).and_modify(|kind| {
+            kind.has_new_key = true;
+            kind.spare_keys += 1;
+        });
+        self.began.get_or_insert(at);
     }
 
-    pub(super) fn delete(&mut self, key: &[u8], kind: &[u8], at: i64) -> Pace {
+    /// Returns the pace, and the time for which the key has existed.
+    pub(super) fn delete(&mut self, key: &[u8], kind: &[u8], at: i64) -> (Pace, i64) {
         let lifetime =
             self.created.remove(&hash(key)).map_or(i64::MAX, |time| at.saturating_sub(time));
         if self.kinds.len() >= KINDS_MAX && !self.kinds.contains_key(&hash(kind)) {
-            return Pace::Unusual;
+            return (Pace::Unusual, lifetime);
         }
-        self.kinds.entry(hash(kind)).or_default().delete(at, lifetime)
+        let is_learning = at.saturating_sub(*self.began.get_or_insert(at)) < LEARNING_MS;
+        (self.kinds.entry(hash(kind)).or_default().delete(at, lifetime, is_learning), lifetime)
     }
 }
 
 /// Corrects the deletions with which a routine or a surge began. Only later ones show that.
 pub fn correct_beginnings(deletions: &mut [Deletion]) {
-    let mut later: HashMap<u64, (Pace, i64)> = HashMap::new();
+    let mut later: HashMap<u64, (Pace, i64, i64)> = HashMap::new();
     for deletion in deletions.iter_mut().rev() {
-        let next = later.entry(hash(deletion.kind())).or_insert((Pace::Unusual, 0));
-        let lead = next.1.saturating_sub(deletion.at);
-        match (deletion.pace, next.0) {
+        let next = later.entry(hash(deletion.kind())).or_insert((Pace::Unusual, 0, 0));
+        let (pace, at, lifetime) = *next;
+        let lead = at.saturating_sub(deletion.at);
+        let is_as_old = deletion.lifetime <= lifetime.saturating_mul(2).saturating_add(PAUSE_MS);
+        match (deletion.pace, pace) {
             (Pace::Routine, Pace::Surge) if lead <= SURGE_LEAD_MS => deletion.pace = Pace::Surge,
-            (Pace::Early, Pace::Routine) if lead <= 7 * PAUSE_MS => deletion.pace = Pace::Routine,
-            (Pace::Routine | Pace::Surge, _) => *next = (deletion.pace, deletion.at),
+            (Pace::Early | Pace::Replaced, Pace::Routine)
+                if lead <= ROUTINE_PAUSE_MS && is_as_old =>
+            {
+                deletion.pace = Pace::Routine;
+                *next = (pace, deletion.at, lifetime);
+            }
+            (Pace::Routine | Pace::Surge, _) => {
+                *next = (deletion.pace, deletion.at, deletion.lifetime);
+            }
             _ => {}
         }
     }

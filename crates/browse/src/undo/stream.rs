@@ -5,7 +5,7 @@ use super::grouping::Grouping;
 use super::rates::{Pace, SURGE_LEAD_MS, hash};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::Decoder;
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Assigns the deletions in records that arrive in revision order to incidents.
 #[derive(Debug, Default)]
@@ -15,9 +15,6 @@ pub struct IncidentStream {
     incidents: usize,
     /// The kind, the revision and the time of the routine deletions with which a surge may have begun.
     lead: VecDeque<(u64, Revision, i64)>,
-    /// The newest incident and those of its kinds that are not yet routine, while all of its keys were new.
-    early: Option<(usize, HashSet<u64>)>,
-    withdrawn: Option<usize>,
 }
 
 impl IncidentStream {
@@ -34,31 +31,15 @@ impl IncidentStream {
         self.lead.drain(..self.lead.iter().take_while(is_old).count());
         let kind = hash(deletion.kind());
         self.lead.extend((deletion.pace == Pace::Routine).then_some((kind, deletion.revision, at)));
-        if let Some((incident, kinds)) = &mut self.early
-            && deletion.pace == Pace::Routine
-            && kinds.remove(&kind)
-            && kinds.is_empty()
-        {
-            self.withdrawn = Some(*incident);
-        }
         let incident = self.grouping.add(&deletion)?;
         if incident == self.incidents {
-            self.early = Some((incident, HashSet::new()));
             self.incidents += 1;
             let first = self.lead.iter().find(|it| it.0 == kind && deletion.pace == Pace::Surge);
             if let Some(&(_, revision, at)) = first {
                 deletion = Deletion { revision, at, ..deletion };
             }
         }
-        self.early.take_if(|_| deletion.pace != Pace::Early);
-        if let Some((_, kinds)) = &mut self.early {
-            kinds.insert(kind);
-        }
-        Some((incident, deletion))
-    }
-
-    /// Returns an incident that has turned out to be the beginning of a routine, once.
-    pub fn take_withdrawn(&mut self) -> Option<usize> {
-        self.withdrawn.take()
+        // It probably begins a routine, and a stream cannot take it back later.
+        (deletion.pace != Pace::Replaced).then_some((incident, deletion))
     }
 }

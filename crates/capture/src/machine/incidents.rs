@@ -3,18 +3,16 @@
 use crate::status::{FirstDelete, MassDeletion, WriteActivity};
 use rekindle_archive::Change;
 use rekindle_archive::format::header::Moment;
-use rekindle_browse::undo::{IncidentStream, Pace, kind_of};
+use rekindle_browse::undo::IncidentStream;
 use rekindle_etcd::RecordKey;
 use rekindle_k8s::Decoder;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 /// The number of objects that makes an incident a mass deletion.
 const OBJECTS_MIN: u64 = 25;
-/// Maximum number of incidents that can still grow, and of kinds whose new objects are counted.
+/// Maximum number of incidents that can still grow.
 const TRACKED_MAX: usize = 1000;
-/// Time after the first change in which the usual rates are still unknown, in milliseconds.
-const LEARNING_MS: i64 = 90_000;
 
 static KUBERNETES: LazyLock<Decoder> = LazyLock::new(Decoder::default);
 static OPENSHIFT: LazyLock<Decoder> = LazyLock::new(|| Decoder::new("/kubernetes.io"));
@@ -31,9 +29,6 @@ struct Incident {
 pub(super) struct Incidents {
     stream: IncidentStream,
     recent: BTreeMap<usize, Incident>,
-    started: Option<Moment>,
-    /// For a kind that may turn out to be routine: its incident, and the new objects that make up for deletions.
-    refills: HashMap<Box<[u8]>, (usize, u64)>,
 }
 
 impl Incidents {
@@ -45,21 +40,12 @@ impl Incidents {
         activity: &mut WriteActivity,
     ) {
         let FirstDelete { at, revision, is_delayed } = received;
-        let is_learning = at.0.saturating_sub(self.started.get_or_insert(at).0) < LEARNING_MS;
-        if kv.version == 1
-            && let Some((_, new)) = self.refills.get_mut(kind_of(kv.key, true))
-        {
-            *new += 1;
-        }
         let is_openshift = kv.key.starts_with(OPENSHIFT.prefix().as_bytes());
         let decoder = if is_openshift { &OPENSHIFT } else { &KUBERNETES };
         let record = RecordKey { tombstone: *is_delete, ..RecordKey::first_of(revision) };
         let Some((number, deletion)) = self.stream.add(decoder, (record, kv), at.0) else { return };
         // After a pause of the watch, delayed deletions arrive at once, and would look like a mass deletion.
-        let mut counts = deletion.name.is_some() && !deletion.is_routine && !is_delayed;
-        if counts && !deletion.is_swept && (is_learning || deletion.pace == Pace::Early) {
-            counts = !self.take_refill(kind_of(kv.key, true), number);
-        }
+        let counts = deletion.name.is_some() && !deletion.is_routine && !is_delayed;
         if self.recent.len() > TRACKED_MAX {
             self.recent.pop_first();
         }
@@ -75,17 +61,6 @@ impl Incidents {
             let grown = MassDeletion { began: incident.first.at, objects: incident.objects };
             activity.mass_deletion = activity.mass_deletion.max(Some(grown));
         }
-    }
-
-    /// Whether an object that was created during `incident` makes up for a deletion of its `kind`.
-    fn take_refill(&mut self, kind: &[u8], incident: usize) -> bool {
-        if self.refills.len() > TRACKED_MAX {
-            self.refills.clear();
-        }
-        let entry = self.refills.entry(kind.into()).or_default();
-        let left = entry.1.checked_sub(1).filter(|_| entry.0 == incident);
-        *entry = (incident, left.unwrap_or_default());
-        left.is_some()
     }
 }
 
@@ -131,7 +106,7 @@ mod tests {
             let count = if [300, 305].contains(&second) { 50 } else { 0 };
             (0..count).map(|n| format!("/app/orders/{second}-{n}")).collect()
         });
-        let found = seconds[60..].iter().filter_map(|it| it.incident);
+        let found = seconds[1..].iter().filter_map(|it| it.incident);
         let found = Vec::from_iter(found.map(|(first, keys)| (first.revision.get(), keys)));
         assert_eq!(found, [(300, 50), (300, 100)]);
         assert!(seconds.iter().all(|it| it.mass_deletion.is_none()));

@@ -169,14 +169,14 @@ pub struct Change {
 pub struct PeriodChanges {
     /// The writes that are not routine, oldest first.
     pub changes: Vec<PeriodChange>,
-    /// The same writes, with like ones combined.
+    /// The same writes, with similar ones combined.
     pub groups: Vec<ChangeGroup>,
     /// The number of routine writes of each kind.
     pub routine: std::collections::BTreeMap<String, u64>,
     /// Revisions of the period that were not captured, or were pruned.
     pub gaps: Vec<MissingRevisions>,
-    /// The words of the command that reverts the changes.
-    pub command: Option<Vec<String>>,
+    /// The words of each command that reverts a part of the changes.
+    pub commands: Vec<Vec<String>>,
 }
 
 /// One write of a period.

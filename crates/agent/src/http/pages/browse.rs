@@ -76,11 +76,16 @@ pub(in crate::http) fn differences(server: &Server, request: &ApiRequest) -> Res
     let prefix = request.field("prefix").unwrap_or_default();
     let (from, to) = (request.time("from")?, request.time("to")?);
     let found = ArchiveBrowser::new(server, request).and_then(|browser| {
-        let found = parse_output(&browser.differences(prefix)?)?;
-        let writes = super::period::writes(server, &browser, prefix);
+        let found = match browser.differences(prefix) {
+            Err(reply) if ambiguity(&reply).is_some() || reply.is_bad_request() => {
+                return Err(reply);
+            }
+            found => found.and_then(|it| Ok(differences_section(request, &parse_output(&it)?))),
+        };
+        let inline = |reply| inline_error(request, FROM, reply);
         Ok(html! {
-            (writes.or_else(|reply| inline_error(request, FROM, reply))?)
-            @if request.field("namespace").is_none() { (differences_section(request, &found)) }
+            (super::period::writes(server, &browser, prefix).or_else(inline)?)
+            @if request.field("namespace").is_none() { (found.or_else(inline)?) }
         })
     });
     let field =

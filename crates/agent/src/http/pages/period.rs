@@ -24,19 +24,20 @@ pub(super) fn writes(
     // The list was read with the agent's private copy of the configuration.
     let saved = saved_config_path(&server.settings.state).display().to_string();
     let own = server.settings.config.display().to_string();
-    let revert = found.command.as_deref().and_then(<[_]>::split_first).map(|(program, words)| {
-        ShellCommand::new(program).args(words.iter().map(|word| word.replace(&saved, &own)))
-    });
+    let revert =
+        found.commands.iter().filter_map(|words| words.split_first()).map(|(program, words)| {
+            ShellCommand::new(program).args(words.iter().map(|word| word.replace(&saved, &own)))
+        });
     Ok(html! {
         @if !found.gaps.is_empty() { p { strong { "Writes may be missing" } ", because the change log has a gap in this period." } }
         @if rows.is_empty() { p { "No writes were found, apart from routine ones." } }
         @else { (table("Writes, oldest first", &["Time", "Change", "Objects or keys", "Field manager", "Fields"], rows)) }
         @if found.groups.len() > ROWS_MAX { p .quiet { "Only the first " (ROWS_MAX) " rows are listed." } }
         @if !routine.is_empty() { p .quiet { "Routine writes, not listed: " (routine.join(", ")) } }
-        @if let Some(revert) = revert {
+        @if !found.commands.is_empty() {
             h2 { "Revert these changes" }
-            p .quiet { "The command prints its plan and asks for confirmation." }
-            (command(&revert))
+            p .quiet { "Each command prints its plan and asks for confirmation." }
+            @for one in revert { (command(&one)) }
         }
     })
 }

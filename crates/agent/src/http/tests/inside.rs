@@ -33,7 +33,7 @@ const CHANGES: &str = r#"{"revisions": [5100000, 5185000], "total": {"added": 2,
 const PERIOD: &str = r#"{"changes": [], "gaps": [], "routine": {"leases": 6000}, "groups": [
 {"time": "2026-12-10T10:00:00Z", "until": "2026-12-10T10:00:05Z", "writes": 2, "action": "changed",
  "names": "configmaps/web -n shop", "managers": "<script>", "fields": "data.colour"}],
-"command": ["rekindle", "put-back", "/backup@5099999", "--until", "5185000"]}"#;
+"commands": [["rekindle", "put-back", "/backup@5099999", "--until", "5185000"]]}"#;
 const RESTORE: &str = "Restore plan
 revision    5,185,000, will be bumped by 1,000,000,000
 omitted     6 revisions, 25 s

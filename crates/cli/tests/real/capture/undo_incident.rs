@@ -305,7 +305,9 @@ fn the_changes_of_a_period_are_listed_without_values() {
     scene.put("minions/one", "Node", "2", &json!({}));
     scene.put("rolebindings/shop/admin", "RoleBinding", "3", &json!({}));
     put(&scene.cluster, "/app/mode", "good");
+    scene.put("configmaps/ci/earlier-build", "ConfigMap", "5", &json!({}));
     let since = scene.cluster.etcdctl_json(["get", "x"])["header"]["revision"].to_string();
+    scene.delete(&["configmaps/ci/earlier-build"]);
     for number in 0..6 {
         let path = format!("configmaps/ci/build-{number}");
         scene.put(&path, "ConfigMap", &path, &json!({}));
@@ -330,16 +332,24 @@ fn the_changes_of_a_period_are_listed_without_values() {
         "changed  secrets/db -n shop  by script: data.password",
         "deleted  rolebindings",
         "6 leases, 6 status",
+        "  rekindle undo ",
+        "--namespace shop secrets/db\n",
+        "--as raw /app/mode\n",
     ] {
         assert!(listed.contains(part), "{part} is not in {listed}");
     }
-    assert_eq!(listed.lines().count(), 8, "{listed}");
+    assert_eq!(listed.lines().count(), 10, "{listed}");
     let json = history(&["-n=shop", "-w=json"]);
     assert!(!(listed + &json).contains("LXZhbHVl"));
     assert_eq!(
         serde_json::from_str::<Value>(&json).unwrap()["changes"].as_array().unwrap().len(),
         2
     );
+    let of_shop = history(&["-n=shop"]);
+    let undo = of_shop.lines().find_map(|line| line.strip_prefix("  rekindle ")).unwrap();
+    let plan =
+        done(undo.split(' ').chain(["--dry-run", "--endpoints", &endpoints(&scene.cluster)]));
+    assert!(plan.contains("create  1 rolebindings"), "{plan}");
     let of_keys = history(&["/app/"]);
     let revert = of_keys.lines().last().unwrap().split_whitespace().skip(1);
     done(revert.chain(["--yes", "--endpoints", &endpoints(&scene.cluster)]));

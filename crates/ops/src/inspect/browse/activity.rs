@@ -206,8 +206,6 @@ impl Activity {
     ) {
         let at = ChangePoint { revision: key.revision, time };
         let begun = at.millisecond().and_then(|at| self.stream.add(decoder, (key, kv), at));
-        let withdrawn = self.stream.take_withdrawn();
-        self.dissolve(withdrawn);
         if !is_selected {
             return;
         }
@@ -242,14 +240,9 @@ impl Activity {
         if self.incidents.len() > BURSTS_MAX {
             let older = self.incidents.iter().take(self.incidents.len() - NEWEST_INCIDENTS);
             let smallest = older.min_by_key(|(_, burst)| burst.deleted).map(|(number, _)| *number);
-            self.dissolve(smallest);
-        }
-    }
-
-    /// Counts the deletions of an incident with the remaining ones.
-    fn dissolve(&mut self, incident: Option<usize>) {
-        if let Some(burst) = incident.and_then(|number| self.incidents.remove(&number)) {
-            self.deletions.close(Burst { incident_end: None, ..burst });
+            if let Some(burst) = smallest.and_then(|number| self.incidents.remove(&number)) {
+                self.deletions.close(Burst { incident_end: None, ..burst });
+            }
         }
     }
 
@@ -314,7 +307,7 @@ mod tests {
         let (mut activity, mut revisions) = (Activity::default(), 2..);
         for second in 0..600 {
             let mut writes = Vec::from([false, true].map(|it| (format!("/app/jobs/{second}"), it)));
-            let is_due = [200, 300, 303, 306].contains(&second);
+            let is_due = [20, 300, 303, 306].contains(&second);
             writes.extend(is_due.then(|| (format!("/app/orders/{second}"), true)));
             for ((key, tombstone), revision) in writes.into_iter().zip(&mut revisions) {
                 let record = RecordKey {
@@ -329,7 +322,7 @@ mod tests {
         let bursts = activity.finish();
         assert_eq!(bursts.iter().map(|it| it.deleted).sum::<u64>(), 604);
         let incidents = bursts.iter().filter_map(|it| Some((it.incident_end?, it.deleted)));
-        assert_eq!(Vec::from_iter(incidents), [(200_000, 1), (306_000, 3)]);
+        assert_eq!(Vec::from_iter(incidents), [(0, 1), (20_000, 1), (306_000, 3)]);
     }
 
     #[test]

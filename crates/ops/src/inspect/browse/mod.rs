@@ -15,6 +15,7 @@ pub(crate) mod period;
 mod period_history;
 mod prefix_history;
 pub mod render;
+mod reverts;
 pub mod selector;
 pub mod suggest;
 mod tree;

@@ -7,7 +7,7 @@ use super::objects;
 use super::open::BrowseSource;
 use super::period::{ClusterPoints, time_of};
 use super::render::{format_object_key, to_json};
-use super::suggest::with_key;
+use super::reverts::Reverts;
 use super::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -85,6 +85,12 @@ pub(super) fn run(
         }
         _ => None,
     };
+    if targets.is_none()
+        && options.namespace.is_some()
+        && options.key.as_encoded_bytes().first().is_some_and(|it| *it != b'/')
+    {
+        return Err(super::prefix_history::unknown_type(options));
+    }
     coverage.gaps.retain(|gap| gap.last > from);
     for gap in &coverage.gaps {
         context.warn(format!(
@@ -94,10 +100,16 @@ pub(super) fn run(
     }
     let period = Period { options, decoder: &decoder, targets, start: &start, end, coverage };
     let list = period.read(from)?;
-    let revert = period.revert_command(context, &list);
+    let revert = Reverts {
+        options,
+        coverage: &period.coverage,
+        end: end.revision(),
+        has_targets: period.targets.is_some(),
+    }
+    .commands(context, &list);
     let printed = match format {
-        Format::Json => vec![printable_json(&to_json(&period.json(&list, revert)))],
-        Format::Table => period.table(&list, revert),
+        Format::Json => vec![printable_json(&to_json(&period.json(&list, &revert)))],
+        Format::Table => period.table(&list, &revert),
         _ => return Err(Failure::usage("--since prints only a table or JSON")),
     };
     ignore_early_stop(
@@ -152,52 +164,25 @@ impl<'a> Period<'a> {
                 Ok(())
             }))?;
         }
-        let values = earlier
-            .finish()
-            .into_iter()
-            .filter_map(|(key, entry)| Some((key, entry.value.as_deref()?.into())));
-        let mut list = ChangeList::new(self.decoder, values.collect());
+        let mut list = ChangeList::new(self.decoder, earlier.finish().into_iter().collect());
         scan(&mut |record, kv, when| list.add(record, kv, when.moment().0))?;
-        list.changes.sort_by_key(|change| change.revision);
+        list.finish();
         Ok(list)
     }
 
-    /// The command that reverts the listed changes and deletions.
-    fn revert_command(&self, context: &Context, list: &ChangeList<'_>) -> Option<ShellCommand> {
-        let HistoryOptions { namespace, key, .. } = self.options;
-        let lasting = || {
-            list.changes.iter().filter(|it| !it.is_temporary && it.action != ChangeAction::Created)
-        };
-        let before =
-            self.coverage.source_at(Revision::new(lasting().next()?.revision.get() - 1)?)?;
-        let command = ShellCommand::rekindle("put-back")
-            .location(before)
-            .flag("--until", self.end.revision());
-        let command = self.options.commands(context).with_decoding(command);
-        let typed = TypedKey::new(key);
-        if self.targets.is_some() || (key.is_empty() && lasting().any(|it| it.name.is_some())) {
-            let everywhere = namespace.is_none() && !key.is_empty();
-            let command = command.optional_flag("--namespace", namespace.as_ref());
-            return Some(
-                command
-                    .args(everywhere.then_some("--all-namespaces"))
-                    .args((!key.is_empty()).then(|| typed.argument())),
-            );
-        }
-        // Objects are not written past the API server.
-        lasting()
-            .all(|it| it.name.is_none())
-            .then(|| with_key(command.flag("--as", "raw").arg("--prefix"), typed.argument()))
-    }
-
-    fn table(&self, list: &ChangeList<'_>, revert: Option<ShellCommand>) -> Vec<String> {
+    fn table(&self, list: &ChangeList<'_>, revert: &[ShellCommand]) -> Vec<String> {
         let mut lines = vec![format!(
             "Changes up to revision {} ({}):",
             self.end.revision(),
             format_time(self.end.time())
         )];
         lines.extend(groups(list).map(group_line));
-        lines.extend(list.changes.is_empty().then(|| "none".to_owned()));
+        let none = if list.routine.is_empty() {
+            "none; check the times and the selection"
+        } else {
+            "none"
+        };
+        lines.extend(list.changes.is_empty().then(|| none.to_owned()));
         if !list.routine.is_empty() {
             let counts = list.routine.iter().map(|(kind, count)| {
                 format!("{} {}", group_digits(count), printable(kind.as_bytes()))
@@ -205,25 +190,14 @@ impl<'a> Period<'a> {
             lines
                 .push(format!("Routine writes, not listed: {}", Vec::from_iter(counts).join(", ")));
         }
-        if let Some(revert) = revert {
-            let has_manager = list
-                .changes
-                .iter()
-                .any(|it| it.action == ChangeAction::Changed && !it.managers.is_empty());
-            let narrower = if has_manager {
-                " To revert only those of one manager, add --manager NAME."
-            } else {
-                ""
-            };
-            lines.extend([
-                format!("This command shows a plan that reverts the changes.{narrower}"),
-                format!("  {revert}"),
-            ]);
+        if !revert.is_empty() {
+            lines.push("To revert, run the following. Each command prints its plan and asks for confirmation.".to_owned());
+            lines.extend(revert.iter().map(|command| format!("  {command}")));
         }
         lines
     }
 
-    fn json(&self, list: &ChangeList<'_>, revert: Option<ShellCommand>) -> PeriodChanges {
+    fn json(&self, list: &ChangeList<'_>, revert: &[ShellCommand]) -> PeriodChanges {
         let change = |change: &ListedChange| PeriodChange {
             revision: change.revision.get(),
             time: format_time(Moment(change.at)),
@@ -238,7 +212,7 @@ impl<'a> Period<'a> {
             groups: groups(list).collect(),
             routine: list.routine.clone(),
             gaps: self.coverage.coverage().gaps,
-            command: revert.map(|command| command.words()),
+            commands: revert.iter().map(ShellCommand::words).collect(),
         }
     }
 }

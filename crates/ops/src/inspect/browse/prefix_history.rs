@@ -97,12 +97,14 @@ fn select_objects(
         Some(names) => objects::resolve_targets_in_history(&names, source, decoder)?,
         None => None,
     };
-    let targets = targets.ok_or_else(|| {
-        Failure::usage(format!("unknown resource type {}", TypedKey::new(&options.key).printable()))
-            .remedy("give a type such as deploy, or '' for all types; for a key prefix, remove -n")
-    })?;
+    let targets = targets.ok_or_else(|| unknown_type(options))?;
     let selector = SelectorOptions { namespace: options.namespace.clone(), ..Default::default() };
     selector.selection(targets, decoder).map(Some)
+}
+
+pub(super) fn unknown_type(options: &HistoryOptions) -> Failure {
+    Failure::usage(format!("unknown resource type {}", TypedKey::new(&options.key).printable()))
+        .remedy("give a type such as deploy, or '' for all types; for a key prefix, remove -n")
 }
 
 impl PrefixHistory<'_> {

@@ -179,17 +179,21 @@ impl<'a> Search<'a> {
             for deletion in all.iter_mut().filter(|it| !targets.is_empty() && matches(it)) {
                 deletion.is_routine = false;
             }
-            // Routine deletions are meant if the user has named them or their time, or has selected no others.
-            let is_exact = is_named || (period.since.is_some() && !period.has_whole_bursts);
-            let mut find = |is_meant: bool| {
+            let mut find = |has_no_others: bool| {
                 for it in all.iter_mut().filter(|it| self.options.has_selection() && matches(it)) {
-                    if is_meant || it.is_swept || it.name.as_ref().is_some_and(is_container) {
+                    if is_named
+                        || has_no_others
+                        || it.is_swept
+                        || it.name.as_ref().is_some_and(is_container)
+                    {
                         it.pace = Pace::Unusual;
+                    } else if it.pace == Pace::Routine && self.asks_for_kind(it, period) {
+                        it.pace = Pace::Steady;
                     }
                 }
                 Incident::find(&all, matches, period, is_named)
             };
-            let incident = Some(find(is_exact))
+            let incident = Some(find(false))
                 .filter(|it| is_short || !it.selected.is_empty())
                 .unwrap_or_else(|| find(true));
             // Earlier records may have the start of the incident, another named object, or the lease of a key.
@@ -215,6 +219,15 @@ impl<'a> Search<'a> {
             "check the selection and the times. Pods, Jobs and other keys that are deleted routinely must be selected. If continuous backup was \
              not running, use `rekindle put-back` with an earlier restore point",
         ))
+    }
+
+    /// Whether the user has named the kind and the time of a selected deletion, so that it is meant even if it is routine.
+    fn asks_for_kind(&self, deletion: &Deletion, period: Period) -> bool {
+        let is_named =
+            !self.options.what.is_empty() || self.options.key_prefix().starts_with(deletion.kind());
+        let is_inside =
+            period.since.is_some_and(|since| (since..=period.until).contains(&deletion.at));
+        is_named && is_inside && !period.has_whole_bursts
     }
 
     /// The revision that the restore point's timeline had at `time`, if its change log shows that.

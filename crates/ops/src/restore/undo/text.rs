@@ -146,7 +146,7 @@ impl Report<'_> {
         let unrelated = &self.found.incident.unrelated;
         if !unrelated.is_empty() {
             text += &format!(
-                "Left out as routine: {} deleted ({}). To undo those, select them and add --since.\n",
+                "Left out as routine: {} deleted ({}). To undo those, give their resource type or prefix, and --since.\n",
                 group_digits(unrelated.values().sum::<usize>()),
                 name_some(&Vec::from_iter(unrelated.keys()))
             );

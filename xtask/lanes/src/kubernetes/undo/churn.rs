@@ -39,6 +39,7 @@ impl Scene<'_> {
 
     pub(super) fn find_accidents(&self) -> Result<()> {
         for line in [
+            "-n ci create secret generic registry",
             "create namespace office",
             "-n office create rolebinding former --clusterrole=admin --user=former",
             "-n office create configmap settings --from-literal=mode=good",
@@ -67,7 +68,6 @@ impl Scene<'_> {
             "by kubectl-patch: data.mode",
         ];
         ensure!(listed.lines().count() <= 25 && patches.iter().all(|patch| listed.contains(patch)));
-        let listed = self.rekindle(0, &format!("{history} -n office"))?;
         let revert = words(listed.lines().last().context("no command")?)?;
         let reverted = self.rekindle(0, &format!("{revert} --yes"))?;
         ensure!(reverted.contains("restored 2 of 2"), "{reverted}");
@@ -77,6 +77,11 @@ impl Scene<'_> {
         let undone = self.rekindle(0, "undo archive --identity key.txt -n office --yes")?;
         ensure!(undone.ends_with("Restored 1 of 1 objects.\n"), "{undone}");
         ensure!(self.count("-n office rolebindings")? == 0, "the revoked RoleBinding is back");
+
+        self.kubectl("-n ci delete secret registry")?;
+        let undone = self
+            .rekindle(0, &format!("undo archive --identity key.txt -n ci --since {began} --yes"))?;
+        ensure!(undone.contains("Restored 1 of "), "{undone}");
         Ok(())
     }
 }

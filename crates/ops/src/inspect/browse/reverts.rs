@@ -1,0 +1,129 @@
+//! The commands that revert what `history --since` lists. They select as little else as they can.
+
+use super::history::{HistoryOptions, HistoryReport};
+use super::suggest::with_key;
+use super::typed_key::TypedKey;
+use crate::runtime::context::Context;
+use crate::runtime::time::format_time;
+use rekindle_archive::format::header::Moment;
+use rekindle_browse::undo::kind_of;
+use rekindle_browse::{ChangeAction, ChangeList, ListedChange, printable};
+use rekindle_etcd::Revision;
+use rekindle_k8s::is_routine;
+use rekindle_os::command::ShellCommand;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of namespaces or keys that get a command each.
+const COMMANDS_MAX: usize = 4;
+/// Maximum number of objects that one command names.
+const NAMES_MAX: usize = 10;
+
+pub(super) struct Reverts<'a> {
+    pub options: &'a HistoryOptions,
+    pub coverage: &'a HistoryReport,
+    /// The last revision of the period.
+    pub end: Revision,
+    /// Whether KEY names Kubernetes resources.
+    pub has_targets: bool,
+}
+
+impl Reverts<'_> {
+    /// `undo` comes first, because it keeps the UIDs of deleted objects.
+    pub(super) fn commands(&self, context: &Context, list: &ChangeList<'_>) -> Vec<ShellCommand> {
+        // A key that is new in the period has no version to return to.
+        let mut first_actions = BTreeMap::new();
+        let lasting = list.changes.iter().filter(|it| {
+            let first = *first_actions.entry(&*it.key).or_insert(it.action);
+            !it.is_temporary && first != ChangeAction::Created
+        });
+        let (deleted, changed): (Vec<_>, Vec<_>) = lasting.partition(|it| {
+            it.action == ChangeAction::Deleted && !it.name.as_ref().is_some_and(is_routine)
+        });
+        let changed = changed.into_iter().filter(|it| it.action != ChangeAction::Created);
+        let (objects, keys): (Vec<_>, Vec<_>) = changed.partition(|it| it.name.is_some());
+        let source = self.options.commands(context);
+        let put_back = |changes: &[&ListedChange]| {
+            let before =
+                self.coverage.source_at(Revision::new(changes.first()?.revision.get() - 1)?)?;
+            let command =
+                ShellCommand::rekindle("put-back").location(before).flag("--until", self.end);
+            Some(source.with_decoding(command))
+        };
+        let mut commands = Vec::from_iter(self.undo(&deleted).map(|it| source.with_decoding(it)));
+        commands
+            .extend(put_back(&objects).into_iter().flat_map(|it| self.for_objects(it, &objects)));
+        commands.extend(
+            put_back(&keys)
+                .into_iter()
+                .flat_map(|it| self.for_keys(&it.flag("--as", "raw"), &keys)),
+        );
+        commands
+    }
+
+    fn undo(&self, deleted: &[&ListedChange]) -> Option<ShellCommand> {
+        let HistoryOptions { namespace, key, .. } = self.options;
+        let undo = ShellCommand::rekindle("undo")
+            .location(self.coverage.source())
+            .flag("--since", format_time(Moment(deleted.first()?.at)))
+            .flag("--until", format_time(Moment(deleted.last()?.at)))
+            .arg("--whole-burst")
+            .optional_flag("--namespace", namespace.as_ref());
+        let typed = (!key.is_empty()).then(|| TypedKey::new(key).argument());
+        Some(if self.has_targets {
+            undo.args(typed)
+        } else {
+            undo.optional_flag("--prefix", typed.filter(|_| namespace.is_none()))
+        })
+    }
+
+    fn for_objects(&self, put_back: ShellCommand, changes: &[&ListedChange]) -> Vec<ShellCommand> {
+        let HistoryOptions { namespace, key, .. } = self.options;
+        let mut names = BTreeMap::<_, BTreeSet<_>>::new();
+        for name in changes.iter().flat_map(|change| &change.name) {
+            let group = name.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+            let object = format!("{}{group}/{}", name.resource, name.name);
+            names.entry(name.namespace.as_ref()).or_default().insert(object);
+        }
+        if names.len() <= COMMANDS_MAX && names.values().all(|own| own.len() <= NAMES_MAX) {
+            let named = names.into_iter().map(|(namespace, objects)| {
+                objects.iter().fold(
+                    put_back.clone().optional_flag("--namespace", namespace),
+                    ShellCommand::location,
+                )
+            });
+            return named.collect();
+        }
+        let only = names.keys().next().copied().flatten().filter(|_| names.len() == 1);
+        let namespace = namespace.as_ref().or(only);
+        let selection = put_back
+            .optional_flag("--namespace", namespace)
+            .args((self.has_targets && namespace.is_none()).then_some("--all-namespaces"))
+            .args(self.has_targets.then(|| TypedKey::new(key).argument()));
+        vec![selection]
+    }
+
+    fn for_keys(&self, put_back: &ShellCommand, changes: &[&ListedChange]) -> Vec<ShellCommand> {
+        let keys: BTreeSet<_> = changes.iter().map(|change| &*change.key).collect();
+        let command = |name: &[u8], is_prefix: bool| {
+            with_key(put_back.clone().args(is_prefix.then_some("--prefix")), printable(name))
+        };
+        if keys.len() <= COMMANDS_MAX {
+            return keys.iter().map(|key| command(key, false)).collect();
+        }
+        if !self.options.key.is_empty() {
+            return vec![with_key(
+                put_back.clone().arg("--prefix"),
+                TypedKey::new(&self.options.key).argument(),
+            )];
+        }
+        // A shorter prefix would select Kubernetes's objects too.
+        let selections = keys.into_iter().map(|key| match kind_of(key, false) {
+            prefix @ [_, _, ..] => (prefix, true),
+            _ => (key, false),
+        });
+        BTreeSet::from_iter(selections)
+            .into_iter()
+            .map(|(name, is_prefix)| command(name, is_prefix))
+            .collect()
+    }
+}
