@@ -299,8 +299,10 @@ impl<'a> Administrator<'a> {
         let statements = words.windows(2).filter(|pair| HOST_LOSS_FLAGS.contains(&pair[0]));
         let names_hosts = words.contains(&"--host");
         let is_gone = |host: usize| {
-            let faults = self.episode.disaster.hosts[host];
-            faults.power == Power::Gone || (faults.has_new_address && names_hosts)
+            // The host may have moved in an earlier incident.
+            let has_moved =
+                self.episode.world.address(host) != crate::network::address(host, false);
+            self.episode.disaster.hosts[host].power == Power::Gone || (has_moved && names_hosts)
         };
         statements
             .flat_map(|pair| pair[1].split(','))
