@@ -279,6 +279,9 @@ fn add_units_and_processes(host: &Host, found: &mut Vec<LocalEtcd>) {
             found.push(etcd);
         }
     }
+    // A unit that restarts in a loop may have lost its process meanwhile.
+    processes
+        .retain(|it| host.read(format!("/proc/{}/cmdline", it.pid)).is_ok_and(|it| !it.is_empty()));
     for process in processes {
         let is_owner = |etcd: &&mut LocalEtcd| {
             !matches!(etcd.origin, SettingSource::Unit(_) | SettingSource::Process(_))

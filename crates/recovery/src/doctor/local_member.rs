@@ -164,7 +164,8 @@ pub(super) fn check_exit(
 ) {
     let mut own = observed.members.iter().filter(|it| share_url(&it.peer_urls, &local.peer_urls));
     let may_be_down = is_manager_known(local) && !own.any(|member| member.status().is_some());
-    let Some(exit) = may_be_down.then(|| local.awaited_exit()).flatten() else { return };
+    let exit = may_be_down.then(|| local.awaited_exit()).flatten();
+    let Some(exit) = exit.filter(crate::host::EtcdExit::is_current) else { return };
     let lacks_data = |it: &Finding| matches!(it.kind, FindingKind::NoData | FindingKind::Damaged);
     match exit.cause_outside_data() {
         Some(cause) if findings.iter().any(lacks_data) => {

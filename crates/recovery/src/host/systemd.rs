@@ -77,7 +77,10 @@ pub(super) fn start(unit: &str, settings: &StartSettings) -> Result<(), HostErro
     systemctl(&["daemon-reload"])?;
     // The unit may have hit its start rate limit.
     let _ = systemctl(&["reset-failed", unit]);
-    systemctl(&["start", "--no-block", unit]).map(drop)
+    // `start` would wait for the end of `RestartSec`.
+    let state = systemctl(&["show", "--property=SubState", unit]).unwrap_or_default();
+    let verb = if state.trim() == "SubState=auto-restart" { "restart" } else { "start" };
+    systemctl(&[verb, "--no-block", unit]).map(drop)
 }
 
 fn apply(unit: &str, plan: &JoinPlan) -> Result<(), HostError> {

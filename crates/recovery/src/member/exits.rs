@@ -17,21 +17,20 @@ const RESTART_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 impl LocalMember {
-    /// The end of etcd's last start, if etcd is down and has logged a fatal line.
+    /// The end of etcd's last failed start, if etcd has logged a fatal line.
     pub(crate) fn last_exit(&self) -> Option<EtcdExit> {
         let database = self.paths.data_dir.join("member/snap/db");
-        let is_down = data_dir::is_running(&self.paths) != Ok(true);
-        is_down
-            .then(|| self.host.last_exit(database.metadata().and_then(|it| it.modified()).ok()))?
+        let exit = self.host.last_exit(database.metadata().and_then(|it| it.modified()).ok())?;
+        (exit.is_followed || data_dir::is_running(&self.paths) != Ok(true)).then_some(exit)
     }
 
-    /// Like [`Self::last_exit`], but waits a moment. The line reaches the log after etcd has closed its database,
-    /// and a supervisor's next start hides it.
+    /// Like [`Self::last_exit`], but waits a moment. The line reaches the log after etcd has closed its database.
     pub(crate) fn awaited_exit(&self) -> Option<EtcdExit> {
         let deadline = Instant::now() + RESTART_TIME;
         loop {
             let exit = self.last_exit();
-            if exit.is_some() || Instant::now() >= deadline || !self.host.may_be_exiting() {
+            let has_ended = exit.as_ref().is_some_and(|exit| !exit.is_followed);
+            if has_ended || Instant::now() >= deadline || !self.host.may_be_exiting() {
                 return exit;
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -40,7 +39,7 @@ impl LocalMember {
 
     /// The last exit, as a warning for a plan.
     pub(super) fn exit_warning(&self) -> Option<Obstacle> {
-        let exit = self.last_exit()?;
+        let exit = self.last_exit().filter(EtcdExit::is_current)?;
         let remedy = match exit.cause_outside_data() {
             Some(cause) => {
                 format!("unless that is corrected, etcd will exit again: {}", cause.remedy)

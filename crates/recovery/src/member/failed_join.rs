@@ -38,7 +38,10 @@ impl LocalMember {
 
     /// Adds the way out to the failure of a join.
     pub(super) fn with_restore_advice(&self, failure: Failure) -> Failure {
-        if self.last_exit().is_some_and(|exit| exit.cause_outside_data().is_some()) {
+        if self
+            .last_exit()
+            .is_some_and(|exit| exit.is_current() && exit.cause_outside_data().is_some())
+        {
             return failure;
         }
         match (&self.host, failure.remedy.clone()) {

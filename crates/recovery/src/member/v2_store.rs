@@ -12,13 +12,6 @@ use rekindle_etcd::{Backend, Line, LogState, snap, v2};
 use rekindle_ops::source::visit_wal;
 use std::path::Path;
 
-/// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
-pub(crate) const REMEDY: &str = "run etcd 3.5 on every member. With --enable-v2, copy the v2 keys that you need. \
-     Then delete all v2 keys, directories, users and roles (with ETCDCTL_API=2, etcdctl has ls \
-     and rm -r). Restart each member once on 3.5, without --enable-v2 and with \
-     --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. Remove that \
-     flag again, and upgrade";
-
 /// Size limit of a raft snapshot that is read, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// How the JSON form of the v2 store introduces a user and a role.
@@ -33,7 +26,7 @@ pub(crate) fn check_upgrade(place: &Place) -> Option<Finding> {
             "etcd 3.6 will not start on {}: its raft snapshot or WAL has data of the v2 API",
             place.data_dir.display()
         );
-        Finding::new(FindingKind::V2BlocksUpgrade, message, REMEDY)
+        Finding::new(FindingKind::V2BlocksUpgrade, message, crate::host::V2_REMEDY)
     })
 }
 

@@ -292,7 +292,9 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
         add(
             FindingKind::DiskFull,
             message,
-            remedy!["free some space. etcd exits if it cannot create its next WAL file (64 MB)"],
+            remedy![
+                "free some space, but never delete a file in etcd's directory `member`. etcd exits if it cannot create its next WAL file"
+            ],
         );
     }
     found.extend(check_unfinished(dir).filter(|_| dir.fence.is_none()));

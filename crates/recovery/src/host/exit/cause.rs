@@ -1,6 +1,11 @@
 //! The table of etcd's fatal messages. Pure.
 
-use crate::member::v2_store;
+/// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
+pub(crate) const V2_REMEDY: &str = "run etcd 3.5 on every member. With --enable-v2, copy the v2 keys that you need. \
+     Then delete all v2 keys, directories, users and roles (with ETCDCTL_API=2, etcdctl has ls \
+     and rm -r). Restart each member once on 3.5, without --enable-v2 and with \
+     --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. Remove that \
+     flag again, and upgrade";
 
 /// Where a cause is, which decides what can cure it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +79,7 @@ static CAUSES: [ExitCause; 11] = [
         phrases: &["custom content in v2store", "illegal v2store content", "disallowed v2 WAL"],
         origin: Origin::Outside,
         summary: "the cluster has v2 keys, which etcd 3.6 and later reject",
-        remedy: v2_store::REMEDY,
+        remedy: V2_REMEDY,
     },
     ExitCause {
         phrases: &[

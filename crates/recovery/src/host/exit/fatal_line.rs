@@ -24,8 +24,16 @@ enum Entry {
     Ordinary,
 }
 
-/// The fatal line of the last start, with its time. `None` if etcd has continued or started again since.
-pub(super) fn find(log: &[(SystemTime, String)]) -> Option<(SystemTime, String)> {
+#[derive(Debug)]
+pub(super) struct FatalLine {
+    pub at: SystemTime,
+    pub text: String,
+    /// Whether etcd has started again since.
+    pub is_followed: bool,
+}
+
+/// The last fatal line, if its time is known.
+pub(super) fn find(log: &[(SystemTime, String)]) -> Option<FatalLine> {
     let (mut last, mut lines_since) = (None::<(SystemTime, String)>, 0);
     for (at, line) in log {
         match parse(line) {
@@ -43,19 +51,31 @@ pub(super) fn find(log: &[(SystemTime, String)]) -> Option<(SystemTime, String)>
         }
     }
     // A hint, or the line of another thread, may follow.
-    let (at, text) = last.filter(|_| lines_since <= 1)?;
-    Some((at, text.chars().take(CHARS_MAX).collect()))
+    let ((at, text), is_followed) = (last?, lines_since > 1);
+    let has_own_time = !is_followed || at < log.last()?.0;
+    has_own_time.then(|| FatalLine {
+        at,
+        text: text.chars().take(CHARS_MAX).collect(),
+        is_followed,
+    })
 }
 
 /// `None` for a line of a stack trace, or of another program.
 fn parse(line: &str) -> Option<Entry> {
-    if GO_ERRORS.iter().any(|start| line.starts_with(start)) {
+    if GO_ERRORS.iter().any(|start| line.starts_with(start)) || is_failed_spawn(line) {
         return Some(Entry::Fatal(line.to_owned()));
     }
     let (level, text) = parse_zap(line).or_else(|| parse_capnslog(line))?;
     let is_fatal = ["fatal", "panic", "C"].contains(&&*level)
         || FLAG_ERRORS.iter().any(|start| text.starts_with(start));
     Some(if is_fatal { Entry::Fatal(text) } else { Entry::Ordinary })
+}
+
+/// Whether systemd reports that it could not run the unit's program.
+fn is_failed_spawn(line: &str) -> bool {
+    line.split_once(' ').is_some_and(|(unit, text)| {
+        unit.ends_with(".service:") && text.starts_with("Failed at step ")
+    })
 }
 
 /// The level and the text of a line in JSON, or with tabs as `--log-format=console` writes it.
@@ -92,7 +112,17 @@ mod tests {
 
     fn fatal(lines: &[&str]) -> Option<String> {
         let log = lines.iter().map(|line| (SystemTime::UNIX_EPOCH, (*line).to_owned()));
-        find(&Vec::from_iter(log)).map(|(_, line)| line)
+        find(&Vec::from_iter(log)).map(|line| line.text)
+    }
+
+    #[test]
+    fn a_restart_does_not_hide_a_line_that_has_its_own_time() {
+        let info = r#"{"level":"info","msg":"starting"}"#;
+        let time = |second| SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second);
+        let log =
+            [(1, "panic: why"), (2, info), (2, info)].map(|(at, line)| (time(at), line.to_owned()));
+        let line = find(&log).unwrap();
+        assert_eq!((line.at, &*line.text, line.is_followed), (time(1), "panic: why", true));
     }
 
     #[test]
@@ -106,6 +136,9 @@ mod tests {
         );
         assert_eq!(fatal(&[panic, flag, "Usage:"]).unwrap(), flag);
         assert_eq!(fatal(&[flag, info, info]), None);
+        let spawn =
+            "etcd.service: Failed at step EXEC spawning /bin/etcd: No such file or directory";
+        assert_eq!(fatal(&[flag, spawn]).unwrap(), spawn);
         assert_eq!(
             fatal(&["12:00\tfatal\tetcd.go:1\tfailed\t{\"error\": \"why\"}"]).unwrap(),
             "failed: why"

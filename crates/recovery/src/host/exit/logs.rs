@@ -2,7 +2,7 @@
 
 use crate::host::command;
 use crate::host::unit::words;
-use crate::host::{ServiceManager, StartCommand, current_manifest_path};
+use crate::host::{ServiceManager, StartCommand, current_manifest_path, systemd};
 use rekindle_ops::local_etcd::programs::file_name;
 use rustix::fs::OFlags;
 use serde_json::Value;
@@ -33,7 +33,11 @@ pub(super) enum Log {
 /// The places that may have the log of the etcd which `manager` starts.
 pub(super) fn of(manager: &ServiceManager) -> Vec<Log> {
     match manager {
-        ServiceManager::Systemd { unit } => vec![Log::Journal(unit.clone())],
+        ServiceManager::Systemd { unit } => {
+            let files =
+                systemd::load(unit).map(|unit| output_files(&unit.words())).unwrap_or_default();
+            files.into_iter().chain([Log::Journal(unit.clone())]).collect()
+        }
         ServiceManager::StaticPod { manifest } => Vec::from_iter(pod_log(manifest).map(Log::Pod)),
         ServiceManager::Command { start, .. } => {
             let is_own = |path: &PathBuf| {
@@ -70,12 +74,18 @@ fn named_in(code: &str) -> Vec<Log> {
     let lines = code.lines().filter(|line| !line.trim_start().starts_with('#'));
     for command in lines.flat_map(|line| line.split([';', '&', '|'])) {
         let words: Vec<_> = words(command).collect();
-        let files = words.windows(2).filter(|pair| [">", "--log-outputs"].contains(&pair[0]));
-        let files = files.map(|pair| pair[1]).filter(|path| !path.starts_with("/dev/"));
-        logs.extend(files.filter(|path| path.starts_with('/')).map(|path| Log::File(path.into())));
+        logs.extend(output_files(&words));
         logs.extend(words.split(|word| [">", "2"].contains(word)).next().and_then(log_of_command));
     }
     logs
+}
+
+/// The files to which a command line sends etcd's log.
+fn output_files(words: &[&str]) -> Vec<Log> {
+    let lists = words.windows(2).filter(|pair| [">", "--log-outputs"].contains(&pair[0]));
+    let outputs = lists.flat_map(|pair| pair[1].split(','));
+    let paths = outputs.filter(|path| path.starts_with('/') && !path.starts_with("/dev/"));
+    paths.map(|path| Log::File(path.into())).collect()
 }
 
 /// The log of the unit or container that one command starts.
@@ -180,6 +190,7 @@ mod tests {
         let container = |line: &str| Log::Container(line.split(' ').map(str::to_owned).collect());
         for (code, log) in [
             ("etcd >>/var/log/etcd.log 2>&1 </dev/null &", Log::File("/var/log/etcd.log".into())),
+            ("etcd --log-outputs=stderr,/l", Log::File("/l".into())),
             ("ctr task start -d --log-uri file:///l etcd", Log::File("/l".into())),
             ("sudo systemctl start etcd3 2>/dev/null", Log::Journal("etcd3".into())),
             (

@@ -4,39 +4,46 @@ mod cause;
 mod fatal_line;
 mod logs;
 
-pub(crate) use cause::ExitCause;
+pub(crate) use cause::{ExitCause, V2_REMEDY};
 pub(super) use logs::keep_output;
 
 use super::ServiceManager;
+use fatal_line::FatalLine;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime};
 
+/// The end of a remedy, unless the caller knows a better command.
+pub(crate) const RUN_AGAIN: &str = ". Then run this command again";
 /// Time for which a wait continues after an exit that every start would repeat.
 const SHORT_PATIENCE: Duration = Duration::from_secs(1);
 /// The same after any other exit. A supervisor may wait 15 s before it restarts etcd.
 const LONG_PATIENCE: Duration = Duration::from_secs(17);
 /// The time by which a file's timestamp or a log's may be off.
 const CLOCK_SLACK: Duration = Duration::from_millis(50);
+/// Time for which an exit describes an etcd that its supervisor has started again.
+const RESTART_LOOP: Duration = Duration::from_secs(5);
 
-/// The end of etcd's last start.
+/// The end of etcd's last failed start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EtcdExit {
     /// The fatal line, without its time and stack trace.
     pub line: String,
     /// The time since then, by the clock of etcd's host.
     pub age: Duration,
+    /// Whether etcd has started again since.
+    pub is_followed: bool,
 }
 
 impl ServiceManager {
-    /// The fatal line with which etcd's log ends. One from before `data_changed` concerns other data.
+    /// The last fatal line of etcd's log. One from before `data_changed` may concern other data.
     pub(crate) fn last_exit(&self, data_changed: Option<SystemTime>) -> Option<EtcdExit> {
-        let exits = logs::of(self).into_iter().filter_map(|log| fatal_line::find(&log.read()?));
-        let (at, line) =
-            exits.max().filter(|(at, _)| at.checked_add(CLOCK_SLACK) >= data_changed)?;
-        Some(EtcdExit { line, age: at.elapsed().unwrap_or_default() })
+        let lines = logs::of(self).into_iter().filter_map(|log| fatal_line::find(&log.read()?));
+        let FatalLine { at, text, is_followed } = lines.max_by_key(|line| line.at)?;
+        let exit = EtcdExit { line: text, age: at.elapsed().unwrap_or_default(), is_followed };
+        (is_followed || at.checked_add(CLOCK_SLACK) >= data_changed).then_some(exit)
     }
 
     /// Whether etcd's log has grown in the last second, so that a fatal line may follow.
@@ -56,6 +63,11 @@ impl EtcdExit {
         self.cause().filter(|cause| !cause.is_in_data())
     }
 
+    /// Whether etcd is still down for this reason, or restarts in a loop.
+    pub(crate) fn is_current(&self) -> bool {
+        !self.is_followed || self.age < RESTART_LOOP
+    }
+
     /// Whether this is the end of a start that began `time` ago.
     pub(crate) fn is_within(&self, time: Duration) -> bool {
         self.age <= time + CLOCK_SLACK
@@ -73,11 +85,7 @@ impl EtcdExit {
 
     /// The failure of a command that has started the member `name`.
     pub(crate) fn failure(&self, name: &str) -> Failure {
-        let again = if self.cause().is_some_and(ExitCause::is_in_data) {
-            ""
-        } else {
-            ". Then run this command again"
-        };
+        let again = if self.cause().is_some_and(ExitCause::is_in_data) { "" } else { RUN_AGAIN };
         Failure::new(Code::Failed, format!("{name}: {}", self.describe()))
             .remedy(format!("{}{again}", self.remedy()))
     }
@@ -93,7 +101,7 @@ pub(crate) struct ExitWatch {
 impl ExitWatch {
     /// Takes the last exit of an etcd that was started `waited` ago. Returns it if etcd will not run.
     pub(crate) fn add(&mut self, exit: Option<EtcdExit>, waited: Duration) -> Option<EtcdExit> {
-        let exit = exit.filter(|exit| exit.is_within(waited))?;
+        let exit = exit.filter(|exit| exit.is_current() && exit.is_within(waited))?;
         let first = *self.first.get_or_insert(waited.saturating_sub(exit.age));
         let repeats = exit.cause().is_some_and(ExitCause::repeats);
         (waited >= first + if repeats { SHORT_PATIENCE } else { LONG_PATIENCE }).then_some(exit)
@@ -108,7 +116,11 @@ mod tests {
     fn end_of_wait(line: &str, age: impl Fn(u64) -> u64) -> Option<u64> {
         let mut watch = ExitWatch::default();
         (1..120).find(|second| {
-            let exit = EtcdExit { line: line.to_owned(), age: Duration::from_secs(age(*second)) };
+            let exit = EtcdExit {
+                line: line.to_owned(),
+                age: Duration::from_secs(age(*second)),
+                is_followed: false,
+            };
             watch.add(Some(exit), Duration::from_secs(*second)).is_some()
         })
     }
