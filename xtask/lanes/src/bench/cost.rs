@@ -71,7 +71,11 @@ impl Bench<'_> {
         let archive = self.in_folder(&format!("cost-{number}"), true);
         self.init(&archive)?;
         let (programs, endpoint) = (self.programs, &*server.endpoint());
-        let path = self.store.kept("snapshot.db");
+        // A deletion would stall the next job, so the files stay until the round ends.
+        let (path, old) = (self.store.kept("snapshot.db"), self.store.kept("snapshots"));
+        fs::create_dir(&old)?;
+        // The disk frees the files of the last round meanwhile.
+        self.under_puts(server, &line("sleep", &["6"]))?;
         let (file, rekindle) = (&*path.display().to_string(), &*programs.rekindle);
         let copy = [
             &*format!("if={}", self.store.plain(SIZE)?.path.display()),
@@ -92,12 +96,15 @@ impl Bench<'_> {
             ("a drill", archive.reading(rekindle, &drill)),
         ] {
             round.push((name, self.under_puts(server, &words)?));
-            data::remove(&path)?;
+            if path.exists() {
+                fs::rename(&path, old.join(round.len().to_string()))?;
+            }
         }
         let mut capture = self.capture(server, &archive.files, &[])?;
-        capture.wait_for("writing to archive", self.runner.interrupt)?;
+        capture.wait_for("saved base backup", self.runner.interrupt)?;
         round.push(("continuous backup", self.under_puts(server, &line("sleep", &["10"]))?));
         drop(capture);
+        data::remove(&old)?;
         data::remove(&archive.files)?;
         Ok(round)
     }
