@@ -1,7 +1,7 @@
 //! Measures the latency of puts while a routine job uses etcd's disk.
 
 use std::fs;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use xtask::background::Background;
@@ -17,7 +17,7 @@ use super::{Bench, measure};
 pub const LATENCY: Section = Section {
     title: "Write latency during backups",
     method: "One member with a database of 0.8 GB takes 200 puts a second, with real fsync. Its data, the spool and \
-             the encrypted archive share one disk. The jobs run in turn. The load lasts until a job has ended and \
+             the encrypted archive share one disk. The jobs run in turn, 4 s apart. The load lasts until a job has ended and \
              everything is on the disk. Each figure is the median of the runs, with the maximum in brackets. The \
              ratio is the p99 divided by that during `etcdctl snapshot save`. The discarded snapshot shows etcd's own \
              share, and `dd` that of the disk.",
@@ -27,6 +27,8 @@ pub const LATENCY: Section = Section {
 /// Size of the database, in GB.
 const SIZE: f64 = 0.8;
 const RATE: &str = "200";
+/// A virtual machine returns freed memory to its host 2 s later, which can stall its disk during the next job.
+const PAUSE: Duration = Duration::from_secs(4);
 const PEER: &str = "`etcdctl snapshot save`";
 /// An in-memory file system.
 pub const MEMORY: &str = "/dev/shm";
@@ -74,8 +76,6 @@ impl Bench<'_> {
         // A deletion would stall the next job, so the files stay until the round ends.
         let (path, old) = (self.store.kept("snapshot.db"), self.store.kept("snapshots"));
         fs::create_dir(&old)?;
-        // The disk frees the files of the last round meanwhile.
-        self.under_puts(server, &line("sleep", &["6"]))?;
         let (file, rekindle) = (&*path.display().to_string(), &*programs.rekindle);
         let copy = [
             &*format!("if={}", self.store.plain(SIZE)?.path.display()),
@@ -114,6 +114,7 @@ impl Bench<'_> {
         let running = self.store.kept("running");
         fs::write(&running, "")?;
         measure::settle()?;
+        std::thread::sleep(PAUSE);
         let mut puts =
             etcd::command(&[&*self.programs.puts, &server.endpoint(), RATE, "3600", "1"]);
         puts.arg(&running);
