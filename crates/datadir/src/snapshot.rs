@@ -275,6 +275,8 @@ impl<'a> NewSnapshot<'a> {
         if let Some(file) = &mut self.file {
             file.sync().at("syncing", &self.part)?;
         }
+        // Others may open and remove a published file, so it must never be truncated.
+        self.work = None;
         let mut renamed = rename(self.disk, &self.part);
         // Some SMB servers do not rename a file that is open.
         let refusals = [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied];
@@ -336,6 +338,17 @@ mod tests {
     fn cancelled_bytes() -> Option<u64> {
         let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
         counters.lines().find_map(|it| it.strip_prefix("cancelled_write_bytes: "))?.parse().ok()
+    }
+
+    #[test]
+    fn a_published_snapshot_stays_readable_after_its_removal() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("db");
+        let mut snapshot = NewSnapshot::staged(&path).unwrap().gentle();
+        snapshot.write(&[vec![7; 4096]]).unwrap();
+        let reader = File::open(snapshot.part()).unwrap();
+        snapshot.rename_with(&path, |disk, part| disk.remove_file(part)).unwrap();
+        assert_eq!(reader.metadata().unwrap().len(), 4096);
     }
 
     #[test]

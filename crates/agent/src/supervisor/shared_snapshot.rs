@@ -1,7 +1,6 @@
 //! The directory through which snapshot jobs that run together share one snapshot.
 
 use crate::jobs::{Job, Lane};
-use rekindle_os::gentle::WorkFile;
 use std::path::{Path, PathBuf};
 
 /// A directory in the spool that exists only while one group of jobs runs.
@@ -29,8 +28,6 @@ impl SharedSnapshot {
     /// Removes the group's snapshot.
     pub(super) fn end(&mut self) {
         self.is_used = false;
-        let files = self.directory.read_dir().into_iter().flatten().flatten();
-        let _freed_gently: Vec<_> = files.map(|file| WorkFile::open(&file.path())).collect();
         let _ = std::fs::remove_dir_all(&self.directory);
     }
 

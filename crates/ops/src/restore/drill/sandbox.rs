@@ -7,7 +7,7 @@ use rekindle_os::advice;
 use rekindle_os::capabilities::{is_reachable_without_capabilities, spawn_without_capabilities};
 use rekindle_os::child::command_tied_to_parent;
 use rekindle_os::directory::{Directory, open_lock_file};
-use rekindle_os::gentle::WorkFile;
+use rekindle_os::gentle::{WorkFile, WriteLimit};
 use rekindle_protocol::exit::Code;
 use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -130,8 +130,8 @@ impl DrillDirectory {
         }
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o700);
-        io::copy(&mut File::open(path)?, &mut options.open(self.pinned_path().join(COPY))?)
-            .map(drop)
+        let (mut program, copy) = (File::open(path)?, options.open(self.pinned_path().join(COPY))?);
+        io::copy(&mut program, &mut WriteLimit::default().writer(&copy)).map(drop)
     }
 
     fn command(&self, program: &EtcdProgram) -> Command {
