@@ -7,9 +7,10 @@ use crate::runtime::calls::CallRunner;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::ConnectOptions;
+use futures_util::future::try_join_all;
 use rekindle_archive::ancestry::has_restored_revisions;
 use rekindle_browse::KeyFilter;
-use rekindle_client::{Client, Error, EtcdFault, Keys, Member, Range, Txn};
+use rekindle_client::{Client, Error, EtcdFault, Keys, Member, Range, RangeResult, Txn};
 use rekindle_etcd::{ClusterId, KeyValue, RecordKey, Revision};
 use rekindle_protocol::exit::Code;
 use std::cell::Cell;
@@ -21,6 +22,8 @@ const MIN_PAGE_KEYS: i64 = 8;
 const MAX_PAGE_KEYS: i64 = 5000;
 /// Target page size in bytes. etcd builds each response in memory before sending it.
 const PAGE_BYTES: i64 = 2 << 20;
+/// Number of single keys that are requested at once. One round trip for each would dominate the time of a large plan.
+const CONCURRENT_READS: usize = 64;
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running cluster that is read at one revision.
@@ -127,42 +130,64 @@ impl LiveCluster {
                 let keys = prefixes.iter().map(|prefix| Keys::prefix(prefix.clone()));
                 keys.into_iter().try_for_each(|keys| self.read_pages(keys, visit))
             }
-            KeyFilter::Keys(keys) => {
-                keys.iter().try_for_each(|key| self.read_pages(Keys::one(key.clone()), visit))
+            KeyFilter::Keys(keys) => self.read_keys(keys.iter(), visit),
+        }
+    }
+
+    fn read_keys<'a>(
+        &self,
+        mut keys: impl Iterator<Item = &'a Vec<u8>>,
+        visit: &mut RecordVisitor<'_>,
+    ) -> Result<(), Halt> {
+        loop {
+            // The first answer fixes the revision of all others.
+            let count = if self.revision.get() == 0 { 1 } else { CONCURRENT_READS };
+            let read = |key: &Vec<u8>| self.read(Range::new(Keys::one(key.clone())));
+            let pages = self.calls.wait(try_join_all(keys.by_ref().take(count).map(read)))?;
+            if pages.is_empty() {
+                return Ok(());
             }
+            pages.iter().try_for_each(|page| visit_page(page, visit))?;
         }
     }
 
     fn read_pages(&self, mut keys: Keys, visit: &mut RecordVisitor<'_>) -> Result<(), Halt> {
         let mut limit = FIRST_PAGE_KEYS;
         loop {
-            let range = Range::new(keys.clone()).at_revision(self.revision.get()).limit(limit);
-            let page = self
-                .calls
-                .wait(async { self.client.range(range).await.map_err(explain_read_error) })?;
-            if self.revision.get() == 0 {
-                self.revision.set(page.header.revision);
-            }
-            let mut bytes = 0;
-            for kv in &page.kvs {
-                bytes += i64::try_from(kv.key.len() + kv.value.len()).unwrap_or(i64::MAX);
-                let revision = Revision::new(kv.mod_revision).unwrap_or_default();
-                let kv = KeyValue {
-                    key: &kv.key,
-                    create_revision: kv.create_revision,
-                    mod_revision: kv.mod_revision,
-                    version: kv.version,
-                    value: &kv.value,
-                    lease: kv.lease,
-                };
-                visit(RecordKey::first_of(revision), &kv)?;
-            }
+            let page = self.calls.wait(self.read(Range::new(keys.clone()).limit(limit)))?;
+            visit_page(&page, visit)?;
             let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
             keys = keys.after(&last.key);
+            let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+            let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
             limit = (limit.saturating_mul(PAGE_BYTES) / bytes.max(1))
                 .clamp(MIN_PAGE_KEYS, MAX_PAGE_KEYS);
         }
     }
+
+    async fn read(&self, range: Range) -> Result<RangeResult, Failure> {
+        let range = range.at_revision(self.revision.get());
+        let page = self.client.range(range).await.map_err(explain_read_error)?;
+        if self.revision.get() == 0 {
+            self.revision.set(page.header.revision);
+        }
+        Ok(page)
+    }
+}
+
+fn visit_page(page: &RangeResult, visit: &mut RecordVisitor<'_>) -> Result<(), Halt> {
+    page.kvs.iter().try_for_each(|kv| {
+        let revision = Revision::new(kv.mod_revision).unwrap_or_default();
+        let kv = KeyValue {
+            key: &kv.key,
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+            version: kv.version,
+            value: &kv.value,
+            lease: kv.lease,
+        };
+        visit(RecordKey::first_of(revision), &kv)
+    })
 }
 
 fn explain_read_error(error: Error) -> Failure {
