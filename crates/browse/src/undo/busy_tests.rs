@@ -73,7 +73,7 @@ fn churn_changes_no_incident() {
 #[test]
 fn the_beginning_of_churn_is_no_incident_however_long_its_keys_live() {
     for (interval, lifetime) in [(3, 20), (6, 120), (60, 30)] {
-        let removals = series(200, interval, 40, "secrets/ci/#");
+        let removals = series(200, interval, 60, "secrets/ci/#");
         let creations = removals.iter().map(|it| (it.0 - lifetime, it.1.clone(), false)).collect();
         let writes = [creations, removals, deleted(220, "secrets/shop/password")];
         assert_eq!(incidents(&writes), ["secrets/password in shop, 1 object"], "{interval}");
@@ -88,6 +88,51 @@ fn deletions_elsewhere_do_not_join_two_bursts() {
         deleted(61, "configmaps/shop/b"),
     ];
     assert_eq!(incidents(&writes)[1..], ["configmaps/b in shop, 1 object"]);
+}
+
+fn created(writes: Vec<Write>) -> Vec<Write> {
+    writes.into_iter().map(|it| (it.0, it.1, false)).collect()
+}
+
+#[test]
+fn a_slow_accident_among_new_keys_does_not_become_its_own_routine() {
+    let accident = series(200, 1, 900, "/app/orders/old-#");
+    let new = created(series(0, 2, 600, "/app/orders/new-#"));
+    for seen in [Vec::new(), created(series(170, 0, 900, "/app/orders/old-#"))] {
+        let writes = [seen, new.clone(), accident.clone()];
+        assert_eq!(incidents(&writes), ["/app/orders/old-*, 900 keys"]);
+    }
+}
+
+#[test]
+fn a_series_among_new_keys_joins_other_bursts_only_in_its_first_minutes() {
+    let writes = [
+        created(series(0, 2, 600, "/app/orders/new-#")),
+        series(200, 1, 900, "/app/orders/old-#"),
+        deleted(210, "secrets/shop/a"),
+        deleted(800, "secrets/mall/b"),
+    ];
+    let wanted = ["objects in shop, /app/orders/*, 901 objects", "secrets/b in mall, 1 object"];
+    assert_eq!(incidents(&writes), wanted);
+}
+
+#[test]
+fn an_old_namespace_is_never_routine() {
+    let previews =
+        [series(0, 6, 100, "namespaces/old-#"), created(series(0, 6, 100, "namespaces/#"))];
+    let shop = [deleted(400, "namespaces/shop"), series(401, 0, 50, "secrets/shop/#")];
+    let all = deletions(&[previews, shop].concat());
+    assert_eq!(all.iter().filter(|it| it.is_swept && it.pace == Pace::Unusual).count(), 50);
+}
+
+#[test]
+fn a_later_incident_does_not_split_a_loop() {
+    let writes = [
+        series(0, 3, 30, "configmaps/team-#/settings"),
+        deleted(5, "secrets/ci/a"),
+        deleted(20, "secrets/ci/b"),
+    ];
+    assert_eq!(incidents(&writes)[1..], ["secrets/b in ci, 1 object"]);
 }
 
 #[test]

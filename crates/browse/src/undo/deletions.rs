@@ -156,12 +156,16 @@ impl DeletionLog {
             return None;
         }
         let sweep = name.iter().flat_map(containers_of).find_map(|it| self.swept.get(&it).copied());
-        let (pace, lifetime) = match sweep {
+        let (mut pace, lifetime) = match sweep {
             Some(Pace::Routine) => (Pace::Routine, 0),
             Some(_) => (Pace::Unusual, i64::MAX),
             None => self.rates.delete(kv.key, kind, at),
         };
         if let Some(container) = name.clone().filter(is_container) {
+            // Among short-lived namespaces, only its age tells one of them from production.
+            if pace == Pace::Routine && lifetime == i64::MAX {
+                pace = Pace::Unusual;
+            }
             self.add_swept(decoder, kv.key, container, pace);
         }
         let uninstall = self.uninstalls.values().max().cloned();
@@ -274,7 +278,10 @@ impl DeletionBurst<'_> {
                 (None, resource) => (3, resource.to_owned()),
             })
         };
-        let subjects: BTreeSet<_> = names().filter_map(subject).collect();
+        let keys = self.deletions.iter().filter(|deletion| deletion.name.is_none());
+        let keys =
+            keys.map(|deletion| (4, String::from_utf8_lossy(deletion.kind()).into_owned() + "*"));
+        let subjects: BTreeSet<_> = names().filter_map(subject).chain(keys).collect();
         let shown = subjects.iter().take(NAMES_SHOWN_MAX).map(|(_, text)| text.as_str());
         let mut text = shown.collect::<Vec<_>>().join(", ");
         if subjects.len() > NAMES_SHOWN_MAX {

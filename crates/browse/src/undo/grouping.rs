@@ -20,6 +20,8 @@ pub(super) const SWEEP_MS: i64 = 600_000;
 enum Bond {
     Namespace(String),
     Kind(Box<[u8]>),
+    /// A Kubernetes resource, in any namespace.
+    Resource(String),
     /// The deletion of this namespace or CRD.
     Container(Box<ObjectKey>),
     /// The deletion of an owner, which began at this revision.
@@ -75,7 +77,8 @@ impl Grouping {
         let may_own = deletion.name.is_some() && self.last.len() < BONDS_MAX;
         let owner = may_own.then_some(Bond::Owner(deletion.revision));
         let newest = (incident + 1 == self.incidents).then_some(Bond::Newest);
-        let bonds = [scope, kind()].into_iter().chain(container).chain(owner).chain(newest);
+        let bonds = [scope, kind()].into_iter().chain(resource(deletion));
+        let bonds = bonds.chain(container).chain(owner).chain(newest);
         self.last.extend(bonds.map(|bond| (bond, (incident, at))));
         Some(incident)
     }
@@ -91,14 +94,20 @@ impl Grouping {
         // Helm pauses for the hooks of a chart.
         let uninstall =
             deletion.uninstall.as_ref().filter(|(began, _)| at.saturating_sub(*began) <= SWEEP_MS);
-        let other = match uninstall {
-            Some((_, namespace)) => self.within(&Bond::Namespace(namespace.clone()), at, SWEEP_MS),
-            None => self.within(&Bond::Newest, at, PAUSE_MS),
+        let (others, pause) = match uninstall {
+            Some((_, namespace)) => ([Some(Bond::Namespace(namespace.clone())), None], SWEEP_MS),
+            // A loop over namespaces stays together, although another incident has begun since.
+            None => ([resource(deletion), Some(Bond::Newest)], PAUSE_MS),
         };
+        let mut others = others.iter().flatten().filter_map(|bond| self.within(bond, at, pause));
         let is_of_release =
             uninstall.is_some_and(|(_, of)| deletion.namespace().is_none_or(|own| own == of));
         // Deletions elsewhere never join two bursts of one scope.
         let earlier = self.within(scope, at, i64::MAX).filter(|_| !is_of_release);
-        self.within(scope, at, PAUSE_MS).or(other.filter(|_| other != earlier))
+        self.within(scope, at, PAUSE_MS).or_else(|| others.find(|other| Some(*other) > earlier))
     }
+}
+
+fn resource(deletion: &Deletion) -> Option<Bond> {
+    deletion.name.as_ref().map(|name| Bond::Resource(name.resource.clone()))
 }

@@ -32,7 +32,7 @@ pub enum Pace {
     Unusual,
     /// The kind is deleted much faster than usual.
     Surge,
-    /// The kind has been deleted at this rate for minutes, but no new keys take the place. It may be a slow accident.
+    /// The kind has been deleted at this rate for minutes, but the keys are old or are not replaced. It may be a slow accident.
     Steady,
     /// Keys of the kind come and go at this rate.
     Routine,
@@ -62,6 +62,10 @@ struct Kind {
     windows: VecDeque<Window>,
     has_new_key: bool,
     usual: Option<Usual>,
+    /// The time of the first deletion after an hour without any.
+    began: i64,
+    /// Whether the deletions may have begun before the first record.
+    may_be_older: bool,
     last_deletion: i64,
     /// The keys that were created during the present burst, and have not replaced a deleted one.
     spare_keys: u64,
@@ -74,21 +78,30 @@ impl Kind {
             self.windows.iter().filter(|it| at.saturating_sub(it.start) <= 7 * PAUSE_MS).count();
         let is_refilled = 2 * self.windows.iter().filter(|it| it.is_refilled).count() > count;
         let is_frequent = recent >= WINDOWS_OF_MINUTE_MIN;
-        let pace = if is_refilled {
-            (is_frequent || count >= WINDOWS_OF_HOUR_MIN).then_some(Pace::Routine)
-        } else {
-            (is_frequent && count == WINDOWS_MAX).then_some(Pace::Steady)
-        }?;
         let doubled = |value: fn(&Window) -> i64, rank: usize| {
             let mut values: Vec<_> = self.windows.iter().map(value).collect();
             values.sort_unstable();
             values.get(rank).map(|value| value.saturating_mul(2))
         };
-        Some(Usual {
-            pace,
-            deletions: doubled(|it| it.deletions, count / 2)?.saturating_add(2),
-            lifetime: doubled(|it| it.lifetime, (count - 1) * 3 / 4)?.saturating_add(PAUSE_MS),
-        })
+        let deletions = doubled(|it| it.deletions, count / 2)?.saturating_add(2);
+        let lifetime = doubled(|it| it.lifetime, (count - 1) * 3 / 4)?.saturating_add(PAUSE_MS);
+        let has_rate = is_frequent || count >= WINDOWS_OF_HOUR_MIN;
+        let pace = if is_refilled && has_rate && self.has_outlasted(lifetime, at) {
+            Pace::Routine
+        } else {
+            // Young keys that are replaced may still turn out to be routine.
+            let may_be_accident = !is_refilled || lifetime == i64::MAX;
+            (may_be_accident && is_frequent && count == WINDOWS_MAX).then_some(Pace::Steady)?
+        };
+        Some(Usual { pace, deletions, lifetime })
+    }
+
+    /// Whether the deletions have continued for longer than their keys live. A slow accident among new keys has
+    /// not, because it deletes keys that are older than itself.
+    fn has_outlasted(&self, lifetime: i64, at: i64) -> bool {
+        self.usual.is_some_and(|usual| usual.pace == Pace::Routine)
+            || at.saturating_sub(self.began) >= lifetime.min(MEMORY_MS)
+            || (self.may_be_older && lifetime == i64::MAX)
     }
 
     fn delete(&mut self, at: i64, lifetime: i64, is_learning: bool) -> Pace {
@@ -100,6 +113,9 @@ impl Kind {
         let is_new_window = self.windows.back().is_none_or(|last| age(last) >= PAUSE_MS);
         if is_new_window {
             self.windows.retain(|window| age(window) < MEMORY_MS);
+            if self.windows.is_empty() {
+                (self.began, self.may_be_older) = (at, is_learning);
+            }
             self.usual = self.usual_at(at);
         }
         if self.usual.is_some_and(|usual| lifetime > usual.lifetime) {

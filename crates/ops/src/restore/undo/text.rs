@@ -135,9 +135,15 @@ impl Report<'_> {
                 &format!("{mark} {}  {}\n", format_time(Moment(burst.first)), burst.description);
         }
         if let Some(earlier) = bursts.iter().rfind(|burst| burst.role == BurstRole::Earlier) {
+            // The end of an incident that overlaps the selected one would select that again.
+            let (until, whole) = if earlier.last < self.found.incident.span().0 {
+                (earlier.last, "")
+            } else {
+                (earlier.first, " --whole-burst")
+            };
             text += &format!(
-                "To undo an earlier one, select its objects, or add its time: --until {}\n",
-                format_time(Moment(earlier.last))
+                "To undo an earlier one, select its objects, or add its time: --until {}{whole}\n",
+                format_time(Moment(until))
             );
         }
         if bursts.iter().any(|burst| burst.role == BurstRole::Later) {
