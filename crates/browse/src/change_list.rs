@@ -44,7 +44,8 @@ pub struct ListedChange {
     pub managers: BTreeSet<String>,
     /// The paths of the changed fields of an object that can be decoded.
     pub fields: Vec<String>,
-    /// Whether the key was created and then deleted in the period, or was as short-lived as such keys of its kind.
+    /// Whether the key is one of several of its kind that were created and then deleted in the period, or was as
+    /// short-lived as those.
     pub is_temporary: bool,
     /// For a deletion, the number of revisions for which the key has existed.
     lifetime: Option<i64>,
@@ -191,10 +192,13 @@ impl<'a> ChangeList<'a> {
             *count += 1;
             *longest = change.lifetime.unwrap_or_default().max(*longest);
         }
+        usual.retain(|_, (count, _)| *count >= TEMPORARY_KEYS_MIN);
         for change in others {
-            let usual = usual.get(&kind(change)).filter(|(count, _)| *count >= TEMPORARY_KEYS_MIN);
-            change.is_temporary =
-                usual.zip(change.lifetime).is_some_and(|((_, longest), own)| own / 2 <= *longest);
+            let ages = usual.get(&kind(change)).zip(change.lifetime);
+            change.is_temporary = ages.is_some_and(|((_, longest), own)| own / 2 <= *longest);
+        }
+        for change in self.changes.iter_mut().filter(|it| it.is_temporary) {
+            change.is_temporary = usual.contains_key(&kind(change));
         }
     }
 

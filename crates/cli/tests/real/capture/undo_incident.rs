@@ -356,6 +356,42 @@ fn the_changes_of_a_period_are_listed_without_values() {
     assert_eq!(scene.get("/app/mode"), "good");
 }
 
+#[test]
+fn keys_that_were_created_or_deleted_in_the_period_return_to_their_good_values() {
+    let scene = Scene::new("/registry");
+    let since = put(&scene.cluster, "/app/old", "good").to_string();
+    put(&scene.cluster, "/app/new", "good");
+    put(&scene.cluster, "/app/lost", "good");
+    for key in ["/app/old", "/app/new"] {
+        put(&scene.cluster, key, "bad");
+    }
+    scene.delete(&["/app/old", "/app/lost"]);
+    scene.place.wait_until_it_has(put(&scene.cluster, "mark", "1"));
+    let listed =
+        done(["history", scene.place.archive().to_str().unwrap(), "/app/", "--since", &since]);
+    for command in listed.lines().filter_map(|line| line.strip_prefix("  rekindle ")) {
+        done(command.split(' ').chain(["--yes", "--endpoints", &endpoints(&scene.cluster)]));
+    }
+    assert_eq!(scene.get("/app/"), "good\ngood\ngood", "{listed}");
+}
+
+#[test]
+fn a_long_plan_names_the_oldest_deletions_and_those_that_grant_access() {
+    let scene = Scene::new("/registry");
+    let mut paths = Vec::from_iter((10..35).map(|number| format!("configmaps/shop/c{number}")));
+    paths.push("rolebindings/shop/admin".to_owned());
+    paths.iter().for_each(|path| scene.put(path, "Object", path, &json!({})));
+    for resource in ["configmaps/", "rolebindings/"] {
+        scene.cluster.etcdctl(["del", "--prefix", &scene.key(resource)]);
+    }
+    let plan = done(scene.undo(&["-n=shop", "--since=1h", "--dry-run"]));
+    assert!(plan.contains("/admin -n shop\n") && plan.contains("-w json lists all"), "{plan}");
+    let all = done(scene.undo(&["-n=shop", "--since=1h", "--dry-run", "-w=json"]));
+    let all: Value = serde_json::from_str(&all).unwrap();
+    let dated = all["items"].as_array().unwrap().iter().filter(|it| it["deletedAt"].is_string());
+    assert_eq!(dated.count(), paths.len(), "{all:#}");
+}
+
 /// Both objects are older than the change log, and the owner's finalizer takes longer than a pause.
 #[test]
 fn the_late_deletion_of_a_dependent_leads_to_its_owner() {

@@ -30,34 +30,43 @@ pub(super) struct Reverts<'a> {
 impl Reverts<'_> {
     /// `undo` comes first, because it keeps the UIDs of deleted objects.
     pub(super) fn commands(&self, context: &Context, list: &ChangeList<'_>) -> Vec<ShellCommand> {
-        // A key that is new in the period has no version to return to.
-        let mut first_actions = BTreeMap::new();
-        let lasting = list.changes.iter().filter(|it| {
-            let first = *first_actions.entry(&*it.key).or_insert(it.action);
-            !it.is_temporary && first != ChangeAction::Created
-        });
-        let (deleted, changed): (Vec<_>, Vec<_>) = lasting.partition(|it| {
-            it.action == ChangeAction::Deleted && !it.name.as_ref().is_some_and(is_routine)
-        });
-        let changed = changed.into_iter().filter(|it| it.action != ChangeAction::Created);
-        let (objects, keys): (Vec<_>, Vec<_>) = changed.partition(|it| it.name.is_some());
+        let lasting = || list.changes.iter().filter(|it| !it.is_temporary);
+        let is_undone = |change: &&ListedChange| {
+            change.action == ChangeAction::Deleted && !change.name.as_ref().is_some_and(is_routine)
+        };
+        let is_created = |change: &&ListedChange| change.action == ChangeAction::Created;
+        let deleted = Vec::from_iter(lasting().filter(is_undone));
+        // A key that does not exist at both ends of the period is reverted over the period of its own changes.
+        let partial = lasting().filter(|it| is_created(it) || is_undone(it));
+        let partial = BTreeSet::from_iter(partial.map(|it| &it.key));
+        let (mut shared, mut own) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for change in lasting().filter(|it| !is_created(it) && !is_undone(it)) {
+            if !partial.contains(&change.key) {
+                shared.push(change);
+            } else if change.action == ChangeAction::Changed {
+                own.entry(&change.key).or_default().push(change);
+            }
+        }
         let source = self.options.commands(context);
-        let put_back = |changes: &[&ListedChange]| {
+        let put_back = |changes: &[&ListedChange], until: Revision| {
             let before =
                 self.coverage.source_at(Revision::new(changes.first()?.revision.get() - 1)?)?;
             let command =
-                ShellCommand::rekindle("put-back").location(before).flag("--until", self.end);
-            Some(source.with_decoding(command))
+                ShellCommand::rekindle("put-back").location(before).flag("--until", until);
+            let command = source.with_decoding(command);
+            Some(if changes.first()?.name.is_some() {
+                self.for_objects(command, changes)
+            } else {
+                self.for_keys(&command.flag("--as", "raw"), changes)
+            })
         };
-        let mut commands = Vec::from_iter(self.undo(&deleted).map(|it| source.with_decoding(it)));
-        commands
-            .extend(put_back(&objects).into_iter().flat_map(|it| self.for_objects(it, &objects)));
-        commands.extend(
-            put_back(&keys)
-                .into_iter()
-                .flat_map(|it| self.for_keys(&it.flag("--as", "raw"), &keys)),
-        );
-        commands
+        let (objects, keys): (Vec<_>, Vec<_>) =
+            shared.into_iter().partition(|it| it.name.is_some());
+        let own = own.into_values().take(COMMANDS_MAX);
+        let own = own.filter_map(|changes| put_back(&changes, changes.last()?.revision));
+        let shared = [objects, keys].into_iter().filter_map(|changes| put_back(&changes, self.end));
+        let undo = self.undo(&deleted).map(|it| source.with_decoding(it));
+        undo.into_iter().chain(own.chain(shared).flatten()).collect()
     }
 
     fn undo(&self, deleted: &[&ListedChange]) -> Option<ShellCommand> {

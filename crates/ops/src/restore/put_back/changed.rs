@@ -69,11 +69,9 @@ impl LastVersions {
         &self,
         key: &ObjectKey,
         before: &Object,
-        selection: &Selection,
         scope: RestoreScope,
     ) -> Option<SkipReason> {
         let last = self.found.get(key).map_or(before, |(_, last)| last);
-        let is_named = selection.targets.iter().any(|it| it.name.is_some() && it.matches(key));
         let restart = last.value.pointer("/spec/restartPolicy");
         let can_end = last.kind == "Job" || restart.is_some_and(|policy| policy != "Always");
         let of_work = if has_ended(last) {
@@ -81,7 +79,7 @@ impl LastVersions {
         } else {
             (can_end && self.has_gap).then_some(SkipReason::MayHaveFinished)
         };
-        skip_reason(last, scope).or(of_work.filter(|_| !is_named))
+        skip_reason(last, scope).or(of_work)
     }
 }
 
@@ -171,7 +169,7 @@ impl BackupObjects {
                 Some(_) if before.helm_status().is_some() => Some(SkipReason::HelmRelease),
                 Some(after) => skip_reason(after, self.scope).and(skip_reason(&before, self.scope)),
                 None => last
-                    .skip_reason(&key, &before, selection, self.scope)
+                    .skip_reason(&key, &before, self.scope)
                     .or(revert.manager.as_ref().map(|_| SkipReason::Deleted)),
             };
             if let Some(reason) = reason {

@@ -109,7 +109,7 @@ fn describe_reason(reason: SkipReason) -> &'static str {
             "controllers recreate these objects; select them by name to restore them"
         }
         SkipReason::Finished => {
-            "these pods or jobs had finished; select them by name to restore them"
+            "these pods or jobs had finished; to run them again, select them by name, without --until"
         }
         SkipReason::Transient => {
             "events and leases are short-lived; select them by name to restore them"
@@ -124,7 +124,7 @@ fn describe_reason(reason: SkipReason) -> &'static str {
             "their stored API version has changed, so their fields cannot be compared"
         }
         SkipReason::MayHaveFinished => {
-            "these pods or jobs may have finished during a gap in the change log; select them by name to restore them"
+            "these pods or jobs may have finished during a gap in the change log; to run them again, select them by name, without --until"
         }
         SkipReason::Created => "these were created in the period, and put-back deletes nothing",
         SkipReason::Deleted => {

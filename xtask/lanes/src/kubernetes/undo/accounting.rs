@@ -40,6 +40,7 @@ impl Scene<'_> {
             }
         }
         self.rekindle(0, &format!("{put_back} deploy/web -n ledger"))?;
+        self.rekindle(0, &format!("{put_back} --until {after} pod/done -n ledger"))?;
         for (object, path, wanted) in [
             ("node/n1", "metadata.labels.rack", "7"),
             ("node/n1", "spec.taints[?(@.key=='bad')].key", ""),
