@@ -195,6 +195,9 @@ fails 2 node-1=ADDRESS 'replace ADDRESS'
 fails 2 node-1=-oProxyCommand=x 'ssh destination'
 fails 2 node-1=a,node-2=a twice
 fails 4 node-1=here 'is not fresh'
+rm archive/timelines/*/packs/*
+fails 3 node-1=here 'missing object'
+if {list}; then false; fi
 has /app/a one; test ! -e /var/lib/rekindle-rebuild.json
 "#
     ));

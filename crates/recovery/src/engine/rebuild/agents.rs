@@ -82,6 +82,17 @@ impl Plan<'_> {
         path.filter(|path| old.is_encrypted && path.is_absolute())
     }
 
+    /// A sentence if the new key would take the place of one that this command reads.
+    pub(super) fn replaced_identity(&self, checks: Checks<'_>) -> Option<String> {
+        let path = self.key_path(checks).filter(|_| checks.new.host.is_local())?;
+        self.survey.identities.contains(&path).then(|| {
+            format!(
+                "the agent's new key will replace {}. Move that file, and give its new path to --identity",
+                path.display()
+            )
+        })
+    }
+
     /// The files of the storage credentials that this command has, with their values.
     pub(super) fn credentials(&self, checks: Checks<'_>) -> Vec<(PathBuf, &str)> {
         let own = &self.survey.credentials;

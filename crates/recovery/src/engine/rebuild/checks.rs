@@ -130,6 +130,9 @@ impl Checks<'_> {
         let Placement { name, address, .. } = self.place;
         let lost = self.lost_addresses();
         let mut wrong = Vec::new();
+        if address.is_empty() && (self.survey.old.kubeadm.is_some() || !lost.is_empty()) {
+            wrong.push("the host's address is unknown. Use it as the ssh destination".to_owned());
+        }
         if self.survey.old.kubeadm.is_none() {
             let faults = self.faults();
             if !lost.is_empty() && faults.iter().any(|fault| !self.is_provided(&fault.path)) {
@@ -153,9 +156,6 @@ impl Checks<'_> {
         if !name.split('.').all(is_label) {
             wrong.push(format!("the host name {name} is not a valid name of a Node"));
         }
-        if address.is_empty() {
-            wrong.push("the host's address is unknown. Use it as the ssh destination".to_owned());
-        }
         for old in
             lost.iter().filter(|old| is_ip(old) && old.contains(':') != address.contains(':'))
         {
@@ -172,7 +172,8 @@ impl Checks<'_> {
         if site.kubeadm.is_some() || lost.is_empty() {
             return faults;
         }
-        let address = &self.place.address;
+        let address = Some(&self.place.address).filter(|it| !it.is_empty());
+        let address = &address.map_or_else(|| "the new address".to_owned(), Clone::clone);
         for (path, saved) in site.essential_certificates(old) {
             if lost.iter().any(|it| saved.names.contains(it)) && !saved.names.contains(address) {
                 let why = format!(

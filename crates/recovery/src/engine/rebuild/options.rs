@@ -150,10 +150,14 @@ impl RebuildOptions {
         pairs.fold(self.with_access(command), |command, pair| command.input_flag("--host", pair))
     }
 
-    /// Adds the flags that reach the archive and the hosts.
+    /// Adds the flags that reach the archive and the hosts, and those that change the restored data.
     pub(super) fn with_access(&self, command: ShellCommand) -> ShellCommand {
         self.with_archive_access(command)
             .args(self.accept_auth_from.suggested_flags())
+            .args(self.allow_live_peers.then_some("--allow-live-peers"))
+            .args(self.compact.then_some("--compact"))
+            .optional_flag("--bump-revision", self.bump_revision)
+            .args(self.mark_compacted.then_some("--mark-compacted"))
             .optional_flag("--ssh", Some(&self.ssh).filter(|ssh| *ssh != DEFAULT_SSH))
             .optional_flag(
                 "--remote-command",

@@ -154,7 +154,6 @@ impl Plan<'_> {
                 failure.remedy.clone().unwrap_or_else(|| "correct the fault on that host".into()),
             );
         }
-        let is_restored = survey.hosts.iter().any(|new| new.has_reached(Stage::Restored));
         for checks in self.checks() {
             let on_host = |text: String| format!("{}: {text}", checks.new.host.name());
             let signs = match &checks.new.progress {
@@ -171,7 +170,7 @@ impl Plan<'_> {
                     continue;
                 }
                 Some(own) => vec![format!("it has the cluster of {}", own.choices.id)],
-                None if is_restored => {
+                None if survey.is_restored() => {
                     let reason =
                         "the host is not part of the cluster that was rebuilt on the others"
                             .to_owned();
@@ -193,6 +192,7 @@ impl Plan<'_> {
                 );
             } else if !checks.new.has_reached(Stage::Installed) {
                 let missing = checks.missing().into_iter().chain(self.conflict(checks.place));
+                let missing = missing.chain(self.replaced_identity(checks));
                 object(
                     missing.map(on_host).collect(),
                     "correct the new hosts, and run the same command again".into(),
@@ -215,10 +215,14 @@ impl Plan<'_> {
         if earlier.archive != self.choices.archive {
             return "continue that rebuild with its own archive, or install the hosts again".into();
         }
-        let hosts = earlier
-            .hosts
-            .iter()
-            .map(|place| format!("--host={}={}", place.old_host, place.address));
+        let hosts = earlier.hosts.iter().map(|place| {
+            // The ssh destination may have a user, or be another address than the cluster uses.
+            let is_there = |new: &&NewHost| new.facts.hostname.eq_ignore_ascii_case(&place.name);
+            let mut reached = self.survey.hosts.iter().filter(is_there);
+            let only = reached.next().filter(|_| reached.next().is_none());
+            let target = only.map_or(&place.address, |new| &new.host.target);
+            format!("--host={}={target}", place.old_host)
+        });
         let command = ShellCommand::rekindle("rebuild")
             .location(format!("{}@{}", self.survey.old.location, earlier.point))
             .args(hosts)
@@ -310,15 +314,18 @@ impl Plan<'_> {
     /// The goal that restores all members, or resumes that. It has the statements that this plan has checked.
     pub(crate) fn recovery(&self) -> Goal {
         let SiteSurvey { old, hosts, .. } = self.survey;
-        let source = Some(format!("{}@{}", old.location, self.choices.point).into());
-        let mut options = RecoverOptions { source, yes: true, ..self.options.for_recovery() };
+        let mut options = RecoverOptions { yes: true, ..self.options.for_recovery() };
+        // The rebuilt cluster may have accepted writes, and its hosts may have lost the record of the recovery.
+        if !self.survey.is_restored() {
+            options.source = Some(format!("{}@{}", old.location, self.choices.point).into());
+            options.data.from = Some("backup".to_owned());
+            // The keys for encryption at rest that matter are those of the new hosts, not this one's.
+            options.data.accept_loss = true;
+        }
         options.hosts.targets = hosts.iter().map(|new| new.host.target.clone()).collect();
         options.interrupted.id = Some(self.choices.id.clone());
-        options.data.from = Some("backup".to_owned());
         options.lost.excluded = old.members().map(|member| format!("{:x}", member.id)).collect();
         options.offline.allow_live_peers = true;
-        // The keys for encryption at rest that matter are those of the new hosts, not this one's.
-        options.data.accept_loss = true;
         let etcd =
             |new| unit_name(self.survey.old_host(new)).unwrap_or_else(|| KUBEADM_PATH.to_owned());
         let mut etcds: BTreeSet<_> = hosts.iter().map(etcd).collect();

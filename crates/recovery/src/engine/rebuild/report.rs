@@ -318,7 +318,7 @@ impl Plan<'_> {
                 old.location
             )),
             None if !old.site.objects.has_operator => {
-                warnings.push("no agent's configuration was saved on these hosts, so you must set up backups afterwards".to_owned());
+                warnings.push("no valid configuration of an agent was saved on these hosts, so you must set up backups afterwards".to_owned());
             }
             _ => {}
         }

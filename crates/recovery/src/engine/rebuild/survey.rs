@@ -10,6 +10,7 @@ use crate::member::addresses::listening_among;
 use crate::member::rebuild::{Choices, Facts, Progress, Stage};
 use rekindle_archive::Location;
 use rekindle_archive::format::header::Moment;
+use rekindle_etcd::HashRequest;
 use rekindle_ops::access::archive::open_archive;
 use rekindle_ops::backup::host_files::{MemberIdentity, OldHost, Site};
 use rekindle_ops::restore::data_dir::quota::parse_setting;
@@ -17,10 +18,11 @@ use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::PointOptions;
 use rekindle_ops::runtime::time::new_operation_id;
-use rekindle_ops::source::{ArchivePoint, SourceKind};
+use rekindle_ops::source::{ArchivePoint, Source, SourceKind};
 use rekindle_os::url::{host_of, is_loopback_host};
 use rekindle_protocol::exit::Code;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 /// The state from which a rebuild is planned.
 pub(crate) struct SiteSurvey {
@@ -37,6 +39,8 @@ pub(crate) struct SiteSurvey {
     pub(super) doubts: Vec<String>,
     /// The variables with which this command reaches the storage.
     pub(super) credentials: BTreeMap<String, String>,
+    /// The absolute paths of this command's private keys.
+    pub(super) identities: Vec<PathBuf>,
     pub(super) time: Moment,
 }
 
@@ -98,6 +102,7 @@ impl SiteSurvey {
             signs_of_life: Vec::new(),
             doubts: Vec::new(),
             credentials: options.store.resolve(&Location::parse(location)?)?.variables,
+            identities: options.keys.identities.iter().flat_map(|it| it.canonicalize()).collect(),
             time: world.now(),
         };
         survey.old.ensure_is_supported(&options.archive)?;
@@ -110,10 +115,17 @@ impl SiteSurvey {
                 Err(failure) => survey.unchecked.push(failure),
             }
         }
-        if !pairs.is_empty() {
+        if pairs.is_empty() {
+            survey.check_archive(world, options)?;
+        } else {
             survey.inspect(world, options)?;
         }
         Ok(survey)
+    }
+
+    /// Whether the rebuilt cluster has served requests.
+    pub(super) fn is_restored(&self) -> bool {
+        self.hosts.iter().any(|new| new.has_reached(Stage::Restored))
     }
 
     pub(crate) fn old_host(&self, new: &NewHost) -> &OldHost {
@@ -136,8 +148,7 @@ impl SiteSurvey {
 
     fn inspect(&mut self, world: &RealWorld, options: &RebuildOptions) -> Result<(), Failure> {
         // Once the new cluster has served, stopping halfway protects nothing.
-        let is_restored = self.hosts.iter().any(|new| new.has_reached(Stage::Restored));
-        let is_checked = !is_restored && !options.allow_live_peers;
+        let is_checked = !self.is_restored() && !options.allow_live_peers;
         let members = self.old.members().flat_map(|member| member.peer_urls.clone());
         let members =
             members.chain(self.old.site.hosts.iter().flat_map(own_urls).map(str::to_owned));
@@ -156,9 +167,15 @@ impl SiteSurvey {
                 BTreeSet::from_iter(probe.join().unwrap_or_default()),
             )
         });
-        for (new, facts) in self.hosts.iter_mut().zip(answers) {
-            new.facts = facts?;
-            listening.extend(new.facts.listening.iter().cloned());
+        for (new, facts) in std::mem::take(&mut self.hosts).into_iter().zip(answers) {
+            match facts {
+                Ok(facts) => {
+                    listening.extend(facts.listening.iter().cloned());
+                    self.hosts.push(NewHost { facts, ..new });
+                }
+                Err(failure) if failure.code == Code::Interrupted => return Err(failure),
+                Err(failure) => self.unchecked.push(failure),
+            }
         }
         // What runs on a new host is judged there.
         listening.retain(|url| {
@@ -173,14 +190,21 @@ impl SiteSurvey {
             self.watch_archive(world)?;
         }
         if self.hosts.iter().all(|new| new.progress.is_none()) {
-            let mut restore = self.old.backup.restore_options(&options.for_recovery());
-            let quotas = self.hosts.iter().filter_map(|new| {
-                parse_setting(self.old_host(new).etcd_flag("quota-backend-bytes")?)
-            });
-            restore.checks.quota_backend_bytes = quotas.min();
-            world.check_archive(&restore, false)?;
+            self.check_archive(world, options)?;
         }
         Ok(())
+    }
+
+    /// Reads all data of the restore point.
+    fn check_archive(&self, world: &RealWorld, options: &RebuildOptions) -> Result<(), Failure> {
+        let mut restore = self.old.backup.restore_options(&options.for_recovery());
+        let hosts = self.old.site.hosts.iter();
+        let quotas = hosts.filter_map(|old| parse_setting(old.etcd_flag("quota-backend-bytes")?));
+        restore.checks.quota_backend_bytes = quotas.min();
+        world.check_archive(&restore, false)?;
+        // A rebuild has no rollback, so a missing or corrupt object must not wait for the restore.
+        let read = |source: &Source| source.hash_kv(&HashRequest::default());
+        self.old.backup.point.as_deref().map(read).transpose().map(drop)
     }
 
     /// Watches the restore point's cluster, and the archive's newest one, which may be its successor.

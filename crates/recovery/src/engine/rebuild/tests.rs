@@ -128,6 +128,7 @@ fn survey(hosts: impl IntoIterator<Item = Files>) -> SiteSurvey {
         signs_of_life: Vec::new(),
         doubts: Vec::new(),
         credentials: BTreeMap::new(),
+        identities: Vec::new(),
         time: Moment(jiff::Timestamp::now().as_millisecond()),
     }
 }
@@ -252,7 +253,10 @@ fn a_repetition_continues_only_with_the_same_choices() {
         plan(&survey, &options).unwrap().steps,
         [Step::Restore, Step::StartControllers, Step::ResumeBackups]
     );
-    assert_refused(&survey, &["has begun there", "10.1.0.100"]);
+    let repeated = plan(&survey, &options).unwrap().recovery().options;
+    assert!(repeated.source.is_none() && !repeated.data.accept_loss, "the old data could return");
+    survey.hosts[0].host.target = "admin@gateway".into();
+    assert_refused(&survey, &["has begun there", "10.1.0.100", "cp1=admin@gateway"]);
 }
 
 #[test]
@@ -264,6 +268,16 @@ fn a_unit_needs_its_address_or_the_users_files() {
     survey.hosts[0].facts.texts = own.into_iter().map(|(path, text)| (path.into(), text)).collect();
     let files = installed(&survey, &RebuildOptions::default(), 0);
     assert_eq!(Vec::from_iter(files.keys()), ["/etc/systemd/system/etcd.service"]);
+}
+
+#[test]
+fn the_agents_key_does_not_replace_the_recovery_key() {
+    let mut survey = kubeadm(1);
+    survey.old.is_encrypted = true;
+    survey.identities.push("/etc/rekindle/identity.txt".into());
+    assert!(plan(&survey, &RebuildOptions::default()).is_ok());
+    survey.hosts[0].host.target = "here".into();
+    assert_refused(&survey, &["will replace /etc/rekindle/identity.txt"]);
 }
 
 #[test]

@@ -17,7 +17,13 @@ pub(super) fn start(context: &Context, request: &AgentStart) -> Result<AgentStat
     if !path.exists() {
         return Ok(AgentState::default());
     }
-    let config = configured::read(path)?;
+    let config = match configured::read(path) {
+        Ok(config) => config,
+        Err(failure) => {
+            let problem = Some(failure.message);
+            return Ok(AgentState { is_configured: true, problem, ..AgentState::default() });
+        }
+    };
     let missing = agent_inputs(&config).into_iter().filter(|path| !path.exists());
     let problem = start_service(context, &config, request).err().map(|failure| failure.message);
     let archives = config.clusters.iter().flat_map(|cluster| &cluster.archives);
