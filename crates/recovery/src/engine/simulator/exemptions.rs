@@ -28,11 +28,13 @@ pub(super) enum Exemption {
     /// Without an archive, a recovery of an emptied cluster does not find the members that no settings list.
     /// The seed continues.
     UnknownMembers,
+    /// A command loses more than its plan counts, and the plan says that a copy could not be compared. The seed continues.
+    UncountedLoss,
 }
 
 impl Exemption {
     pub(super) fn ends_seed(self) -> bool {
-        !matches!(self, Self::UncomparedCopy | Self::UnknownMembers)
+        !matches!(self, Self::UncomparedCopy | Self::UnknownMembers | Self::UncountedLoss)
     }
 }
 

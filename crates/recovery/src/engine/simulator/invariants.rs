@@ -113,7 +113,7 @@ impl Model {
         } else if let Some(quorum) = before.iter().find(is_stopped)
             && !self.command.allows_healthy_cluster
             // Of two clusters, the user may give one up.
-            && (!self.command.accepts_loss || after.is_empty())
+            && !(self.command.accepts_loss && after.iter().any(|it| it.is_protected))
         {
             self.fail(
                 "a serving quorum was stopped without consent",
@@ -195,7 +195,9 @@ impl Model {
             .chain(archived.map(|point| lacking(&point.writes[..before.archived_part()])))
             .max();
         let (lost, stated) = (lost.unwrap_or_default(), stated_loss(plan));
-        if lost > stated {
+        if lost > stated && lacks_comparison(plan) {
+            self.exemptions.insert(Exemption::UncountedLoss);
+        } else if lost > stated {
             self.fail(
                 "a command lost more than its plan states",
                 format!("{lost} writes instead of {stated}"),
@@ -303,7 +305,7 @@ impl Model {
         let mut settings =
             data.members.iter().flat_map(|it| &self.machines[it.address].initial_cluster);
         let knows_best_copy = data.members.len() > 1 && settings.any(|at| self.has_best_copy(*at));
-        let is_uncompared = stated_loss(plan) == usize::MAX;
+        let is_uncompared = lacks_comparison(plan);
         let exemption = if is_uncompared && plan.contains("will be restored from the data of") {
             Exemption::UncomparedSource
         } else if is_uncompared
@@ -365,11 +367,13 @@ impl Model {
     }
 }
 
-/// The highest number of revisions that a plan says will be lost. If it could not compare two copies, it says so.
+/// Whether a plan says that it could not compare two copies.
+fn lacks_comparison(plan: &str) -> bool {
+    plan.contains("may have other writes") || plan.contains("all writes of the recovered")
+}
+
+/// The highest number of revisions that a plan says will be lost.
 fn stated_loss(plan: &str) -> usize {
-    if plan.contains("may have other writes") || plan.contains("all writes of the recovered") {
-        return usize::MAX;
-    }
     let lines = plan.lines().filter(|line| line.contains("will be lost"));
     lines.filter_map(|line| line.split_whitespace().next()?.parse().ok()).max().unwrap_or_default()
 }
