@@ -14,12 +14,12 @@ const KEY_BYTES_MAX: usize = 512;
 /// Number of an archive's last revisions whose writes the cluster is asked for.
 const ARCHIVED_REVISIONS: i64 = 32;
 
-/// A put that identifies a history.
+/// A write that identifies a history. Released binaries know only puts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Write {
     pub revision: i64,
-    /// The revision at which the key was created.
+    /// The revision at which the key was created, or 0 for a deletion.
     pub created: i64,
     pub key: Vec<u8>,
     /// The first bytes of the value's BLAKE3 hash.
@@ -36,22 +36,22 @@ enum WriteState {
     Future,
     /// The revision is compacted, and the key has a later version.
     Overwritten,
-    /// The revision is compacted, and nothing is left of the key.
-    Compacted,
+    /// Nothing is left of the key, which proves nothing: the revision is compacted, or the write is a deletion.
+    Absent,
 }
 
 impl Write {
-    /// `None` unless the key version is a put with a short key.
+    /// `None` unless the key version has a short key.
     pub(crate) fn of(record: RecordKey, kv: &KeyValue<'_>) -> Option<Self> {
-        (!record.tombstone && (1..=KEY_BYTES_MAX).contains(&kv.key.len())).then(|| Self {
+        (1..=KEY_BYTES_MAX).contains(&kv.key.len()).then(|| Self {
             revision: record.revision.get(),
-            created: kv.create_revision,
+            created: if record.tombstone { 0 } else { kv.create_revision },
             key: kv.key.to_vec(),
             digest: digest_of(kv.value),
         })
     }
 
-    /// One put of each of a history's last revisions.
+    /// One write of each of a history's last revisions. A put is the better evidence.
     pub(crate) fn last_in(archive: &Archive, end: HistoryEnd) -> Result<Vec<Self>, Failure> {
         let unread = |why: &str| {
             Failure::new(Code::Failed, format!("{why}, so only the revision was checked"))
@@ -62,7 +62,9 @@ impl Write {
         let first = Revision::new(end.revision.get() - ARCHIVED_REVISIONS).unwrap_or_default();
         let mut writes = std::collections::BTreeMap::new();
         let add = |record: RecordKey, kv: &KeyValue<'_>, _| {
-            writes.extend(Self::of(record, kv).map(|write| (write.revision, write)));
+            if !record.tombstone || !writes.contains_key(&record.revision) {
+                writes.extend(Self::of(record, kv).map(|write| (record.revision, write)));
+            }
         };
         let faults =
             archive.scan_versions(&[(end.timeline, end.revision)], first, |_| true, add)?;
@@ -82,7 +84,7 @@ impl Write {
                 // A compaction keeps the current version of each key, and its creation revision.
                 let current = client.range(range).await?.kvs.pop();
                 let Some(kv) = current.filter(|kv| kv.create_revision <= self.revision) else {
-                    return Ok(WriteState::Compacted);
+                    return Ok(WriteState::Absent);
                 };
                 if kv.mod_revision > self.revision && kv.create_revision == self.created {
                     return Ok(WriteState::Overwritten);
@@ -91,6 +93,9 @@ impl Write {
             }
             found => found?.kvs.pop(),
         };
+        if version.is_none() && self.created == 0 {
+            return Ok(WriteState::Absent);
+        }
         let is_same = version.is_some_and(|kv| {
             kv.mod_revision == self.revision && digest_of(&kv.value) == self.digest
         });
@@ -119,7 +124,7 @@ pub(crate) async fn relation_to_cluster(
         let differs = match write.state_in(client).await {
             Ok(WriteState::Present) => false,
             Ok(WriteState::Contradicted) => true,
-            Ok(WriteState::Future | WriteState::Overwritten | WriteState::Compacted) => continue,
+            Ok(WriteState::Future | WriteState::Overwritten | WriteState::Absent) => continue,
             Err(error) if is_denial(&error) => {
                 denial = Some(error);
                 continue;
@@ -147,7 +152,7 @@ pub(super) async fn lacks(client: &Client, writes: &[Write]) -> Result<bool, Err
             WriteState::Contradicted | WriteState::Future => return Ok(true),
             WriteState::Present if writes.last() == Some(write) => return Ok(false),
             WriteState::Present | WriteState::Overwritten => has_trace = true,
-            WriteState::Compacted => {}
+            WriteState::Absent => {}
         }
     }
     Ok(!has_trace)

@@ -25,6 +25,8 @@ pub(crate) struct ClusterView {
     pub is_restored: bool,
     /// Whether etcd adds a member only while all voters are connected.
     pub needs_all_voters: bool,
+    /// The lowest version of etcd among the members that serve.
+    pub oldest_version: Option<Box<str>>,
     pub has_corrupt_alarm: bool,
     /// Whether the available members follow different leaders, as two clusters with the same IDs do.
     pub is_split: bool,
@@ -131,6 +133,7 @@ impl ClusterView {
                 .max()
                 .or(observed.revision()),
             is_restored: statuses.clone().any(|status| observed.shows_restore(status)),
+            oldest_version: versions.clone().min().map(|version| version.to_string().into()),
             needs_all_voters: versions.any(needs_all_voters),
             has_corrupt_alarm: observed.has_corrupt_alarm(),
             is_split: statuses.map(|status| status.leader).collect::<BTreeSet<_>>().len() > 1,

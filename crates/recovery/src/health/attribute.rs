@@ -109,7 +109,9 @@ fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &
         let Some(url) = member.client_urls.first() else { continue };
         let leads_to_peer = |seen: &EndpointProbe| {
             let peer = seen.identity.filter(|identity| Some(identity.member) != member.id);
-            peer.is_some_and(|identity| identity.cluster == list.header.cluster_id)
+            // Founders that start empty get the cluster's ID again, and their former member IDs.
+            let is_listed = |id: u64| list.members.iter().any(|listed| listed.id == id);
+            peer.is_some_and(|it| it.cluster == list.header.cluster_id && is_listed(it.member))
         };
         // A member with routable peer URLs may be on another host, and its loopback URLs with it.
         let is_loopback_only = member.client_urls.iter().all(|url| is_host_local(url))
@@ -206,6 +208,11 @@ mod tests {
         check(&[("local", 1)], [1, 2, 1], &[], "++?");
         check(&[("a", 1), ("b", 2)], [0, 0, 0], &[], "++?");
         check(&[("local", 0)], [0, 0, 0], &[("local", 1)], "-??");
+    }
+
+    #[test]
+    fn a_member_is_down_if_a_stranger_with_the_cluster_id_has_its_url() {
+        check(&[("local", 1)], [1, 2, 9], &[], "++-");
     }
 
     /// Whether member 3 is unchecked if it advertises `url` and `probes` are all results.

@@ -109,6 +109,11 @@ pub(super) fn spare_bytes(local: &LocalMember) -> u64 {
     }
 }
 
+/// Whether a new member would lack the space for its WAL.
+pub(super) fn is_disk_full(local: &LocalMember) -> bool {
+    free_space(&data_dir::wal_directory(&local.paths)).is_ok_and(|free| free < NEW_WAL_BYTES)
+}
+
 fn reserve_for_etcd(local: &LocalMember) -> u64 {
     let size = local.paths.data_dir.join("member/snap/db").metadata().map_or(0, |it| it.len());
     // Without a known limit, the database may grow by the default quota.

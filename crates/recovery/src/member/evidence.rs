@@ -48,29 +48,35 @@ pub(crate) fn is_founded_alone(data: &Path) -> bool {
     read().unwrap_or_default()
 }
 
-/// Some of the oldest and the newest puts of a data directory, in order, also while etcd is running.
-pub(crate) fn sample_writes(data: &Path) -> Vec<Write> {
-    /// Number of puts from each end.
+/// Some of the oldest and the newest puts of a data directory, and some of the deletions after those. Both are in
+/// order. etcd may be running.
+pub(crate) fn sample_writes(data: &Path) -> [Vec<Write>; 2] {
+    /// Number of puts from each end, and of deletions.
     const WRITES: usize = 6;
-    /// Number of revisions that are searched for the newest puts.
+    /// Number of revisions that are searched for the newest writes.
     const REVISIONS: i64 = 64;
     let read = || {
         let backend = Backend::open(FileSource::open(&find_database(data).ok()?).ok()?).ok()?;
         let scan = |from: &[u8], limit: usize| {
-            let mut writes = Vec::new();
+            let [mut puts, mut deletions] = [Vec::new(), Vec::new()];
             // `None` ends the scan.
             let _: Result<(), Option<rekindle_etcd::Error>> =
                 backend.for_each_record(from, |record, kv| {
-                    writes.extend(Write::of(record, &kv));
-                    if writes.len() < limit { Ok(()) } else { Err(None) }
+                    if record.tombstone {
+                        deletions.extend(Write::of(record, &kv));
+                    } else if let Some(put) = Write::of(record, &kv) {
+                        puts.push(put);
+                        deletions.clear();
+                    }
+                    if puts.len() < limit { Ok(()) } else { Err(None) }
                 });
-            writes
+            [puts, deletions].map(|mut all| all.split_off(all.len().saturating_sub(WRITES)))
         };
         let first = Revision::new(backend.facts().ok()?.revision().get() - REVISIONS);
-        let mut newest =
+        let [oldest, _] = scan(&[], WRITES);
+        let [newest, deletions] =
             scan(&RecordKey::first_of(first.unwrap_or(Revision::FIRST)).to_bytes(), usize::MAX);
-        newest.drain(..newest.len().saturating_sub(WRITES));
-        Some([scan(&[], WRITES), newest].concat())
+        Some([[oldest, newest].concat(), deletions])
     };
     read().unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Why this host's member has exited, or would exit.
 
 use super::{LocalMember, Obstacle, data_dir};
-use crate::host::{EtcdExit, ExitWatch};
+use crate::host::{EtcdExit, ExitWatch, StartSettings};
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Line, Version};
 use rekindle_ops::runtime::error::Failure;
@@ -49,18 +49,26 @@ impl LocalMember {
         Some(Obstacle::new(format!("{}: {}", self.name, exit.describe()), &remedy.into(), false))
     }
 
-    /// Call this before a start. The returned check fails once etcd keeps exiting.
-    pub(super) fn watch_start(&self) -> impl FnMut() -> Result<(), Failure> {
+    /// Starts etcd. The returned check fails once etcd keeps exiting.
+    pub(super) fn start_and_watch(
+        &self,
+        settings: &StartSettings,
+    ) -> Result<impl FnMut() -> Result<(), Failure> + use<'_>, Failure> {
         let (began, mut watch) = (Instant::now(), ExitWatch::default());
+        // A start command that waits for etcd fails with it.
+        self.host.start(settings).map_err(|error| {
+            let exit = self.last_exit().filter(|exit| exit.is_within(began.elapsed()));
+            exit.map_or_else(|| error.into(), |exit| exit.failure(&self.name))
+        })?;
         let mut last_read = began;
-        move || {
+        Ok(move || {
             if last_read.elapsed() < READ_INTERVAL {
                 return Ok(());
             }
             let exit = watch.add(self.last_exit(), began.elapsed());
             last_read = Instant::now();
             exit.map_or(Ok(()), |exit| Err(exit.failure(&self.name)))
-        }
+        })
     }
 }
 

@@ -71,6 +71,7 @@ impl LocalMember {
         report.set_aside = Fence::locate(&RealDisk, &self.paths, id)?.set_aside();
         report.evidence = None;
         report.writes.clear();
+        report.deletions.clear();
         report.is_founded_alone = false;
         report.fault = Some(DataFault {
             message: "the member has no data, because its replacement failed".to_owned(),

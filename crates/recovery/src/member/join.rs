@@ -105,8 +105,7 @@ impl Joiner<'_> {
 
     fn start(&self, expected: MemberIdentity, settings: &StartSettings) -> Result<(), Failure> {
         let local = self.local;
-        let mut check_exit = local.watch_start();
-        local.host.start(settings)?;
+        let mut check_exit = local.start_and_watch(settings)?;
         let deadline = Instant::now() + self.timeout;
         while !local.is_running_as(expected)? {
             check_exit().map_err(|failure| local.stop_if_unidentified(failure))?;

@@ -192,6 +192,12 @@ pub struct HostReport {
     /// The etcd that the host will start, if that is known. Version 0.2.0 reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) installed: Option<InstalledEtcd>,
+    /// Whether a new member would lack the space for its WAL. Version 0.2.0 does not report it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_disk_full: bool,
+    /// Some of the deletions after the last of `writes`. Version 0.2.0 reports none, and would take them for puts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) deletions: Vec<Write>,
 }
 
 impl HostReport {
@@ -307,6 +313,8 @@ pub(crate) fn inspect_host(
     let holder = holder_id(local, id)?;
     let holder = Fence::locate(&RealDisk, &local.paths, &holder)?;
     let (own, set_aside) = (data_paths(local, &holder).ok(), holder.set_aside());
+    let [writes, deletions] =
+        own.as_ref().map(|(data, _)| evidence::sample_writes(data)).unwrap_or_default();
     Ok(HostReport {
         name: local.name.clone(),
         peer_urls: local.peer_urls.clone(),
@@ -346,7 +354,9 @@ pub(crate) fn inspect_host(
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         contents: data_dir::classify(&local.paths).ok(),
         set_aside,
-        writes: own.iter().flat_map(|(data, _)| evidence::sample_writes(data)).collect(),
+        writes,
+        deletions,
+        is_disk_full: super::built::is_disk_full(local),
         chosen_backup: record.chosen,
         participants: record.participants,
         is_founded_alone: own.is_some_and(|(data, _)| evidence::is_founded_alone(&data)),

@@ -396,8 +396,7 @@ fn start_and_identify(
     let database = local.paths.data_dir.join("member/snap/db");
     let modified = || database.metadata().and_then(|it| it.modified()).ok();
     let before = modified();
-    let mut check_exit = local.watch_start();
-    local.host.start(settings)?;
+    let mut check_exit = local.start_and_watch(settings)?;
     let deadline = Instant::now() + timeout;
     while !expected
         .map_or_else(|| data_dir::is_running(&local.paths), |it| local.is_running_as(it))?

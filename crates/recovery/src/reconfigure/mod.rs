@@ -266,7 +266,7 @@ fn compare_with_cluster(
     }
     match &mut answer {
         ClusterAnswer::Serving { cluster, relation, .. } if *cluster == own_cluster => {
-            let writes = evidence::sample_writes(&local.paths.data_dir);
+            let writes = evidence::sample_writes(&local.paths.data_dir).concat();
             let compared = relation_to_cluster(&client, own, &writes);
             let in_time = async { tokio::time::timeout(options.answer_within, compared).await };
             match calls.wait(async { Ok::<_, Failure>(in_time.await) })? {

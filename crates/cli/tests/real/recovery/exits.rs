@@ -66,8 +66,12 @@ fn check_messages(version: Version, older: Option<Version>) {
         ),
         (&emptied, "the other members know it had"),
     ];
-    let downgrade = downgrade.as_deref().map(|change| (change, "older than its data"));
-    for (change, cause) in cases.into_iter().chain(downgrade) {
+    let joining = downgrade
+        .iter()
+        .map(|older| format!("{older}; {emptied}' --initial-cluster-state=existing'"));
+    let downgrades = Vec::from_iter(joining.chain(downgrade.clone()));
+    let downgrades = downgrades.iter().map(|change| (&**change, "older than its data"));
+    for (change, cause) in cases.into_iter().chain(downgrades) {
         let Host { name, peer_url, client_url, data_dir, .. } = host;
         let script = format!(
             "mkdir disk; mount -t tmpfs tmpfs disk; cp -a --sparse=always {} disk/data
@@ -178,6 +182,38 @@ fn an_etcd_that_is_too_old_is_found_before_any_change() {
 }
 
 #[test]
+fn an_etcd_that_is_older_than_the_cluster_does_not_replace_its_member() {
+    let hosts = Hosts::start(Version::V3_6, Members(3), false);
+    let (host, id) = (hosts.host(2), hosts.member_id(2));
+    hosts.take_down(2, Host::lose);
+    install(host, Version::V3_6, Version::V3_5);
+    let error = failed(4, rekindle(["replace", "--yes"]).args(member(&hosts, host)));
+    assert!(error.contains("install etcd 3.6"), "{error}");
+    assert_eq!(hosts.member_id(2), id);
+}
+
+/// A log on the full disk has no fatal line.
+#[test]
+fn needs_root_a_member_on_a_full_disk_is_not_replaced() {
+    rekindle_testkit::require_root();
+    let scene = Scene::of(Hosts::start(Version::V3_6, Members(3), false), None);
+    let (host, id) = (scene.hosts.host(2), scene.hosts.member_id(2));
+    scene.hosts.take_down(2, Host::end);
+    program(host.start.as_ref(), &format!("{} >/dev/null 2>&1 &", run_script(host).display()));
+    let script = format!(
+        "cd {0} && mount -t tmpfs -o size=20m tmpfs {0} && cp -a --sparse=always . {0} && cd / && \
+         ! cat /dev/zero >{0}/other && exec \"$@\"",
+        host.data_dir.display()
+    );
+    let recover = scene.recover(&["--all-members", FOR_EVER]);
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "sh", "-c", &script, "sh", BINARY]).args(recover.get_args());
+    let error = failed(1, shell.env("REKINDLE_LOCAL_ETCD", "none"));
+    assert!(error.contains("its disk is full") && error.contains("keeps its data"), "{error}");
+    assert_eq!(scene.hosts.member_id(2), id);
+}
+
+#[test]
 fn the_output_of_a_start_command_is_read() {
     let hosts = Hosts::start(Version::V3_5, Members(1), false);
     let (host, temporary) = (hosts.host(0), tempfile::tempdir().unwrap());
@@ -187,8 +223,13 @@ fn the_output_of_a_start_command_is_read() {
         &format!("--listen-peer-urls {}", host.peer_url),
         "--listen-peer-urls http://192.0.2.7:2380",
     );
-    program(host.start.as_ref(), &format!("{} &", run_script(host).display()));
-    let mut recover = rekindle(["recover", "--yes", FOR_EVER]);
-    let error = failed(1, recover.args(member(&hosts, host)).env("TMPDIR", temporary.path()));
-    assert!(error.contains("192.0.2.7:2380: bind: cannot assign requested address"), "{error}");
+    // The first command fails with etcd.
+    for script in ["RUN", "true >/dev/null 2>&1; RUN &", "LOG=DIR/log; RUN >>$LOG 2>&1 &"] {
+        let script = script.replace("RUN", run_script(host).to_str().unwrap());
+        program(host.start.as_ref(), &script.replace("DIR", temporary.path().to_str().unwrap()));
+        let mut recover = rekindle(["recover", "--yes", FOR_EVER]);
+        let error = failed(1, recover.args(member(&hosts, host)).env("TMPDIR", temporary.path()));
+        assert!(error.contains("192.0.2.7:2380: bind: cannot assign requested address"), "{error}");
+        assert!(error.contains("an address that the host does not have"), "{error}");
+    }
 }

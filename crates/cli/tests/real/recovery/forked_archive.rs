@@ -3,7 +3,7 @@
 use crate::harness::{done, exits, failed, rekindle, told};
 use crate::recovery::all_members::recover;
 use crate::recovery::auto_recovery::shut_down;
-use crate::recovery::harness::pasted;
+use crate::recovery::harness::{member, pasted};
 use crate::recovery::scene::Scene;
 use serde_json::Value;
 use std::fs;
@@ -94,6 +94,40 @@ fn lost_writes_are_reported_after_the_cluster_has_passed_their_revision() {
     scene.has(8);
     scene.save();
     assert_eq!(finding(&scene, "WentBack"), None);
+}
+
+#[test]
+fn lost_deletions_are_reported_after_the_cluster_has_passed_their_revision() {
+    let scene = Scene::new(1);
+    scene.fill(0, 40);
+    take_images(&scene);
+    (0..40).for_each(|number| _ = scene.hosts.etcdctl(&["del", &format!("/{number}")]));
+    scene.save();
+    assert_eq!(finding(&scene, "WentBack"), None);
+    set_back(&scene);
+    scene.fill(100, 145);
+    assert!(finding(&scene, "WentBack").is_some());
+}
+
+#[test]
+fn a_member_whose_own_writes_are_deletions_is_not_replaced() {
+    let scene = Scene::new(3);
+    let hosts = &scene.hosts;
+    scene.fill(0, 3);
+    take_images(&scene);
+    hosts.etcdctl(&["del", "--prefix", "/"]);
+    hosts.try_etcdctl_at(&hosts.host(2).client_url, &["get", "/0"]).unwrap();
+    hosts.host(2).end_cleanly();
+    shut_down(&scene);
+    for host in hosts.iter().take(2) {
+        fs::remove_dir_all(&host.data_dir).unwrap();
+        fs::rename(scene.path(&format!("{}.image", host.name)), &host.data_dir).unwrap();
+        host.begin();
+    }
+    hosts.wait_until_serving(&["m0", "m1"]);
+    scene.fill(100, 105);
+    let refusal = failed(4, rekindle(["replace", "--yes"]).args(member(hosts, hosts.host(2))));
+    assert!(refusal.contains("--accept-loss"), "{refusal}");
 }
 
 #[test]

@@ -280,11 +280,11 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
             FindingKind::NotWritable,
             message,
             remedy![
-                "free some space, or find out why the file system is read-only (",
+                "free some space, or find out why the file system is read-only, with ",
                 Action::KernelLog,
-                ", ",
+                " and ",
                 Action::ListMounts,
-                "). etcd will exit at its next write"
+                ". etcd will exit at its next write"
             ],
         );
     } else if let Some(free) = dir.free_bytes.filter(|free| *free < FREE_BYTES_MIN) {

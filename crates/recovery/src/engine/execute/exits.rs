@@ -3,10 +3,11 @@
 use super::Executor;
 use crate::engine::plan::Expected;
 use crate::engine::world::for_each;
-use crate::host::{EtcdExit, ExitWatch};
+use crate::host::{EtcdExit, ExitWatch, FULL_DISK_REMEDY, RUN_AGAIN};
 use crate::member::HostStep;
 use crate::plan::members::is_quorum;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -68,12 +69,18 @@ impl Executor<'_> {
     /// Reports that the host's etcd has exited with its own data. Fails if a new member would exit too.
     pub(super) fn ensure_replacement_can_help(&self, at: usize) -> Result<(), Failure> {
         let name = &self.survey.hosts[at].name;
+        let kept = format!("{name} keeps its data, because a new member would exit too");
         match self.last_exit(at).filter(|exit| exit.is_within(self.since_start())) {
             Some(exit) if exit.cause_outside_data().is_some() => {
-                let kept = format!("{name} keeps its data, because a new member would exit too");
                 return Err(exit.failure(name).append(&kept));
             }
             Some(exit) => self.ui.info(format!("{name}: {}", exit.describe())),
+            // etcd cannot log the cause if its log is on that disk too.
+            None if self.survey.hosts[at].is_disk_full => {
+                let message = format!("{name}: etcd exited, and its disk is full");
+                let remedy = format!("{FULL_DISK_REMEDY}{RUN_AGAIN}");
+                return Err(Failure::new(Code::Failed, message).remedy(remedy).append(&kept));
+            }
             None => self.ui.info(format!("{name}: etcd has exited")),
         }
         Ok(())

@@ -10,6 +10,7 @@ use crate::etcd_calls::Query;
 use crate::member::data_dir::DataDirState;
 use crate::plan::recover::MemberData;
 use rekindle_archive::points::MemberEvidence;
+use rekindle_archive::position::Relation;
 use rekindle_ops::runtime::error::FailureKind;
 
 /// How a copy of the data is ahead of a cluster.
@@ -73,6 +74,11 @@ impl Planner<'_> {
         if is_unknown || host.facts().is_some_and(conflicts) {
             return Ok(Some(Lead::History));
         }
+        if !host.deletions.is_empty()
+            && matches!(self.relation_to_cluster(at)?, Relation::Forked { .. })
+        {
+            return Ok(Some(Lead::History));
+        }
         if host.writes.is_empty() {
             return Ok(None);
         }
@@ -81,6 +87,18 @@ impl Planner<'_> {
             Err(failure) if failure.kind == FailureKind::EtcdDenied => Ok(Some(Lead::Unknown)),
             Err(failure) => Err(failure.clone().into()),
         }
+    }
+
+    /// How the sampled writes of the host at index `at` relate to the available cluster.
+    pub(super) fn relation_to_cluster(&self, at: usize) -> Result<Relation, Stop> {
+        let host = &self.survey.hosts[at];
+        let writes = [&*host.writes, &*host.deletions].concat();
+        let Some(last) = writes.last() else { return Ok(Relation::Unknown) };
+        let query = Query::Compare(last.revision, writes);
+        Ok(match self.answer(Question::Etcd(self.survey.healthy_endpoints(), query))? {
+            Ok(Answer::Relation(relation)) => *relation,
+            _ => Relation::Unknown,
+        })
     }
 
     /// Compares the data of the host at index `at` with that of the stopped member `kept`, whose revision

@@ -3,7 +3,6 @@
 use super::{Draft, Kind, Objection, Planner, Source, Step, Stop, member_source_label};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Answer, Comparison, CopyId, Question, Surplus};
-use crate::etcd_calls::Query;
 use crate::member::NewerKeyCounts;
 use crate::member::data_dir::DataDirState;
 use crate::plan::recover::{MemberData, startable_hosts};
@@ -96,15 +95,10 @@ impl Planner<'_> {
 
     /// Compares this host's data with the available cluster. etcd's API does not show which keys differ.
     fn replacement_loss(&self) -> Result<Option<Loss>, Stop> {
-        let (host, endpoints) = (&self.survey.hosts[0], self.survey.healthy_endpoints());
-        let Some(last) = host.writes.last().filter(|_| !endpoints.is_empty()) else {
+        if self.survey.hosts[0].writes.is_empty() || self.survey.healthy_endpoints().is_empty() {
             return Ok(None);
-        };
-        let query = Query::Compare(last.revision, host.writes.clone());
-        let relation = match self.answer(Question::Etcd(endpoints, query))? {
-            Ok(Answer::Relation(relation)) => *relation,
-            _ => Relation::Unknown,
-        };
+        }
+        let relation = self.relation_to_cluster(0)?;
         let comparison = Comparison { relation, ..Comparison::default() };
         Ok(Some(Loss { copy: CopyId::Member(0), kept: CopyId::Cluster, comparison }))
     }

@@ -7,6 +7,9 @@ pub(crate) const V2_REMEDY: &str = "run etcd 3.5 on every member. With --enable-
      --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. Remove that \
      flag again, and upgrade";
 
+pub(crate) const FULL_DISK_REMEDY: &str = "enlarge the disk, or remove files that are not etcd's. etcd needs 128 MB. \
+     Never delete a file in its directory `member`";
+
 /// Where a cause is, which decides what can cure it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
@@ -38,8 +41,7 @@ static CAUSES: [ExitCause; 11] = [
         phrases: &["no space left on device", "disk quota exceeded"],
         origin: Origin::Outside,
         summary: "its disk is full",
-        remedy: "enlarge the disk, or remove files that are not etcd's. etcd needs 128 MB. Never delete a file \
-                 in its directory `member`",
+        remedy: FULL_DISK_REMEDY,
     },
     ExitCause {
         phrases: &[
@@ -69,9 +71,14 @@ static CAUSES: [ExitCause; 11] = [
         remedy: "stop the process that listens on that port",
     },
     ExitCause {
-        phrases: &["invalid downgrade", "cluster cannot be downgraded", ".0\" is not supported"],
+        phrases: &[
+            "invalid downgrade",
+            "cluster cannot be downgraded",
+            ".0\" is not supported",
+            "incompatible with current running cluster",
+        ],
         origin: Origin::Outside,
-        summary: "it is older than its data",
+        summary: "it is older than its data or its cluster",
         remedy: "install the newer etcd version again. To downgrade, follow etcd's own procedure on the \
                  running cluster",
     },

@@ -6,6 +6,7 @@ use crate::host::{ServiceManager, StartCommand, current_manifest_path, systemd};
 use rekindle_ops::local_etcd::programs::file_name;
 use rustix::fs::OFlags;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -52,10 +53,10 @@ pub(super) fn of(manager: &ServiceManager) -> Vec<Log> {
 }
 
 /// The file for the standard error of a start command. An etcd in the background keeps writing to it, so it gets
-/// a name unless the command redirects that output.
+/// a name unless that output goes to a log that the command names.
 pub(in crate::host) fn keep_output(start: &str) -> io::Result<File> {
     let text = StartCommand::read(start).0;
-    if text.contains("2>&1") || named_in(&text).iter().any(|log| !matches!(log, Log::File(_))) {
+    if named_in(&text).iter().any(|log| text.contains("2>&1") || !matches!(log, Log::File(_))) {
         return tempfile::tempfile();
     }
     let kept = tempfile::NamedTempFile::new()?.persist(output_path(start));
@@ -69,7 +70,7 @@ fn output_path(start: &str) -> PathBuf {
 
 /// The logs that shell code names.
 fn named_in(code: &str) -> Vec<Log> {
-    let code = code.replace('>', " > ").replace("file://", " > ");
+    let code = with_paths(code).replace('>', " > ").replace("file://", " > ");
     let mut logs = Vec::new();
     let lines = code.lines().filter(|line| !line.trim_start().starts_with('#'));
     for command in lines.flat_map(|line| line.split([';', '&', '|'])) {
@@ -78,6 +79,27 @@ fn named_in(code: &str) -> Vec<Log> {
         logs.extend(words.split(|word| [">", "2"].contains(word)).next().and_then(log_of_command));
     }
     logs
+}
+
+/// Replaces the variables to which shell code assigns an absolute path.
+fn with_paths(code: &str) -> String {
+    /// Maximum length of a path, in bytes.
+    const PATH_MAX: usize = 4096;
+    // In reverse order, `$LOG_DIR` comes before `$LOG`.
+    let expand = |text: &str, paths: &BTreeMap<&str, String>| {
+        paths.iter().rev().fold(text.to_owned(), |text, (name, path)| {
+            text.replace(&format!("${{{name}}}"), path).replace(&format!("${name}"), path)
+        })
+    };
+    let mut paths = BTreeMap::new();
+    for (name, value) in code.split([' ', '\t', '\n', ';']).filter_map(|it| it.split_once('=')) {
+        let path = expand(value.trim_matches(['"', '\'']), &paths);
+        if !name.is_empty() && path.starts_with('/') && !path.contains('$') && path.len() < PATH_MAX
+        {
+            paths.insert(name, path);
+        }
+    }
+    expand(code, &paths)
 }
 
 /// The files to which a command line sends etcd's log.
@@ -185,11 +207,45 @@ fn tail(path: &Path) -> io::Result<(SystemTime, String)> {
 mod tests {
     use super::*;
 
+    const FATAL: &str = r#"{"level":"fatal","msg":"discovery failed","error":"no space"}"#;
+
+    fn fatal_line(log: &[(SystemTime, String)]) -> (u64, String) {
+        let line = super::super::fatal_line::find(log).unwrap();
+        (line.at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs(), line.text)
+    }
+
+    #[test]
+    fn the_logs_of_pods_and_containers_have_a_time_for_each_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let cat = ["cat".to_owned(), file.path().display().to_string()];
+        for (log, columns) in
+            [(Log::Pod(file.path().into()), " stderr F"), (Log::Container(cat.into()), "")]
+        {
+            let text =
+                format!("of a cut line\n1970-01-01T01:00:07.000000123+01:00{columns} {FATAL}\n");
+            std::fs::write(file.path(), text).unwrap();
+            assert_eq!(fatal_line(&log.read().unwrap()), (7, "no space".to_owned()), "{log:?}");
+        }
+    }
+
+    #[test]
+    fn the_journal_has_the_level_in_the_message_or_in_a_field() {
+        for mut entry in [
+            serde_json::json!({"MESSAGE": FATAL, "PRIORITY": "6"}),
+            serde_json::json!({"MESSAGE": "no space\n", "PRIORITY": "2", "PACKAGE": "etcdmain"}),
+        ] {
+            entry["__REALTIME_TIMESTAMP"] = "7000000".into();
+            let line = journal_line(&entry.to_string()).unwrap();
+            assert_eq!(fatal_line(&[line]), (7, "no space".to_owned()), "{entry}");
+        }
+    }
+
     #[test]
     fn a_start_command_names_its_log() {
         let container = |line: &str| Log::Container(line.split(' ').map(str::to_owned).collect());
         for (code, log) in [
             ("etcd >>/var/log/etcd.log 2>&1 </dev/null &", Log::File("/var/log/etcd.log".into())),
+            ("L=/l; L_2=\"${L}/2\"\netcd >>\"$L_2\" 2>&1 &", Log::File("/l/2".into())),
             ("etcd --log-outputs=stderr,/l", Log::File("/l".into())),
             ("ctr task start -d --log-uri file:///l etcd", Log::File("/l".into())),
             ("sudo systemctl start etcd3 2>/dev/null", Log::Journal("etcd3".into())),

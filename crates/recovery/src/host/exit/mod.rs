@@ -4,7 +4,7 @@ mod cause;
 mod fatal_line;
 mod logs;
 
-pub(crate) use cause::{ExitCause, V2_REMEDY};
+pub(crate) use cause::{ExitCause, FULL_DISK_REMEDY, V2_REMEDY};
 pub(super) use logs::keep_output;
 
 use super::ServiceManager;

@@ -87,9 +87,14 @@ pub(super) fn no_second_cluster_is_stopped(
     };
     let on_hosts = survey.hosts.iter().filter_map(may_serve).map(|own| (own.cluster, own.member));
     let responding = survey.cluster.responders.iter().map(|server| (server.cluster, server.member));
-    let running: BTreeSet<_> = on_hosts.chain(responding).collect();
+    // Founders that start empty get the cluster's ID again, but may no longer be listed.
+    let is_foreign = |(cluster, member): &(u64, u64)| {
+        Some(*cluster) != survey.cluster.id
+            || survey.cluster.members.iter().all(|listed| listed.identity.id != *member)
+    };
+    let running: BTreeSet<_> = on_hosts.chain(responding).filter(is_foreign).collect();
     let is_in_other_quorum = |host: &&SurveyedHost| {
-        let own = may_serve(host).filter(|own| Some(own.cluster) != survey.cluster.id);
+        let own = may_serve(host).filter(|own| is_foreign(&(own.cluster, own.member)));
         own.is_some_and(|own| {
             let members = running.iter().filter(|(cluster, _)| *cluster == own.cluster);
             own.voters > 1 && is_quorum(members.count(), own.voters)

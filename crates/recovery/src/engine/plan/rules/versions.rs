@@ -3,10 +3,10 @@
 
 use super::super::{Draft, Kind, Planner, Source, Step, Stop};
 use crate::engine::backup::Backup;
-use crate::engine::survey::SurveyedHost;
+use crate::engine::survey::{Survey, SurveyedHost};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::startable_hosts;
-use rekindle_etcd::{Boots, Line};
+use rekindle_etcd::{Boots, Line, Version};
 use rekindle_ops::runtime::error::Failure;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
@@ -41,9 +41,30 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         }
         _ => draft.steps.iter().try_for_each(|step| match step {
             Step::Start(at) if !survey.hosts[*at].is_activated => accepts(at),
+            Step::Replace(at) => can_join(survey, &survey.hosts[*at]),
+            Step::AddLearner => can_join(survey, &survey.hosts[0]),
             _ => Ok(()),
         }),
     }
+}
+
+/// A cluster has the version of its oldest member, and no older one can join.
+fn can_join(survey: &Survey, host: &SurveyedHost) -> Result<(), Stop> {
+    let cluster = &survey.cluster;
+    let is_known = cluster.voters().all(|it| it.is_serving() || host.has(&it.identity));
+    let oldest = cluster.oldest_version.as_deref().filter(|_| is_known).and_then(Version::parse);
+    let Some((installed, line)) = host.installed.as_ref().zip(oldest.map(Version::line)) else {
+        return Ok(());
+    };
+    if installed.line().is_none_or(|own| own >= line) {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "etcd would not start: the other members have etcd {line}, but the host of {} has etcd {}",
+        host.name, installed.version
+    ))
+    .remedy(format!("install etcd {line} on that host. Then run this command again"))
+    .into())
 }
 
 fn accepts_own_data(host: &SurveyedHost) -> Result<(), Stop> {
