@@ -1,7 +1,8 @@
 //! Why this host's member has exited, or would exit.
 
+use super::built::is_disk_full;
 use super::{LocalMember, Obstacle, data_dir};
-use crate::host::{EtcdExit, ExitWatch, StartSettings};
+use crate::host::{EtcdExit, ExitWatch, StartSettings, full_disk_failure};
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Line, Version};
 use rekindle_ops::runtime::error::Failure;
@@ -14,6 +15,8 @@ use std::time::{Duration, Instant};
 const READ_INTERVAL: Duration = Duration::from_millis(400);
 /// Time in which an etcd that restarts in a loop gets from its database to its fatal line.
 const RESTART_TIME: Duration = Duration::from_secs(2);
+/// Time in which etcd must start on a full disk.
+const FULL_DISK_PATIENCE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 impl LocalMember {
@@ -67,7 +70,13 @@ impl LocalMember {
             }
             let exit = watch.add(self.last_exit(), began.elapsed());
             last_read = Instant::now();
-            exit.map_or(Ok(()), |exit| Err(exit.failure(&self.name)))
+            match exit {
+                Some(exit) => Err(exit.failure(&self.name)),
+                None if began.elapsed() >= FULL_DISK_PATIENCE && is_disk_full(self) => {
+                    Err(full_disk_failure(&self.name))
+                }
+                None => Ok(()),
+            }
         })
     }
 }

@@ -117,7 +117,6 @@ fn a_member_whose_own_writes_are_deletions_is_not_replaced() {
     take_images(&scene);
     hosts.etcdctl(&["del", "--prefix", "/"]);
     hosts.try_etcdctl_at(&hosts.host(2).client_url, &["get", "/0"]).unwrap();
-    hosts.host(2).end_cleanly();
     shut_down(&scene);
     for host in hosts.iter().take(2) {
         fs::remove_dir_all(&host.data_dir).unwrap();

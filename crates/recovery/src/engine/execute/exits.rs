@@ -3,11 +3,10 @@
 use super::Executor;
 use crate::engine::plan::Expected;
 use crate::engine::world::for_each;
-use crate::host::{EtcdExit, ExitWatch, FULL_DISK_REMEDY, RUN_AGAIN};
+use crate::host::{EtcdExit, ExitWatch, full_disk_failure};
 use crate::member::HostStep;
 use crate::plan::members::is_quorum;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -75,11 +74,8 @@ impl Executor<'_> {
                 return Err(exit.failure(name).append(&kept));
             }
             Some(exit) => self.ui.info(format!("{name}: {}", exit.describe())),
-            // etcd cannot log the cause if its log is on that disk too.
             None if self.survey.hosts[at].is_disk_full => {
-                let message = format!("{name}: etcd exited, and its disk is full");
-                let remedy = format!("{FULL_DISK_REMEDY}{RUN_AGAIN}");
-                return Err(Failure::new(Code::Failed, message).remedy(remedy).append(&kept));
+                return Err(full_disk_failure(name).append(&kept));
             }
             None => self.ui.info(format!("{name}: etcd has exited")),
         }

@@ -7,7 +7,7 @@ pub(crate) const V2_REMEDY: &str = "run etcd 3.5 on every member. With --enable-
      --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. Remove that \
      flag again, and upgrade";
 
-pub(crate) const FULL_DISK_REMEDY: &str = "enlarge the disk, or remove files that are not etcd's. etcd needs 128 MB. \
+pub(super) const FULL_DISK_REMEDY: &str = "enlarge the disk, or remove files that are not etcd's. etcd needs 128 MB. \
      Never delete a file in its directory `member`";
 
 /// Where a cause is, which decides what can cure it.

@@ -56,7 +56,9 @@ pub(super) fn of(manager: &ServiceManager) -> Vec<Log> {
 /// a name unless that output goes to a log that the command names.
 pub(in crate::host) fn keep_output(start: &str) -> io::Result<File> {
     let text = StartCommand::read(start).0;
-    if named_in(&text).iter().any(|log| text.contains("2>&1") || !matches!(log, Log::File(_))) {
+    let is_redirected =
+        text.lines().any(|line| line.contains("2>&1") && !named_in(line).is_empty());
+    if is_redirected || named_in(&text).iter().any(|log| !matches!(log, Log::File(_))) {
         return tempfile::tempfile();
     }
     let kept = tempfile::NamedTempFile::new()?.persist(output_path(start));

@@ -4,7 +4,7 @@ mod cause;
 mod fatal_line;
 mod logs;
 
-pub(crate) use cause::{ExitCause, FULL_DISK_REMEDY, V2_REMEDY};
+pub(crate) use cause::{ExitCause, V2_REMEDY};
 pub(super) use logs::keep_output;
 
 use super::ServiceManager;
@@ -89,6 +89,12 @@ impl EtcdExit {
         Failure::new(Code::Failed, format!("{name}: {}", self.describe()))
             .remedy(format!("{}{again}", self.remedy()))
     }
+}
+
+/// The failure for a member that has not started on a full disk. etcd cannot log that if its log is there too.
+pub(crate) fn full_disk_failure(name: &str) -> Failure {
+    Failure::new(Code::Failed, format!("{name}: etcd is not running, and its disk is full"))
+        .remedy(format!("{}{RUN_AGAIN}", cause::FULL_DISK_REMEDY))
 }
 
 /// Decides when a wait for one etcd has become useless.
