@@ -79,9 +79,11 @@ impl Scene<'_> {
         ensure!(self.count("-n office rolebindings")? == 0, "the revoked RoleBinding is back");
 
         self.kubectl("-n ci delete secret registry")?;
-        let undone = self
-            .rekindle(0, &format!("undo archive --identity key.txt -n ci --since {began} --yes"))?;
-        ensure!(undone.contains("Restored 1 of "), "{undone}");
+        // Between two builds, no other Secret shows that the API server still has the key.
+        let undo =
+            "undo archive --identity key.txt --encryption-config encryption.yaml -n ci --yes";
+        let undone = self.rekindle(0, &format!("{undo} --since {began}"))?;
+        ensure!(undone.ends_with("Restored 1 of 1 objects.\n"), "{undone}");
         Ok(())
     }
 }
