@@ -25,7 +25,7 @@ pub(crate) struct ClusterView {
     pub is_restored: bool,
     /// Whether etcd adds a member only while all voters are connected.
     pub needs_all_voters: bool,
-    /// The lowest version of etcd among the members that serve.
+    /// The lowest version of etcd among the available members.
     pub oldest_version: Option<Box<str>>,
     pub has_corrupt_alarm: bool,
     /// Whether the available members follow different leaders, as two clusters with the same IDs do.
