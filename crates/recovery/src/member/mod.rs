@@ -264,18 +264,19 @@ impl LocalMember {
             let target = self.etcd_pid();
             self.host.stop()?;
             let stopped = Instant::now();
-            // A stop command may act after it has returned, so a needless one can end the next etcd.
-            let is_due = || {
-                stopped.elapsed() >= SLOW_EXIT_RETRY_DELAY
-                    || (stopped.elapsed() >= STOP_RETRY_DELAY
-                        && (target.is_none() || self.etcd_pid() != target))
-            };
-            while data_dir::is_running(&self.paths)? && !is_due() {
+            loop {
+                let is_due = is_stop_due(stopped.elapsed(), target, || self.etcd_pid());
+                // An exiting etcd releases the locks of its database and its WAL one after the other.
+                if is_due || !data_dir::is_running(&self.paths)? {
+                    match act() {
+                        Err(Error::InUse { .. }) if Instant::now() < deadline => {}
+                        acted => return Ok(acted?),
+                    }
+                }
+                if is_due {
+                    break;
+                }
                 std::thread::sleep(POLL_INTERVAL);
-            }
-            match act() {
-                Err(Error::InUse { .. }) if Instant::now() < deadline => {}
-                acted => return Ok(acted?),
             }
         }
     }
@@ -300,6 +301,15 @@ impl LocalMember {
     }
 }
 
+/// Whether to repeat a stop that was meant for the process `target`. A stop command may act after it
+/// has returned, so a needless one can end the next etcd. An exiting process loses its command line
+/// before its locks, so only another visible process shows that etcd was restarted.
+fn is_stop_due(waited: Duration, target: Option<u32>, current: impl Fn() -> Option<u32>) -> bool {
+    let is_restarted = |target| current().is_some_and(|pid| pid != target);
+    waited >= SLOW_EXIT_RETRY_DELAY
+        || (waited >= STOP_RETRY_DELAY && target.is_none_or(is_restarted))
+}
+
 impl From<HostError> for Failure {
     fn from(error: HostError) -> Self {
         let failure = Self::new(Code::Failed, error.to_string());
@@ -318,6 +328,26 @@ impl From<HostError> for Failure {
                 ))
             }
             _ => failure,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_is_repeated_early_only_for_another_process() {
+        for (seconds, target, current, expected) in [
+            (4, Some(7), Some(7), false),
+            (4, Some(7), None, false),
+            (4, Some(7), Some(8), true),
+            (1, Some(7), Some(8), false),
+            (4, None, None, true),
+            (30, Some(7), Some(7), true),
+        ] {
+            let is_due = is_stop_due(Duration::from_secs(seconds), target, || current);
+            assert_eq!(is_due, expected, "{seconds} s, {target:?}, {current:?}");
         }
     }
 }
