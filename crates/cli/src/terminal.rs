@@ -5,6 +5,7 @@ use rekindle_ops::runtime::calls::STOP_POLL_INTERVAL;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::error::FailureKind;
 use rekindle_ops::runtime::ui::{Progress, Ui};
+use rekindle_os::gentle::DiskUse;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -49,7 +50,8 @@ impl Ui for Terminal {
         }
         let failed =
             |error| Failure::new(Code::Failed, format!("opening standard output: {error}"));
-        Ok(Box::new(File::from(std::io::stdout().as_fd().try_clone_to_owned().map_err(failed)?)))
+        let file = File::from(std::io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
+        Ok(Box::new(DiskUse::Gentle.writer(file)))
     }
 
     fn show(&self, text: &str) {

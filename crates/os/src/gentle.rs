@@ -6,8 +6,9 @@
 //! end an upload at its first fsync.
 
 use rustix::fs::{Advice, OFlags, fadvise, fstatfs};
+use std::borrow::Borrow;
 use std::fs::File;
-use std::io::{self, Seek, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::num::NonZeroU64;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -34,6 +35,42 @@ pub enum DiskUse {
     Full,
     /// As this module describes, for a routine job.
     Gentle,
+}
+
+impl DiskUse {
+    /// A writer for `file`, which may also be a pipe or a device.
+    pub fn writer<F: Borrow<File>>(self, file: F) -> FileWriter<F> {
+        let is_file = file.borrow().metadata().is_ok_and(|found| found.is_file());
+        FileWriter { file, limit: (self == Self::Gentle && is_file).then(WriteLimit::default) }
+    }
+}
+
+/// Writes a file as a [`DiskUse`] says.
+#[derive(Debug)]
+pub struct FileWriter<F> {
+    file: F,
+    limit: Option<WriteLimit>,
+}
+
+impl<F: Borrow<File>> Write for FileWriter<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut file: &File = self.file.borrow();
+        match &mut self.limit {
+            Some(limit) => limit.writer(file).write(bytes),
+            None => file.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl<F: Borrow<File>> Seek for FileWriter<F> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        let mut file: &File = self.file.borrow();
+        file.seek(position)
+    }
 }
 
 /// Whether the file is on a disk that etcd may use too.
@@ -136,7 +173,12 @@ impl WorkFile {
     pub fn open(path: &Path) -> Option<Self> {
         File::open(path.with_file_name(".")).ok().filter(is_on_local_disk)?;
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-        let file = File::options().write(true).custom_flags(flags).open(path).ok()?;
+        Self::of(File::options().write(true).custom_flags(flags).open(path).ok()?)
+    }
+
+    /// Like [`Self::open`], for a file that is open for writing.
+    pub fn of(file: File) -> Option<Self> {
+        let file = Some(file).filter(is_on_local_disk)?;
         let (alive, ended) = channel();
         let watch = move || {
             while ended.recv_timeout(MEMORY_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -181,6 +223,19 @@ mod tests {
             }
             assert!(std::fs::read(file.path()).unwrap() == bytes);
         }
+    }
+
+    #[test]
+    fn a_named_pipe_on_the_disk_is_never_synced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("pipe");
+        rustix::fs::mkfifoat(rustix::fs::CWD, &path, rustix::fs::Mode::RWXU).unwrap();
+        let bytes = vec![7; 9 * STEP_BYTES];
+        std::thread::scope(|threads| {
+            let read = threads.spawn(|| std::fs::read(&path).unwrap());
+            DiskUse::Gentle.writer(File::create(&path).unwrap()).write_all(&bytes).unwrap();
+            assert!(read.join().unwrap() == bytes);
+        });
     }
 
     #[test]

@@ -9,10 +9,12 @@ use rekindle_archive::format::Fingerprint;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_config::{Archive, Cluster, Config};
 use rekindle_os::command::ShellCommand;
+use rekindle_os::gentle::{DiskUse, FileWriter, WorkFile};
 use rekindle_protocol::suggestion::Argument;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt::{self, Display};
+use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -43,6 +45,8 @@ pub struct Context {
     warnings: Option<Arc<Mutex<Vec<String>>>>,
     /// The messages that were logged, if each is logged only once.
     logged: Option<Arc<Mutex<BTreeSet<String>>>>,
+    /// The unnamed files of a routine job. See [`Context::for_routine_job`].
+    work_files: Option<Arc<Mutex<Vec<WorkFile>>>>,
 }
 
 /// The flags with which the user reached the cluster, the storage and the keys.
@@ -106,6 +110,7 @@ impl Context {
             peer_urls: Arc::default(),
             warnings: None,
             logged: None,
+            work_files: None,
         }
     }
 
@@ -140,6 +145,20 @@ impl Context {
     /// See [`Context::with_peer_urls`].
     pub fn peer_urls(&self) -> &[String] {
         &self.peer_urls
+    }
+
+    /// A context in which downloaded and unpacked snapshots spare an etcd on the same disk. They are emptied
+    /// when its last clone is dropped.
+    pub(crate) fn for_routine_job(&self) -> Self {
+        Self { work_files: Some(Arc::default()), ..self.clone() }
+    }
+
+    /// A writer for an unnamed file in the staging directory.
+    pub(crate) fn staging_writer<'a>(&self, file: &'a File) -> FileWriter<&'a File> {
+        let Some(files) = &self.work_files else { return DiskUse::Full.writer(file) };
+        let work = file.try_clone().ok().and_then(WorkFile::of);
+        files.lock().unwrap_or_else(PoisonError::into_inner).extend(work);
+        DiskUse::Gentle.writer(file)
     }
 
     /// Sets the flags with which [`Context::suggest`] completes a command.

@@ -21,6 +21,7 @@ use rekindle_import::{
     unpack_stream,
 };
 use rekindle_os::command::quote_for_display;
+use rekindle_os::gentle::FileWriter;
 use rekindle_protocol::exit::Code;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
@@ -145,8 +146,11 @@ impl Unpacker<'_> {
             return self.extract(|out, most| unpack_stream(whole, self.entry, out, most));
         }
         // The list of entries is at the end of a zip file, so the file is stored first.
-        let (mut zip, most) = self.staging_file()?;
-        if io::copy(&mut whole.take(most + 1), &mut zip).map_err(failed)? > most {
+        let (zip, most) = self.staging_file()?;
+        if io::copy(&mut whole.take(most + 1), &mut self.context.staging_writer(&zip))
+            .map_err(failed)?
+            > most
+        {
             return Err(unpack_failure(UnpackError::TooLarge { most }, self.path));
         }
         self.extract(|out, most| unpack(&zip, self.entry, out, most))
@@ -180,10 +184,11 @@ impl Unpacker<'_> {
     /// Calls `write` with a staging file and its size limit, and opens the result.
     fn extract(
         &self,
-        write: impl FnOnce(&mut File, u64) -> Result<Unpacked, UnpackError>,
+        write: impl FnOnce(&mut FileWriter<&File>, u64) -> Result<Unpacked, UnpackError>,
     ) -> Result<ExtractedDatabase, Failure> {
-        let (mut file, most) = self.staging_file()?;
-        let unpacked = write(&mut file, most).or_else(|error| self.keep_partial(error, &file))?;
+        let (file, most) = self.staging_file()?;
+        let unpacked = write(&mut self.context.staging_writer(&file), most)
+            .or_else(|error| self.keep_partial(error, &file))?;
         let Unpacked::Snapshot { bytes, selection, .. } = unpacked else {
             let message = format!("{} changed while it was read", self.path.display());
             return Err(Failure::new(Code::Failed, message));

@@ -39,7 +39,8 @@ pub(crate) fn fetch(
     let (size, fetched) = (reader.size(), AtomicU64::new(0));
     // Pieces arrive in megabytes, too rarely to move the bar on a slow link.
     let position = || fetched.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
-    let work = || download_into(reader, &file, spool.directory(), &stop, &fetched);
+    let work =
+        || download_into(reader, context.staging_writer(&file), spool.directory(), &stop, &fetched);
     context.with_progress("downloading", Some(size), position, work)?;
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
@@ -64,7 +65,7 @@ pub(crate) fn unnamed_file(spool: &Spool) -> Result<File, Failure> {
 
 fn download_into(
     reader: ObjectReader,
-    mut file: &File,
+    mut file: impl Write,
     directory: &Path,
     stop: &AtomicBool,
     fetched: &AtomicU64,

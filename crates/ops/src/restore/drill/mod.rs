@@ -98,6 +98,7 @@ pub struct DrillOptions {
 /// # Errors
 /// The backup cannot be restored, or etcd does not start on it.
 pub fn drill(context: &Context, options: &DrillOptions) -> Result<Outcome, Failure> {
+    let context = &context.for_routine_job();
     let calls = context.calls()?;
     let path = options.store.source_path(options.source.as_deref())?;
     let drill = configured_drill(context, &path);
