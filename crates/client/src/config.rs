@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, EndpointFault};
 use crate::error::Error;
 use crate::tls::TlsFiles;
 
@@ -36,10 +36,16 @@ impl Config {
     /// Parses the endpoints and removes duplicates. The order is preserved.
     pub(crate) fn parsed_endpoints(&self) -> Result<Vec<Endpoint>, Error> {
         let mut endpoints: Vec<Endpoint> = Vec::new();
-        for text in self.endpoints.iter().flat_map(|list| list.split(',')) {
-            let endpoint = Endpoint::parse(text, self.tls.is_some())?;
-            if !endpoints.contains(&endpoint) {
-                endpoints.push(endpoint);
+        for list in &self.endpoints {
+            for text in list.split(',') {
+                if text.trim().is_empty() && list.contains(',') {
+                    let text = list.rsplit('@').next().unwrap_or_default().to_owned();
+                    return Err(Error::Endpoint { text, fault: EndpointFault::ExtraComma });
+                }
+                let endpoint = Endpoint::parse(text, self.tls.is_some())?;
+                if !endpoints.contains(&endpoint) {
+                    endpoints.push(endpoint);
+                }
             }
         }
         if endpoints.is_empty() { Err(Error::NoEndpoints) } else { Ok(endpoints) }

@@ -17,9 +17,9 @@ use tower_service::Service;
 use crate::config::Timeouts;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{DialFault, Error, TlsFault};
-use crate::probe;
 use crate::tls::{Tls, TlsFiles, TlsSource, handshake_fault, session_fault};
 use crate::wire::{Stream, Trace, Wire, tls_error};
+use crate::{peer, probe};
 
 /// Opens the successive connections to one endpoint.
 #[derive(Clone)]
@@ -40,6 +40,17 @@ struct Latest {
 impl Connector {
     pub(crate) fn new(endpoint: Endpoint, tls: TlsSource, timeouts: Timeouts) -> Self {
         Self { endpoint, tls, timeouts, latest: Arc::default() }
+    }
+
+    /// Like [`Self::explain_loss`], for a gRPC connection, which may also have gone to a peer port.
+    pub(crate) async fn explain_lost_call(&self) -> Option<Error> {
+        let trace = Arc::clone(&self.latest.lock().unwrap_or_else(PoisonError::into_inner).trace);
+        let is_peer_port = async {
+            let probing = timeout(self.timeouts.dial, peer::is_peer_port(&self.endpoint, self));
+            !trace.has_received_http2() && probing.await == Ok(true)
+        };
+        let (tls, is_peer_port) = tokio::join!(self.explain_loss(), is_peer_port);
+        is_peer_port.then(|| Error::PeerPort { endpoint: self.endpoint.clone() }).or(tls)
     }
 
     /// Returns a TLS error if a TLS problem explains the loss of the most recent connection.

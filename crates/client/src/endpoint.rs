@@ -44,6 +44,12 @@ pub enum EndpointFault {
     /// The port is not a number from 1 to 65535.
     #[error("invalid port {0:?}: expected a number from 1 to 65535")]
     Port(String),
+    /// Spaces stand in for commas.
+    #[error("it contains a space; separate endpoints with commas, without spaces")]
+    Space,
+    /// A list starts or ends with a comma, or has two in a row.
+    #[error("the list has an extra comma, or a space after a comma has ended the argument")]
+    ExtraComma,
     /// A path follows the port.
     #[error("an endpoint must not have a path, but got {0:?}")]
     Path(String),
@@ -137,6 +143,9 @@ fn parse(text: &str, tls_by_default: bool) -> Result<Parts, EndpointFault> {
             let (address, tls) = (unix(path)?, is_secure || tls_by_default);
             return Ok(Parts { address, tls, is_tls_optional: tls && !is_secure });
         }
+    }
+    if text.contains(char::is_whitespace) {
+        return Err(EndpointFault::Space);
     }
     let (tls, rest) = match text.split_once("://") {
         None => (tls_by_default, text),

@@ -244,7 +244,7 @@ impl Member {
             None => {}
             Some(Ok(connector_error)) => return connector_error,
             Some(Err(cause)) => {
-                let explained = self.0.connector.explain_loss().await;
+                let explained = self.0.connector.explain_lost_call().await;
                 return explained.unwrap_or(Error::Lost { endpoint, call, cause });
             }
         }

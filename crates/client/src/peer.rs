@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::kv::Header;
 use crate::membership::{MemberInfo, MemberList, Role};
 use crate::tls::{TlsFiles, TlsSource};
+use crate::wire::Wire;
 
 /// The path at which a member serves its member list (etcd's
 /// `server/etcdserver/api/etcdhttp/peer.go`).
@@ -102,7 +103,16 @@ pub async fn members_at_peer_url(
 
 /// Fetches the cluster ID and the JSON member list. The error is a message for the user.
 async fn fetch_members(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Bytes), String> {
-    let wire = connector.connect().await.map_err(|error| error.to_string())?;
+    request_members(endpoint, connector.connect().await.map_err(|error| error.to_string())?).await
+}
+
+/// Whether `endpoint` serves a member list, as only a peer port does.
+pub(crate) async fn is_peer_port(endpoint: &Endpoint, connector: &Connector) -> bool {
+    let Ok((wire, _)) = connector.introduction().await else { return false };
+    request_members(endpoint, wire).await.is_ok_and(|(_, list)| list.starts_with(b"["))
+}
+
+async fn request_members(endpoint: &Endpoint, wire: Wire) -> Result<(u64, Bytes), String> {
     let failed = |error: hyper::Error| error.to_string();
     let (mut sender, connection) = http1::handshake(TokioIo::new(wire)).await.map_err(failed)?;
     let request = Request::get(MEMBERS)

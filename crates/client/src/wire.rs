@@ -5,7 +5,6 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
@@ -19,14 +18,20 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// The diagnostic record of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
-    has_received_data: AtomicBool,
+    /// The first byte that the peer has sent.
+    first_byte: OnceLock<u8>,
     tls_error: OnceLock<rustls::Error>,
 }
 
 impl Trace {
     /// Whether the peer has sent any data, not counting the TLS handshake.
     pub(crate) fn has_received_data(&self) -> bool {
-        self.has_received_data.load(Ordering::Relaxed)
+        self.first_byte.get().is_some()
+    }
+
+    /// Whether the peer has answered in HTTP/2, whose first frame is short and so starts with a zero.
+    pub(crate) fn has_received_http2(&self) -> bool {
+        self.first_byte.get() == Some(&0)
     }
 
     /// The first TLS error of the connection.
@@ -70,8 +75,8 @@ impl AsyncRead for Wire {
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         let done = ready!(self.trace.note(polled));
-        if buf.filled().len() > before {
-            self.trace.has_received_data.store(true, Ordering::Relaxed);
+        if let Some(byte) = buf.filled().get(before) {
+            self.trace.first_byte.get_or_init(|| *byte);
         }
         Poll::Ready(done)
     }

@@ -156,3 +156,20 @@ fn the_storage_examples_run_as_printed() {
     done(shell.env("HOME", scene.directory.path()));
     assert!(scene.directory.path().join("restored/member/snap/db").exists());
 }
+
+#[test]
+fn a_wrong_endpoint_gets_its_cause() {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    let (client, peer) = (endpoints(&cluster), cluster.member(0).peer_url().to_owned());
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("snapshot.db").display().to_string();
+    for (list, cause) in [
+        (format!("{client} {client}"), "contains a space"),
+        (format!("{client},"), "extra comma"),
+        (peer.clone(), "peer port"),
+    ] {
+        let error = failed(2, ["save", &file, "--endpoints", &list]);
+        assert!(error.contains(cause) && !error.contains("again"), "{error}");
+    }
+    done(["save", &file, "--endpoints", &format!("{peer}, {client}")]);
+}

@@ -75,6 +75,12 @@ pub enum Error {
         /// The cause of the failure.
         fault: DialFault,
     },
+    /// The endpoint is a member's peer URL. It did not process any request.
+    #[error("{endpoint} is the peer port of an etcd member, not its client port")]
+    PeerPort {
+        /// The endpoint of the member.
+        endpoint: Endpoint,
+    },
     /// The TLS handshake failed. The server did not process any request.
     #[error("TLS handshake with {endpoint} failed: {fault}")]
     Tls {
@@ -343,7 +349,7 @@ impl Error {
     /// Whether the request was certainly not executed, so that even a write may fail over.
     pub(crate) fn was_not_executed(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Tls { .. } => true,
+            Self::Unreachable { .. } | Self::Tls { .. } | Self::PeerPort { .. } => true,
             Self::Etcd { fault: EtcdFault::LearnerCannot, .. } => true,
             // The login failed, so the request itself was never sent.
             Self::Lost { call, .. } | Self::Deadline { call, .. } => *call == AUTHENTICATE_METHOD,

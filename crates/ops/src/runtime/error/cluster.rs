@@ -36,6 +36,7 @@ fn exit_code(error: &Error) -> Code {
         Error::Endpoint { .. }
         | Error::NoEndpoints
         | Error::NoPassword { .. }
+        | Error::PeerPort { .. }
         | Error::HalfIdentity { .. } => Code::Usage,
         error if error.is_transient() && !error.is_refused_by_learners() => Code::Transient,
         _ => Code::Failed,
@@ -67,6 +68,9 @@ fn remedy(error: &Error) -> Option<Advice> {
         }
         Error::Endpoint { .. } | Error::NoEndpoints => {
             "set --endpoints in the same format as for etcdctl, for example https://10.0.0.1:2379"
+        }
+        Error::PeerPort { .. } => {
+            "use the member's client URL in --endpoints; its port is usually 2379"
         }
         Error::NoPassword { .. } => "use --user NAME:PASSWORD, or set ETCDCTL_PASSWORD",
         Error::HalfIdentity { .. } => "set both --cert and --key, or neither",
