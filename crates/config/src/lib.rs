@@ -77,6 +77,9 @@ pub struct Config {
         default = "defaults::days::<31>"
     )]
     pub keep_records: Period,
+    /// The keys of jobs that the file has without a value, and their line numbers.
+    #[serde(skip)]
+    empty_jobs: Vec<(String, u64)>,
 }
 
 /// A function that looks up an environment variable.

@@ -1,7 +1,7 @@
 //! Parses a configuration, and reports each error with its key path and line.
 
 use crate::error::ConfigError;
-use crate::{Config, aliases, validate};
+use crate::{Cluster, Config, aliases, validate};
 use rekindle_archive::Location;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
@@ -12,6 +12,17 @@ use std::path::PathBuf;
 const BYTES_MAX: usize = 4 << 20;
 /// Minimum Jaro-Winkler similarity for suggesting a known key in place of an unknown one.
 const SIMILARITY_THRESHOLD: f64 = 0.75;
+/// Keys that turn a job on. Without a value, such a key leaves it off.
+const OPTIONAL_JOBS: [&str; 8] = [
+    "autoRecovery",
+    "defragment",
+    "drill",
+    "heartbeat",
+    "hostFiles",
+    "prune",
+    "unattended",
+    "verify",
+];
 /// Prefixes of the YAML parser's messages, each with a clearer replacement.
 const MESSAGE_REWRITES: [(&str, &str); 8] = [
     ("invalid u", "expected a non-negative integer"),
@@ -25,6 +36,17 @@ const MESSAGE_REWRITES: [(&str, &str); 8] = [
 ];
 
 impl Config {
+    /// Valid settings that are almost certainly not what the user meant. The agent logs them, and they fail
+    /// `agent --check --strict`.
+    pub fn likely_mistakes(&self) -> Vec<String> {
+        let empty = self.empty_jobs.iter().map(|(key, line)| {
+            format!(
+                "line {line}: `{key}:` has no value, so it is turned off. To turn it on, add its settings, or write `{key}: {{}}` for the defaults. To keep it off, remove the line"
+            )
+        });
+        empty.chain(self.clusters.iter().flat_map(Cluster::short_retention)).collect()
+    }
+
     /// Rewrites each archive location in its canonical form, so that locations can be compared.
     fn normalize(&mut self) {
         for archive in self.clusters.iter_mut().flat_map(|cluster| &mut cluster.archives) {
@@ -71,6 +93,9 @@ impl Config {
                 let errors = validate::validate(&config);
                 if errors.is_empty() {
                     config.normalize();
+                    if let Ok(root) = serde_saphyr::from_str::<Spanned<Node>>(text) {
+                        find_empty_jobs(&root.value, &mut config.empty_jobs);
+                    }
                     return Ok(config);
                 }
                 errors
@@ -142,7 +167,24 @@ fn unknown_name_message(kind: &str, name: &str, accepted: &[&'static str]) -> St
 enum Node {
     Map(Vec<(String, Spanned<Node>)>),
     List(Vec<Spanned<Node>>),
+    Null,
     Other,
+}
+
+/// Collects the keys of [`OPTIONAL_JOBS`] that have no value, with their line numbers.
+fn find_empty_jobs(node: &Node, found: &mut Vec<(String, u64)>) {
+    match node {
+        Node::Map(entries) => {
+            for (key, child) in entries {
+                if matches!(child.value, Node::Null) && OPTIONAL_JOBS.contains(&key.as_str()) {
+                    found.push((key.clone(), child.referenced.line()));
+                }
+                find_empty_jobs(&child.value, found);
+            }
+        }
+        Node::List(items) => items.iter().for_each(|item| find_empty_jobs(&item.value, found)),
+        Node::Null | Node::Other => {}
+    }
 }
 
 impl<'de> Deserialize<'de> for Node {
@@ -197,7 +239,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 
     fn visit_unit<E>(self) -> Result<Node, E> {
-        Ok(Node::Other)
+        Ok(Node::Null)
     }
 }
 
@@ -270,6 +312,27 @@ clusters:
         assert_eq!(cluster.capture.journal.to_string(), "2GiB");
         assert_eq!(config.listen().unwrap(), Some("127.0.0.1:8379".parse().unwrap()));
         assert!(config.cluster(Some("prod")).is_some() && config.cluster(Some("x")).is_none());
+    }
+
+    #[test]
+    fn empty_jobs_and_short_retention_are_likely_mistakes() {
+        let mistakes = |from: &str, to: &str| {
+            Config::parse(&VALID.replacen(from, to, 1)).unwrap().likely_mistakes().join("\n")
+        };
+        assert_eq!(mistakes("    prune:", "    verify: {}\n    prune:"), "");
+        let empty = mistakes("    prune:", "    verify:\n    drill: # later\n    prune:");
+        assert!(empty.contains("`verify:` has no value") && empty.contains("`drill:`"), "{empty}");
+        let daily = |rules: &str| {
+            let job = format!("'@daily'\n    to: ['/b/%Y%m%dT%H%M%SZ.db']\n    retention: {rules}");
+            mistakes("'@every 1m'\n    to: [/backup/snapshot.db]", &job)
+        };
+        for rules in ["{maxAge: 6m}", "{within: 6m}", "{ttl: 360, last: 9}"] {
+            assert!(daily(rules).contains("only 6m, but the job runs every 1d"), "{rules}");
+        }
+        for rules in ["{maxAge: 6mo}", "{maxAge: 1d}", "{within: 6m, daily: 7}"] {
+            assert_eq!(daily(rules), "", "{rules}");
+        }
+        assert!(mistakes("{daily: 7}", "{daily: 7, maxAge: 6m}").contains("archive main"));
     }
 
     #[test]

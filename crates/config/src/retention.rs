@@ -2,7 +2,7 @@
 //! which is easy to overlook.
 
 use crate::units::is_dated;
-use crate::{Archive, Cluster, Keep, Period, Snapshots};
+use crate::{Archive, Cluster, Keep, Period, Schedule, Snapshots};
 use std::time::Duration;
 
 /// The effective retention of one archive or snapshot job.
@@ -21,6 +21,26 @@ impl Cluster {
     pub fn retention(&self) -> Vec<EffectiveRetention> {
         let archives = self.archives.iter().map(|archive| self.archive_retention(archive));
         archives.chain(self.snapshots.iter().map(snapshot_retention)).collect()
+    }
+
+    /// Describes each job whose backups expire before it runs again.
+    pub(crate) fn short_retention(&self) -> Vec<String> {
+        let archives = self.archives.iter().filter_map(|archive| {
+            let keep = &archive.prune.as_ref()?.keep;
+            Some((format!("archive {}", archive.name), keep, self.base_schedule()))
+        });
+        let snapshots = self.snapshots.iter();
+        let snapshots =
+            snapshots.map(|job| (format!("snapshots {}", job.name), &job.keep, &*job.schedule));
+        let describe = |(subject, keep, schedule): (String, &Keep, &str)| {
+            let period = Period(Schedule::parse(schedule, None).ok()?.shortest_interval());
+            let age = oldest_kept(keep).filter(|age| *age < period)?;
+            Some(format!(
+                "cluster {}: {subject}: backups are kept for only {age}, but the job runs every {period}. So all except the newest are deleted. Note that m means minutes, and mo means months",
+                self.name
+            ))
+        };
+        archives.chain(snapshots).filter_map(describe).collect()
     }
 
     fn archive_retention(&self, archive: &Archive) -> EffectiveRetention {
@@ -47,6 +67,14 @@ impl Cluster {
         };
         EffectiveRetention { subject, summary, warning }
     }
+}
+
+/// The age above which the rules keep only the newest backup, if there is one.
+fn oldest_kept(keep: &Keep) -> Option<Period> {
+    let has_other_rule = keep.log.is_some()
+        || [keep.last, keep.hourly, keep.daily, keep.weekly, keep.monthly] != [0; 5];
+    let limit = keep.max_age_seconds().map(|seconds| Period(Duration::from_secs(seconds)));
+    limit.into_iter().chain(keep.within.filter(|_| !has_other_rule)).min()
 }
 
 /// Warns if `maxAge` or `maxBackups` can delete the base backups that the kept change log starts

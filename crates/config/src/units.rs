@@ -8,18 +8,26 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// Parses a duration in Go's syntax (`500ms`, `5s`, `1m30s`), with 24-hour days and weeks added
-/// (`7d`). `0` needs no unit.
+/// Parses a duration in Go's syntax (`500ms`, `5s`, `1m30s`), with days of 24 hours (`7d`), weeks,
+/// months of 30 days (`6mo`) and years of 365 days. `0` needs no unit.
 ///
 /// # Errors
 /// The text is not a non-negative duration. The message shows valid examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong =
-        || format!("invalid duration \"{text}\": expected a value such as 500ms, 5s, 1m30s or 7d");
+    let wrong = || {
+        format!("invalid duration \"{text}\": expected a value such as 500ms, 5s, 1m30s, 7d or 6mo")
+    };
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     let span: Span = text.parse().map_err(|_| wrong())?;
+    // ISO 8601 stays without months, because a restore point may be named `p1m`.
+    let span = if text.starts_with(|it: char| it.is_ascii_digit()) {
+        let days = i32::from(span.get_years()) * 365 + span.get_months() * 30 + span.get_days();
+        span.years(0).months(0).try_days(days).map_err(|_| wrong())?
+    } else {
+        span
+    };
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
     Duration::try_from(duration).map_err(|_| wrong())
 }
@@ -189,13 +197,17 @@ mod tests {
     fn parses_go_durations() {
         let parsed = |text| parse_duration(text).ok();
         assert_eq!(parsed("5s"), Some(Duration::from_secs(5)));
+        assert_eq!(
+            [parsed("6mo"), parsed("1y"), parsed("6m")],
+            ["180d", "365d", "360s"].map(parsed)
+        );
         assert_eq!(parsed("500ms"), Some(Duration::from_millis(500)));
         assert_eq!(parsed("1m30s"), Some(Duration::from_secs(90)));
         assert_eq!(parsed("7d"), Some(Duration::from_secs(7 * 86_400)));
         // Help texts show a bare 0, so it must be accepted.
         assert_eq!(parsed("0"), Some(Duration::ZERO));
         assert_eq!(parsed("1w 2h"), Some(Duration::from_secs(7 * 86_400 + 7200)));
-        for bad in ["", "5", "-5s", "five", "1mo", "1y"] {
+        for bad in ["", "5", "-5s", "five", "p1m", "1mo ago", "19998y 99999mo 7304484d"] {
             assert_eq!(parsed(bad), None, "{bad}");
         }
     }

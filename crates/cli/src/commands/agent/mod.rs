@@ -416,8 +416,11 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
     Ok(())
 }
 
-/// Logs the effective retention, at the start and after each reload.
+/// Logs likely mistakes and the effective retention, at the start and after each reload.
 fn log_retention(config: &Config) {
+    for text in config.likely_mistakes() {
+        logging::log(LogLine { level: Level::Warning, cluster: None, job: None, text });
+    }
     for cluster in &config.clusters {
         let log = |level, text| {
             logging::log(LogLine { level, cluster: Some(cluster.name.clone()), job: None, text });

@@ -102,6 +102,10 @@ pub fn run(
         config.clusters.iter().map(|it| host_files::start(context, path, it)).collect();
 
     let mut all = finish(of_host);
+    all.extend(config.likely_mistakes().into_iter().map(|mistake| FinishedCheck {
+        subject: "configuration".to_owned(),
+        result: Err(Failure::usage(mistake)),
+    }));
     let mut gaps = 0;
     let mut text = format!("Configuration {} is valid.\n\nThis host\n", path.display());
     text += &format_report(&all, Vec::new());
