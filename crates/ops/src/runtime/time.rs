@@ -52,9 +52,10 @@ fn zone_note(at: &Zoned) -> String {
 /// Like [`parse_time`], in the time zone of `now`.
 pub(crate) fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
     let text = text.trim();
+    let plain = &normalize(text);
     let parsed = parse_rfc3339(text)
-        .or_else(|| parse_calendar(text, now))
-        .or_else(|| parse_month_name(text, now))
+        .or_else(|| parse_calendar(plain, now))
+        .or_else(|| parse_month_name(plain, now))
         .or_else(|| parse_time_of_day(text, now))
         .or_else(|| parse_relative(text, now).map(Ok));
     let cause = match parsed {
@@ -66,6 +67,34 @@ pub(crate) fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
         "use a time such as \"10 minutes ago\", yesterday, \"2026-11-20 10:00\", \
          \"2026-11-20 10:00 UTC\" or 2026-11-20T10:00:00+01:00",
     ))
+}
+
+/// Rewrites `2026/12/30` as `2026-12-30`, and `6pm` or `6:30 PM` as a time of the 24-hour clock.
+fn normalize(text: &str) -> String {
+    let mut words: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        let joined = words.last().and_then(|last| parse_half_day(&format!("{last}{word}")));
+        if joined.is_some() {
+            words.pop();
+        }
+        let time = joined.or_else(|| parse_half_day(word)).map(|time| time.to_string());
+        // With the year last, the order of day and month depends on the country.
+        let date = Date::strptime("%Y/%m/%d", word).ok().filter(|_| word.find('/') == Some(4));
+        words.push(time.or(date.map(|date| date.to_string())).unwrap_or_else(|| word.to_owned()));
+    }
+    words.join(" ")
+}
+
+/// A time of the 12-hour clock, such as `2am` or `6:30PM`.
+fn parse_half_day(word: &str) -> Option<Time> {
+    let word = word.to_ascii_lowercase();
+    let halves = [("am", 0), ("pm", 12)];
+    let (clock, first_hour) =
+        halves.into_iter().find_map(|(name, hour)| Some((word.strip_suffix(name)?, hour)))?;
+    let minutes = if clock.contains(':') { "" } else { ":00" };
+    let time =
+        parse_clock(&format!("{clock}{minutes}")).filter(|it| (1..=12).contains(&it.hour()))?;
+    time.with().hour(first_hour + time.hour() % 12).build().ok()
 }
 
 /// RFC 3339, optionally with a zone name in brackets.
@@ -87,13 +116,12 @@ fn parse_relative(text: &str, now: &Zoned) -> Option<Timestamp> {
     let length = text.strip_suffix(" ago").unwrap_or(&text).trim_end();
     let one = length.strip_prefix("a ").or_else(|| length.strip_prefix("an "));
     let length = one.map_or_else(|| length.to_owned(), |unit| format!("1 {unit}"));
-    let time = match parse_duration(&length) {
-        Ok(duration) => now.timestamp().checked_sub(duration).ok()?,
-        // Months and years have no fixed length.
-        Err(_) if text.ends_with(" ago") => {
-            now.checked_sub(length.parse::<Span>().ok()?).ok()?.timestamp()
-        }
-        Err(_) => return None,
+    // Months and years ago follow the calendar.
+    let in_months =
+        length.parse::<Span>().ok().filter(|it| it.get_months() != 0 || it.get_years() != 0);
+    let time = match in_months.filter(|_| text.ends_with(" ago")) {
+        Some(span) => now.checked_sub(span).ok()?.timestamp(),
+        None => now.timestamp().checked_sub(parse_duration(&length).ok()?).ok()?,
     };
     (time < now.timestamp()).then_some(time)
 }
@@ -174,14 +202,7 @@ fn parse_month_name(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>
         take(&mut words, |word| word.parse().ok().filter(|_| is_number(word) && word.len() <= 2))?;
     let year =
         take(&mut words, |word| word.parse().ok().filter(|_| is_number(word) && word.len() == 4));
-    let mut time = take(&mut words, |word| parse_clock(word).filter(|_| word.contains(':')))?;
-    let half_day = take(&mut words, |word| {
-        [(0, "AM"), (12, "PM")].into_iter().find(|(_, name)| word.eq_ignore_ascii_case(name))
-    });
-    if let Some((first_hour, _)) = half_day {
-        let hour = Some(time.hour()).filter(|hour| (1..=12).contains(hour))?;
-        time = time.with().hour(first_hour + hour % 12).build().ok()?;
-    }
+    let time = take(&mut words, |word| parse_clock(word).filter(|_| word.contains(':')))?;
     let date = if let Some(year) = year {
         Date::new(year, month, day).ok()?
     } else {
@@ -193,10 +214,10 @@ fn parse_month_name(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>
     parse_calendar(&format!("{date} {time} {}", words.join(" ")), now)
 }
 
-/// Whether `text` is `HOUR:MINUTE[:SECOND] [ZONE]`.
+/// Whether `text` is a time without a date, with or without a zone.
 pub(crate) fn is_time_of_day(text: &str) -> bool {
     let is_clock = |word: &str| word.contains(':') && parse_clock(word).is_some();
-    match text.split_whitespace().collect::<Vec<_>>()[..] {
+    match normalize(text).split(' ').collect::<Vec<_>>()[..] {
         [clock] => is_clock(clock),
         [clock, zone] => {
             is_clock(clock) && (parse_zone(zone).is_some() || zone.chars().all(char::is_uppercase))
@@ -208,7 +229,8 @@ pub(crate) fn is_time_of_day(text: &str) -> bool {
 /// A time of today. One that is still to come is an error, because it may mean yesterday or
 /// another time zone.
 fn parse_time_of_day(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
-    let today = is_time_of_day(text).then(|| parse_calendar(&format!("today {text}"), now))??;
+    let today = is_time_of_day(text)
+        .then(|| parse_calendar(&format!("today {}", normalize(text)), now))??;
     Some(today.and_then(|time| {
         let is_past = time <= now.timestamp();
         is_past.then_some(time).ok_or_else(|| {
@@ -288,6 +310,11 @@ mod tests {
             ("2025-12-31T22:00:00Z", &["Dec 31 23:00:00", "Wed Dec 31 11:00:00 PM CET 2025"]),
             ("2026-07-20T22:30:00Z", &["Jul 21 00:30:00"]),
             ("2026-07-20T07:30:00Z", &["09:30", "9:30", "09:30:00", "07:30 UTC", "9:30 CEST"]),
+            ("2026-07-20T00:00:00Z", &["2am", "2 AM", "2:00am", "today 2am", "12am UTC"]),
+            (
+                "2026-07-19T16:00:00Z",
+                &["yesterday 6pm", "2026/07/19 18:00", "2026/7/19 6 PM", "Jul 19 6pm"],
+            ),
             ("2026-10-25T01:30:00Z", &["2026-10-25 02:30 CET"]),
         ] {
             for text in texts {
@@ -307,7 +334,10 @@ mod tests {
             "2026-10-25 02:30",
             "2026-03-29 02:30",
             "2026-07-19 12:00 PST",
-            "2026-07-19 12:00 pm",
+            "2026-07-19 13:00 pm",
+            "0am",
+            "3pm",
+            "07/08/2026 10:00",
             "yesterday 12:00+09:00",
             "2026-07-20T12:00[Nowhere/Else]",
             "99999999999 years ago",

@@ -83,7 +83,7 @@ fn parse_selector_in(text: &str, now: &Zoned) -> Result<Selector, Failure> {
 }
 
 fn parse_position(text: &str, now: &Zoned) -> Result<Position, Failure> {
-    if text == "latest" {
+    if text.trim().eq_ignore_ascii_case("latest") {
         return Ok(Position::Latest);
     }
     // Accept revisions with commas, as they are printed.
@@ -340,6 +340,7 @@ mod tests {
         let now = Moment(1_000_000);
         let parse = |text| parse_selector(text, now).ok().map(|selector| selector.at);
         assert_eq!(parse("latest"), Some(Position::Latest));
+        assert_eq!(parse("Latest"), Some(Position::Latest));
         assert_eq!(parse("42"), Revision::new(42).map(Position::Revision));
         assert_eq!(parse("10s"), Some(Position::Time(Moment(990_000))));
         assert_eq!(parse("1970-01-01T00:00:02Z"), Some(Position::Time(Moment(2000))));
