@@ -4,6 +4,8 @@ use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::time::now;
 use rekindle_archive::{Archive, Error, Probe, ProbeFinding, StorageMode, Store, StoreCapability};
+use rekindle_os::advice;
+use rekindle_os::command::{Input, ShellCommand};
 
 /// Fails unless the location is empty. Call it before probing, which writes test objects.
 pub(crate) fn ensure_empty(store: &Store) -> Result<(), Failure> {
@@ -35,6 +37,26 @@ pub(crate) fn check_for_copy(store: &Store) -> Result<(), Failure> {
         Ok(finding) => ensure_checks_passed(store, &[finding]),
         Err(_) => Ok(()),
     }
+}
+
+/// Fails if the storage of an existing archive has lost its conditional writes, as some buckets do when versioning
+/// is turned on.
+pub(crate) fn ensure_writes_are_conditional(store: &Store) -> Result<(), Failure> {
+    if store.is_single_writer() {
+        return Ok(());
+    }
+    let Some(cause) = Probe::run_create_if_absent(store, &unique_name())?.error else {
+        return Ok(());
+    };
+    let location = store.location();
+    let copy = ShellCommand::rekindle("archive copy").location(location).input(Input::COPY);
+    Err(Failure::refused(format!(
+        "conditional writes no longer work at {location}, so two hosts could overwrite each other's backups: {cause}"
+    ))
+    .remedy(advice!(
+        "undo recent changes to the bucket, such as versioning. Or, if only one host writes backups, move them to a new location with ",
+        copy.arg("--single-writer").purpose("copy the archive")
+    )))
 }
 
 /// Refuses to coordinate an automatic recovery through a single-writer archive.

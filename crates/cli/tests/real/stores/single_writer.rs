@@ -1,6 +1,6 @@
 //! Storage without conditional writes. `cargo xtask stores` runs the first test against Garage.
 
-use crate::harness::{Background, done, failed};
+use crate::harness::{Background, done, exits, failed};
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
@@ -97,4 +97,24 @@ fn rejected_headers_are_avoided_and_copies_have_their_own_mode() {
     assert!(failed(4, copy()).contains("--single-writer"));
     done(copy().arg("--single-writer"));
     done(copy());
+}
+
+#[test]
+fn the_agents_check_notices_that_conditional_writes_have_ended() {
+    let server = S3Server::minio();
+    let bucket = server.bucket("bucket");
+    let (archive, directory) = (bucket.url("etcd"), tempfile::tempdir().unwrap());
+    done(command(&bucket, &["archive", "init", &archive, "--unencrypted"]));
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    let config = directory.path().join("config.yaml");
+    let archives = json!([{"url": archive, "storage": {"endpointUrl": bucket.endpoint_url}}]);
+    let clusters = json!([{"name": "a", "endpoints": cluster.client_urls(), "archives": archives}]);
+    let text = json!({"stateDir": directory.path(), "listen": "off", "clusters": clusters});
+    std::fs::write(&config, text.to_string()).unwrap();
+    let mut check = with_bucket(&bucket);
+    check.args(["agent", "--check", "--strict", "--config"]).arg(&config);
+    done(&mut check);
+    server.proxy().ignore_if_none_match();
+    let report = exits(1, &mut check).stdout;
+    assert!(report.contains("conditional writes no longer work"), "{report}");
 }

@@ -6,7 +6,7 @@ use crate::access::archive::open_configured;
 use crate::access::host_pins::with_agent_remedy;
 use crate::access::key_files::{load_identities, with_signing_key};
 use crate::access::key_pin::KeyPin;
-use crate::access::storage_check::ensure_can_coordinate;
+use crate::access::storage_check::{ensure_can_coordinate, ensure_writes_are_conditional};
 use crate::access::store;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -110,6 +110,7 @@ pub(super) fn check_archive(
     match Location::parse(&settings.place)? {
         Location::Directory(path) => drop(check_directory(&path)?),
         Location::Bucket { .. } => {
+            ensure_writes_are_conditional(archive.store())?;
             let create = |name: &str| archive.store().create(name, b"rekindle".to_vec());
             write_test_object(context, archive.store(), settings.prune.is_some(), create)?;
         }
