@@ -79,7 +79,8 @@ fn commands_in(text: &str) -> impl Iterator<Item = &str> {
 
 /// Replaces the word `ID` in a command with the recovery ID that the output `printed` reports.
 pub fn of_recovery(line: &str, printed: &str) -> Result<String> {
-    let id = printed.split_once("*.fenced-").and_then(|(_, rest)| rest.split_whitespace().next());
+    let id =
+        printed.split_once("Recovery ID: ").and_then(|(_, rest)| rest.split_whitespace().next());
     let id = id.with_context(|| format!("the output has no recovery ID:\n{printed}"))?;
     let words = line.split(' ').map(|word| if word == "ID" { id } else { word });
     Ok(words.collect::<Vec<_>>().join(" "))
@@ -109,8 +110,8 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_is_known_by_what_it_has_set_aside() {
-        let printed = "The old data was moved to *.fenced-r1\nverified\n";
+    fn the_recovery_id_is_filled_in() {
+        let printed = "Recovery ID: r1\nverified\n";
         let line = of_recovery("x --resume ID --rollback", printed).unwrap();
         assert_eq!(line, "x --resume r1 --rollback");
         assert!(of_recovery("x", "nothing").is_err());

@@ -42,7 +42,7 @@ fn save_on_host(scene: &Scene, archive: &str) {
 }
 
 fn recovery_id(printed: &str) -> &str {
-    printed.split("*.fenced-").nth(1).unwrap().lines().next().unwrap()
+    printed.split("Recovery ID: ").nth(1).unwrap().lines().next().unwrap()
 }
 
 /// The real history has 8 keys. A restored cluster has succeeded an empty start, and has 9.

@@ -231,7 +231,16 @@ impl Executor<'_> {
         api_servers.iter().try_for_each(|servers| self.print(&servers.text()))?;
         if let Some(staged) = &self.staged {
             self.print(&format_restored(staged, cluster.members.len(), &unverified))?;
-            self.print(&format!("The old data was moved to *.fenced-{}\n", self.goal.id))?;
+            let id = &self.goal.id;
+            self.print(&format!("Recovery ID: {id}\n"))?;
+            match self.had_data.as_deref() {
+                Some([]) => {}
+                Some(names) => self.print(&format!(
+                    "The old data of {} was moved to *.fenced-{id}\n",
+                    names.join(", ")
+                ))?,
+                None => self.print(&format!("Any old data was moved to *.fenced-{id}\n"))?,
+            }
             if staged.is_kubernetes() {
                 let is_restarted = self.survey.reports().all(|it| it.restarts_control_plane);
                 let advice = if is_restarted { RESTART_NODES_ADVICE } else { RESTART_ADVICE };

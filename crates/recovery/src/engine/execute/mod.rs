@@ -18,6 +18,7 @@ use super::plan::{Expected, Kind, Outcome, Plan, Source, Step};
 use super::survey::{Survey, SurveyedHost};
 use super::world::{HostChange, Note, OnInterrupt, World, for_each};
 use super::{Backup, RecoveryReport, decide};
+use crate::member::data_dir::DataDirState;
 use crate::member::{HostStep, StagedSummary, StateAfterUndo};
 use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::runtime::context::Context;
@@ -68,6 +69,8 @@ struct Executor<'a> {
     discarded: Vec<u64>,
     /// The names of the members on whose hosts the kubelet was restarted.
     restarted_kubelets: Vec<String>,
+    /// The names of the members that had data when this run began. `None` if an earlier run has moved it.
+    had_data: Option<Vec<String>>,
     /// When this run last started etcd on any host. Earlier exits may have other causes.
     started_at: Duration,
 }
@@ -81,6 +84,8 @@ pub(super) fn run(
     let has_begun = survey.reports().any(|report| report.was_running.is_some());
     goal.was_serving = (has_begun && goal.was_serving)
         || (!survey.is_activated() && survey.served_revision().is_some());
+    let with_data = survey.reports().filter(|it| it.contents != Some(DataDirState::Empty));
+    let had_data = (!has_begun).then(|| with_data.map(|it| it.name.clone()).collect());
     let (last_step, transfer, staged, prepared, discarded) = Default::default();
     let mut executor = Executor {
         world,
@@ -94,6 +99,7 @@ pub(super) fn run(
         prepared,
         discarded,
         restarted_kubelets: Vec::new(),
+        had_data,
         started_at: world.elapsed(),
     };
     executor.run().map_err(|failure| executor.with_way_out(failure))

@@ -396,9 +396,8 @@ impl<'a> Administrator<'a> {
         let excludes_hosts = argv.iter().any(|word| word.starts_with(HOST_LOSS_FLAGS[0]))
             || command_result.output.contains("excluded members:");
         let has_removed = is_confirmed && command_result.output.contains("remove member ");
-        let has_recovered = ["Recovered in", "The old data was moved"]
-            .iter()
-            .any(|it| command_result.output.contains(it));
+        let has_recovered =
+            ["Recovered in", "Recovery ID: "].iter().any(|it| command_result.output.contains(it));
         if excludes_hosts && (has_removed || has_recovered) {
             let Episode { world, disaster, .. } = self.episode;
             let gone = (0..world.hosts.len()).filter(|it| disaster.hosts[*it].power == Power::Gone);
