@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::error::Error;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -80,6 +80,23 @@ pub fn group_digits(number: impl ToString) -> String {
     text
 }
 
+/// A number and its noun, such as `1 key` or `1,200 keys`. The plural of `noun` must end in `s` or `ies`.
+pub fn count(number: impl ToString, noun: &str) -> String {
+    let number = group_digits(number);
+    let stem = noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o']));
+    match stem {
+        _ if number == "1" => format!("1 {noun}"),
+        Some(stem) => format!("{number} {stem}ies"),
+        None => format!("{number} {noun}s"),
+    }
+}
+
+/// `revision 7`, or `revisions 7 to 9`.
+pub fn revision_range(first: impl Display, last: impl Display) -> String {
+    let (first, last) = (first.to_string(), last.to_string());
+    if first == last { format!("revision {first}") } else { format!("revisions {first} to {last}") }
+}
+
 /// An error and all its nested causes. Includes the inner error of an `io::Error`, which `source()`
 /// skips.
 pub fn error_chain<'a>(
@@ -124,6 +141,16 @@ mod tests {
     fn the_sign_is_not_grouped_with_the_digits() {
         let grouped = [0, 123, -123, 1000, -1_234_567].map(group_digits);
         assert_eq!(grouped, ["0", "123", "-123", "1,000", "-1,234,567"]);
+    }
+
+    #[test]
+    fn one_of_a_thing_is_singular() {
+        let counts = [count(1, "key"), count(0, "key"), count(1200, "entry"), count(1, "entry")];
+        assert_eq!(counts, ["1 key", "0 keys", "1,200 entries", "1 entry"]);
+        assert_eq!(
+            [revision_range(7, 7), revision_range(7, 9)],
+            ["revision 7", "revisions 7 to 9"]
+        );
     }
 
     #[test]

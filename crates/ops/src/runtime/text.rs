@@ -2,7 +2,7 @@
 
 use comfy_table::{CellAlignment, LineStyle, Table, presets};
 use rekindle_os::text::escape_controls_in_lines;
-pub use rekindle_os::text::{format_bytes, group_digits};
+pub use rekindle_os::text::{count, format_bytes, group_digits, revision_range};
 
 /// Maximum number of names that [`name_some`] shows.
 const NAMES_SHOWN_MAX: usize = 5;
