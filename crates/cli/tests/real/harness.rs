@@ -2,7 +2,7 @@
 
 use rekindle_testkit::etcd::Cluster;
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::iter::{Chain, Skip};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -108,10 +108,19 @@ pub fn exits(code: i32, invocation: impl Invocation) -> Printed {
     let told = told(&output);
     assert_eq!(output.status.code(), Some(code), "{command}\n{told}");
     assert!(!CANARIES.iter().any(|canary| told.contains(canary)), "a secret was shown:\n{told}");
+    transcribe(&command, &told);
     Printed {
         stdout: String::from_utf8(output.stdout).unwrap(),
         stderr: String::from_utf8(output.stderr).unwrap(),
     }
+}
+
+/// Appends a command and its output to the file that `REKINDLE_TEST_TRANSCRIPT` names, for a review of the messages.
+fn transcribe(command: &str, output: &str) {
+    let Some(path) = std::env::var_os("REKINDLE_TEST_TRANSCRIPT") else { return };
+    let mut file = std::fs::File::options().append(true).create(true).open(path).unwrap();
+    let line = serde_json::json!({"command": command, "output": output}).to_string() + "\n";
+    file.write_all(line.as_bytes()).unwrap();
 }
 
 /// Runs a command that must succeed, and returns its standard output.
