@@ -64,10 +64,16 @@ pub(crate) enum Mode {
 }
 
 static MODE: RwLock<Mode> = RwLock::new(Mode::Command);
+static IS_FAILURE_SHOWN: AtomicBool = AtomicBool::new(false);
 static WANTS_JSON: AtomicBool = AtomicBool::new(false);
 
 fn mode() -> Mode {
     *MODE.read()
+}
+
+/// Whether the output goes to a log or to another process, and not to the user who typed the command.
+pub(crate) fn is_read_elsewhere() -> bool {
+    mode() != Mode::Command
 }
 
 /// Selects the mode, unless the parent process has requested its own.
@@ -132,11 +138,16 @@ pub(crate) fn request_json_failure() {
     WANTS_JSON.store(true, Ordering::Relaxed);
 }
 
+/// Leaves out the text of the final failure, because the command's report has shown it.
+pub(crate) fn omit_failure_text() {
+    IS_FAILURE_SHOWN.store(true, Ordering::Relaxed);
+}
+
 /// Prints the failure with which the process exits, at every log level. The JSON comes first,
 /// because older parents take everything after the text for a part of it.
 pub(crate) fn failure(failure: &Failure) {
     failure_for_programs(failure);
-    if mode() != Mode::Child {
+    if mode() != Mode::Child && !IS_FAILURE_SHOWN.load(Ordering::Relaxed) {
         print(&failure.to_string());
     }
 }

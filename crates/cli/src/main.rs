@@ -138,10 +138,12 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
     let rejected = RejectedFlags::of(&command);
     dispatch(&context, command, config, cluster).map_err(|failure| {
         let failure = complete_failure(&context, failure);
-        match rejected {
+        let failure = match rejected {
             Some(rejected) => rejected.remove_from(failure),
             None => failure,
-        }
+        };
+        let remedy = failure.remedy.map(|it| it.display_as(|command| context.shorten(command)));
+        Failure { remedy, ..failure }
     })
 }
 

@@ -8,6 +8,7 @@ use rekindle_ops::runtime::report::Report;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::exit::Code;
 use std::io::{IsTerminal, Write};
+use std::os::fd::{AsFd, BorrowedFd};
 
 pub(crate) use rekindle_ops::runtime::report::Format;
 
@@ -22,6 +23,31 @@ pub(crate) fn print_report(report: &impl Report, format: Format) -> Result<(), F
         Format::Json => print_json(&format_report(report, format)),
         _ => print(&format_report(report, format)),
     }
+}
+
+/// Prints a result, and returns `status`. A failure that the user has just read in the result is not printed again.
+pub(crate) fn print_verdict(
+    report: &impl Report,
+    format: Format,
+    status: Result<(), Failure>,
+) -> Result<(), Failure> {
+    print_report(report, format)?;
+    if let Err(failure) = &status
+        && format == Format::Table
+        && has_one_destination()
+        && let text = report.text()
+        && text.contains(&failure.message)
+        && text.contains(&failure.remedy_text())
+    {
+        crate::logging::omit_failure_text();
+    }
+    status
+}
+
+/// Whether standard output and standard error go to the same terminal, file or pipe.
+fn has_one_destination() -> bool {
+    let id = |file: BorrowedFd<'_>| rustix::fs::fstat(file).ok().map(|it| (it.st_dev, it.st_ino));
+    id(std::io::stdout().as_fd()) == id(std::io::stderr().as_fd())
 }
 
 /// Formats a result without colours.

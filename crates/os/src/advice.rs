@@ -82,6 +82,18 @@ impl Advice {
         Self { parts: parts.collect() }
     }
 
+    /// Shows people another form of each command for this host. Programs get the same suggestions as before.
+    pub fn display_as(self, form: impl Fn(&ShellCommand) -> ShellCommand) -> Self {
+        let parts = self.parts.into_iter().flat_map(|part| match part {
+            Part::Command(suggestion) if suggestion.host.is_none() => {
+                let text = format!("`{}`", form(&ShellCommand::from(&suggestion)));
+                vec![Part::Text(text), Part::Described(suggestion)]
+            }
+            part => vec![part],
+        });
+        Self { parts: parts.collect() }
+    }
+
     /// Replaces the text around the suggestions.
     pub fn map_text(self, change: impl Fn(&str) -> String) -> Self {
         let parts = self.parts.into_iter().map(|part| match part {

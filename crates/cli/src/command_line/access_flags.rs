@@ -1,16 +1,17 @@
 //! Chooses the flags that a suggested command inherits from the running command, so that it
 //! reaches the same cluster and storage.
 
-use super::definition;
 use super::old_versions::is_withheld;
 use super::table::{Row, Trait};
+use super::{definition, host_configs, short_form};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use rekindle_ops::access::arguments::{Arguments, Audience, ToArgs};
+use rekindle_ops::access::cluster::env_var;
 use rekindle_ops::access::key_files::is_pipe;
 use rekindle_ops::inspect::browse::open::LIVE_SOURCE;
 use rekindle_ops::runtime::context::InheritedFlags;
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
-use rekindle_os::command::Input;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::suggestion::Argument;
 use std::path::PathBuf;
 
@@ -66,6 +67,14 @@ impl AccessFlags {
 }
 
 impl InheritedFlags for AccessFlags {
+    fn shorten(&self, command: &ShellCommand) -> ShellCommand {
+        // An alert, or the output of a step on another host, is read in a shell with other variables.
+        if crate::logging::is_read_elsewhere() {
+            return command.clone();
+        }
+        short_form::shorten(command, &host_configs(), &env_var)
+    }
+
     fn for_command(&self, words: &[String]) -> Vec<Argument> {
         if self.connection.is_empty() && self.common.is_empty() {
             return Vec::new();

@@ -8,36 +8,59 @@ use rekindle_ops::runtime::error::Failure;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+/// The places in which a command line leaves out the archive.
+#[derive(Debug, Default)]
+pub(super) struct Omission {
+    /// The positions of the arguments that are only `@POINT`.
+    pub points: Vec<usize>,
+    /// The position of the archive argument, if it is missing.
+    pub argument: Option<usize>,
+    /// Whether `--archive` is missing.
+    flag: bool,
+}
+
+impl Omission {
+    pub(super) fn of(invocation: &Invocation) -> Self {
+        let row = Row::of(&invocation.command);
+        let has_any = |flags: &[&str]| flags.iter().any(|flag| invocation.has_flag(flag));
+        let resumes_restore = invocation.command != "recover" && invocation.has_flag("resume");
+        if !invocation.is_parsed() || has_any(&["storage-provider", "rollback"]) || resumes_restore
+        {
+            return Self::default();
+        }
+        if row.archive == Some(ArchiveArgument::Flag) {
+            return Self { flag: !invocation.has_flag("archive"), ..Self::default() };
+        }
+        let sources = if row.archive == Some(ArchiveArgument::EitherOfTwo) { 2 } else { 1 };
+        let points = (0..sources).filter(|index| is_point(invocation.positionals.get(*index)));
+        let points: Vec<_> = points.filter(|_| !row.has(Trait::TakesNoPoint)).collect();
+        let argument = missing_archive_position(row, invocation).filter(|_| points.is_empty());
+        Self { points, argument, flag: false }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.points.is_empty() && self.argument.is_none() && !self.flag
+    }
+}
+
 /// Adds the configured archive where it is missing, and expands `@POINT` to `ARCHIVE@POINT`.
 pub(super) fn insert_archive(invocation: &mut Invocation) -> Result<(), Failure> {
-    let row = Row::of(&invocation.command);
-    let has_any = |flags: &[&str]| flags.iter().any(|flag| invocation.has_flag(flag));
-    let resumes_restore = invocation.command != "recover" && invocation.has_flag("resume");
-    if !invocation.has_flag("config")
-        || has_any(&["storage-provider", "rollback"])
-        || resumes_restore
-    {
+    let omission = Omission::of(invocation);
+    if omission.is_empty() || !invocation.has_flag("config") {
         return Ok(());
     }
-    if row.archive == Some(ArchiveArgument::Flag) && !invocation.has_flag("archive") {
+    if omission.flag {
         for archive in configured_archives(invocation)? {
             invocation.push_flag("archive", archive.into());
         }
         return Ok(());
     }
-    let sources = if row.archive == Some(ArchiveArgument::EitherOfTwo) { 2 } else { 1 };
-    let points = (0..sources).filter(|index| is_point(invocation.positionals.get(*index)));
-    let points: Vec<_> = points.filter(|_| !row.has(Trait::TakesNoPoint)).collect();
-    let missing = missing_archive_position(row, invocation).filter(|_| points.is_empty());
-    if points.is_empty() && missing.is_none() {
-        return Ok(());
-    }
     let Some(archive) = only_archive(invocation)? else { return Ok(()) };
-    for index in points {
+    for index in omission.points {
         let point = std::mem::replace(&mut invocation.positionals[index], archive.clone());
         invocation.positionals[index].push(point);
     }
-    if let Some(index) = missing {
+    if let Some(index) = omission.argument {
         // The archive itself was given, so another argument is missing. clap names it.
         if invocation.positionals.iter().any(|given| is_same_archive(given, &archive)) {
             return Ok(());
@@ -79,7 +102,7 @@ fn is_point(argument: Option<&OsString>) -> bool {
 }
 
 /// Whether an argument names a backup or a cluster, as opposed to a key or a Kubernetes object.
-pub(super) fn is_source(argument: &OsStr) -> bool {
+fn is_source(argument: &OsStr) -> bool {
     let text = argument.to_string_lossy();
     let before_point = text.split('@').next().unwrap_or_default();
     text.contains("://")

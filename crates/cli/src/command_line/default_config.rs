@@ -1,20 +1,29 @@
-//! Supplies `--config` from this host when a command is about a cluster that the file describes.
+//! Decides when a command without `--config` uses this host's configuration.
+//!
+//! A command that repairs or inspects a cluster, or reads its backups, uses it unless its arguments, flags or
+//! variables name another cluster or backup. `@POINT` alone always means the configured archive, except in a
+//! command that writes to it.
 
+use super::configured_archive::Omission;
 use super::table::{Row, Trait};
 use super::tokens::Invocation;
 use crate::operator_node::operator_config;
+use crate::terminal::Terminal;
 use rekindle_config::{Cluster, Config};
-use rekindle_ops::access::cluster::{EnvLookup, env_var, etcdctl_var};
+use rekindle_ops::access::cluster::{EnvLookup, etcdctl_var};
 use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
-use rekindle_ops::local_etcd::LOCAL_ETCD_VAR;
+use rekindle_ops::inspect::browse::open::LIVE_SOURCE;
+use rekindle_ops::local_etcd::{LOCAL_ETCD_VAR, is_configured_member};
 use rekindle_ops::runtime::configured;
+use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Flags with which the user describes a cluster, a member or a store, which may be another one.
-const OVERRIDING_FLAGS: [&str; 13] = [
+const OVERRIDING_FLAGS: [&str; 12] = [
     "cacert",
     "cert",
-    "config",
     "data-dir",
     "endpoint-url",
     "endpoints",
@@ -37,67 +46,135 @@ pub(crate) fn host_configs() -> Vec<&'static str> {
     paths.into_iter().flatten().filter(|_| !cfg!(test)).collect()
 }
 
-/// Calls [`insert_from`] with this host's files.
-pub(super) fn insert(invocation: &mut Invocation) -> Option<String> {
-    insert_from(invocation, &host_configs(), &env_var)
-}
-
-/// Adds `--config` and `--config-cluster` for the first of `paths` that has a suitable cluster.
-/// Files that are unreadable or invalid are skipped. Returns a note for the user about the file.
-fn insert_from(invocation: &mut Invocation, paths: &[&str], env: EnvLookup<'_>) -> Option<String> {
-    let needed =
-        if invocation.positionals.is_empty() { Trait::DescribesHost } else { Trait::ReadsBackup };
-    // The hosts that `recover` is given may belong to any cluster.
-    let recovers_own = invocation.command == "recover"
-        && invocation.positionals.is_empty()
-        && (invocation.has_flag("all-members") || !invocation.has_flag("host"));
-    if !(recovers_own || Row::of(&invocation.command).has(needed))
-        || OVERRIDING_FLAGS.iter().any(|flag| invocation.has_flag(flag))
-        || env(LOCAL_ETCD_VAR).is_some_and(|which| which == "none")
-    {
-        return None;
+/// Adds `--config` and `--config-cluster` for the first of `paths` that has a suitable cluster. Returns a note
+/// that tells the user what was chosen.
+///
+/// # Errors
+/// The command needs the configured archive, and variables may select another cluster.
+pub(super) fn insert(
+    invocation: &mut Invocation,
+    paths: &[&str],
+    env: EnvLookup<'_>,
+) -> Result<Option<String>, Failure> {
+    let mut omission = Omission::of(invocation);
+    if omission.argument.is_some() && names_missing_file(invocation) {
+        omission = Omission::default();
     }
-    let (path, cluster) = paths.iter().find_map(|path| {
+    if !applies(invocation, &omission) || env(LOCAL_ETCD_VAR).is_some_and(|which| which == "none") {
+        return Ok(None);
+    }
+    let found = paths.iter().find_map(|path| {
         let config = configured::read(Path::new(path)).ok()?;
-        Some((*path, choose_cluster(&config, invocation)?.name.clone()))
-    })?;
-    if ETCDCTL_VARIABLES.iter().any(|name| etcdctl_var(env, name).is_some())
-        || VARIABLES.iter().any(|name| env(name).is_some())
-    {
-        return Some(format!(
-            "Not using the configuration {path}, because environment variables select a cluster \
-             or a key. To use it, add --config {path}"
-        ));
+        Some((*path, choose_cluster(path, &config, invocation, &omission)?.clone()))
+    });
+    let Some((path, cluster)) = found else {
+        // The command cannot run without its archive, so it reports why the file does not supply one.
+        let existing = paths.iter().find(|path| Path::new(path).try_exists().unwrap_or(true));
+        if let Some(path) = existing.filter(|_| !omission.is_empty()) {
+            invocation.push_flag("config", path.into());
+        }
+        return Ok(None);
+    };
+    if let Some(variable) = overriding_variable(env) {
+        let why = format!("{variable} may select another cluster than the configuration {path}");
+        let remedy = format!("add --config {path} to use the configuration");
+        if omission.is_empty() {
+            return Ok(Some(format!("note: {why}, so that file is not used; {remedy}")));
+        }
+        let reads_cluster = invocation.positionals.iter().any(|it| it == LIVE_SOURCE);
+        if reads_cluster || Row::of(&invocation.command).has(Trait::ChangesCluster) {
+            return Err(Failure::usage(why).remedy(format!("{remedy}, or name the archive")));
+        }
     }
-    let note = format!("Using cluster {cluster} of the configuration {path}");
+    let note = describe_choice(path, &cluster, named_backup(invocation, &omission).as_deref());
     invocation.push_flag("config", path.into());
     if !invocation.has_flag("config-cluster") {
-        invocation.push_flag("config-cluster", cluster.into());
+        invocation.push_flag("config-cluster", cluster.name.into());
     }
-    Some(note)
+    Ok(Some(note))
+}
+
+fn applies(invocation: &Invocation, omission: &Omission) -> bool {
+    let row = Row::of(&invocation.command);
+    if !invocation.is_parsed() || invocation.has_flag("config") {
+        return false;
+    }
+    if !omission.points.is_empty() {
+        return row.archive.is_some() && !row.has(Trait::Writes);
+    }
+    // The hosts that `recover` is given may belong to any cluster.
+    let names_hosts = invocation.command == "recover"
+        && invocation.positionals.is_empty()
+        && invocation.has_flag("host")
+        && !invocation.has_flag("all-members");
+    row.has(Trait::UsesDefaultConfig)
+        && !names_hosts
+        && !OVERRIDING_FLAGS.iter().any(|flag| invocation.has_flag(flag))
+}
+
+/// Whether the only argument is more likely a mistyped backup than a key.
+fn names_missing_file(invocation: &Invocation) -> bool {
+    let [only] = &invocation.positionals[..] else { return false };
+    let text = only.to_string_lossy();
+    invocation.command != "undo" && (text.contains('@') || text.ends_with(".db"))
+}
+
+/// A variable that a configuration would override.
+fn overriding_variable(env: EnvLookup<'_>) -> Option<String> {
+    let etcdctl = ETCDCTL_VARIABLES.iter().filter(|name| etcdctl_var(env, name).is_some());
+    let etcdctl = etcdctl.flat_map(|name| ["REKINDLE", "ETCDCTL"].map(|it| format!("{it}_{name}")));
+    etcdctl.chain(VARIABLES.map(String::from)).find(|name| env(name).is_some())
+}
+
+/// The backup that the first argument names, with its restore point.
+fn named_backup(invocation: &Invocation, omission: &Omission) -> Option<String> {
+    let is_omitted = omission.argument == Some(0) || omission.points.contains(&0);
+    Some(invocation.positionals.first().filter(|_| !is_omitted)?.to_string_lossy().into_owned())
+}
+
+fn without_point(backup: &str) -> &str {
+    backup.rsplit_once('@').map_or(backup, |(archive, _)| archive)
 }
 
 /// The cluster that has the backup on the command line. Without a backup, the named or only
 /// cluster, else one for this host's etcd, preferably with an archive.
-fn choose_cluster<'a>(config: &'a Config, invocation: &Invocation) -> Option<&'a Cluster> {
+fn choose_cluster<'a>(
+    path: &str,
+    config: &'a Config,
+    invocation: &Invocation,
+    omission: &Omission,
+) -> Option<&'a Cluster> {
     let name = invocation.value("config-cluster");
-    let mut clusters =
-        config.clusters.iter().filter(|it| name.is_none_or(|name| *name == *it.name));
-    // The first argument of `undo` may be an object.
-    let is_object = |argument: &&std::ffi::OsString| {
-        invocation.command == "undo" && !super::configured_archive::is_source(argument)
-    };
-    let source = invocation.positionals.first().filter(|it| !is_object(it));
-    let source = source.map(|it| it.to_string_lossy()).unwrap_or_default();
-    let archive = source.rsplit_once('@').map_or(&*source, |(archive, _)| archive);
-    if !archive.is_empty() {
-        return clusters.find(|cluster| {
-            cluster.archive(archive).is_some() || cluster.snapshots_to(&source).is_some()
+    let clusters = config.clusters.iter().filter(|it| name.is_none_or(|name| *name == *it.name));
+    if let Some(backup) = named_backup(invocation, omission) {
+        let owner = clusters.clone().find(|cluster| {
+            cluster.archive(without_point(&backup)).is_some()
+                || cluster.snapshots_to(&backup).is_some()
         });
+        if owner.is_some() || omission.points.is_empty() {
+            return owner;
+        }
     }
     let is_only = name.is_some() || config.clusters.len() == 1;
+    // Without a configuration, `replace` searches this host. The file must not lead it to another etcd.
+    let is_same_member = |cluster: &&Cluster| {
+        let context = Context::new(Arc::new(Terminal));
+        let context = context.with_config(Path::new(path), Some(&cluster.name));
+        context.is_ok_and(|context| is_configured_member(&context, is_only))
+    };
     let clusters = clusters.filter(|cluster| is_only || cluster.names_local_etcd());
+    let clusters = clusters.filter(|it| invocation.command != "replace" || is_same_member(it));
     clusters.min_by_key(|cluster| cluster.archives.is_empty())
+}
+
+fn describe_choice(path: &str, cluster: &Cluster, backup: Option<&str>) -> String {
+    let archives = cluster.archives.iter().map(|archive| &*archive.place);
+    let archives = match archives.filter(|_| backup.is_none()).collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        [archive] => format!(" and archive {archive}"),
+        ref several => format!(" and archives {}", several.join(", ")),
+    };
+    format!("Using cluster {}{archives} from {path}", cluster.name)
 }
 
 #[cfg(test)]
@@ -123,7 +200,10 @@ mod tests {
         let paths: Vec<_> = paths.iter().map(String::as_str).collect();
         let words: Vec<_> = format!("rekindle {line}").split(' ').map(OsString::from).collect();
         let mut invocation = Invocation::scan(&super::super::definition(), &words).unwrap();
-        insert_from(&mut invocation, &paths, &|name| (name == variable).then(|| "none".to_owned()));
+        let env = |name: &str| (name == variable).then(|| "none".to_owned());
+        if insert(&mut invocation, &paths, &env).is_err() {
+            return Some("refused".to_owned());
+        }
         invocation.value("config-cluster").map(|name| name.to_string_lossy().into_owned())
     }
 
@@ -145,6 +225,19 @@ mod tests {
             (&[SYSTEM], "recover --host h", None),
             (&[OPERATOR], "doctor --endpoints http://127.0.0.1:1", None),
             (&[OPERATOR], "save /b/one", None),
+            (&[SYSTEM], "drill", Some("own")),
+            (&[SYSTEM], "archive list", Some("own")),
+            (&[SYSTEM], "history deploy/web -n shop", Some("own")),
+            (&[SYSTEM], "diff live @1h", Some("own")),
+            (&[SYSTEM], "restore @10:00 --data-dir /d", Some("own")),
+            (&[SYSTEM], "archive export @10:00 file", Some("own")),
+            // An empty shell variable must not select the production archive.
+            (&[SYSTEM], "restore --data-dir /d --yes", None),
+            (&[SYSTEM], "archive prune --yes", None),
+            (&[SYSTEM], "restore /own --data-dir /d", None),
+            (&[SYSTEM], "keys /missing/snapshot.db", None),
+            (&[SYSTEM], "keys /missing@10m", None),
+            (&[SYSTEM], "undo --help", None),
         ] {
             assert_eq!(chosen(texts, line, "").as_deref(), cluster, "{line}");
         }
@@ -154,6 +247,14 @@ mod tests {
     fn environment_variables_keep_their_effect() {
         for variable in [LOCAL_ETCD_VAR, "ETCDCTL_ENDPOINTS", "REKINDLE_IDENTITY"] {
             assert_eq!(chosen(&[OPERATOR], "doctor", variable), None, "{variable}");
+        }
+        for (line, expected) in [
+            ("archive list", Some("own")),
+            ("archive list /own", None),
+            ("undo -n shop", Some("refused")),
+            ("diff @1h live", Some("refused")),
+        ] {
+            assert_eq!(chosen(&[SYSTEM], line, "ETCDCTL_ENDPOINTS").as_deref(), expected, "{line}");
         }
     }
 }

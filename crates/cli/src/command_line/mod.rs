@@ -7,6 +7,7 @@ mod foreign_advice;
 mod help;
 mod ignored;
 mod old_versions;
+mod short_form;
 mod short_help;
 mod table;
 #[cfg(test)]
@@ -49,7 +50,15 @@ fn map_commands(parent: Command, path: &str, change: fn(Command, &str) -> Comman
 }
 
 /// Parses the program name and its arguments. Also returns the flags that suggestions inherit.
-pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<(Args, AccessFlags), ParseError> {
+pub(crate) fn parse(arguments: Vec<OsString>) -> Result<(Args, AccessFlags), ParseError> {
+    parse_with(arguments, &host_configs())
+}
+
+/// Like [`parse`], on a host with these default configurations.
+fn parse_with(
+    mut arguments: Vec<OsString>,
+    configs: &[&str],
+) -> Result<(Args, AccessFlags), ParseError> {
     let wants_all = short_help::take_all_flag(&mut arguments);
     let parser = |root: Command| ignored::add_to(root).disable_help_subcommand(false);
     let mut root = parser(definition());
@@ -61,7 +70,8 @@ pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<(Args, AccessFlags),
             }
             ignored::refuse_etcdctl_command(&invocation).map_err(ParseError::Failure)?;
             old_versions::refuse_in_writers(&invocation).map_err(ParseError::Failure)?;
-            config_note = default_config::insert(&mut invocation);
+            config_note = default_config::insert(&mut invocation, configs, &env_var)
+                .map_err(ParseError::Failure)?;
             configured_archive::insert_archive(&mut invocation).map_err(ParseError::Failure)?;
             invocation.into_arguments()
         }

@@ -5,9 +5,9 @@ use ArchiveArgument::{
     Second,
 };
 use Trait::{
-    ConnectsByConfig, ConnectsOnlyToLiveSource, DescribesHost, IgnoresFingerprint, IgnoresFormat,
-    IgnoresIdentity, ReadsBackup, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions,
-    TakesNoPoint, Writes,
+    ChangesCluster, ConnectsByConfig, ConnectsOnlyToLiveSource, IgnoresFingerprint, IgnoresFormat,
+    IgnoresIdentity, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions, TakesNoPoint,
+    UsesDefaultConfig, Writes,
 };
 
 const BACK_UP: &str = "Back up";
@@ -52,45 +52,46 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("operator restore-job"),
     Row::listed("undo", RESTORE, "Undo a deletion in a running cluster")
         .archive(BeforeOptionalKey)
-        .traits(&[ReadsBackup, DescribesHost]),
+        .traits(&[UsesDefaultConfig, ChangesCluster]),
     Row::listed("restore", RESTORE, "Restore a backup into new data directories").archive(Only),
     Row::listed("recover", RESTORE, "Recover a cluster that has lost members or data")
         .archive(IfBackupIsChosen)
-        .traits(&[ReadsBackup]),
-    Row::listed("replace", RESTORE, "Replace this host's failed member"),
+        .traits(&[UsesDefaultConfig, ChangesCluster]),
+    Row::listed("replace", RESTORE, "Replace this host's failed member")
+        .traits(&[UsesDefaultConfig, ChangesCluster]),
     Row::listed("rebuild", RESTORE, "Rebuild a lost site on fresh hosts").archive(Only),
     Row::listed("salvage", RESTORE, "Recover what is readable from a corrupt database"),
     Row::listed("put-back", RESTORE, "Restore single objects or keys into a running cluster")
         .archive(BeforeOptionalKey)
-        .traits(&[ReadsBackup]),
+        .traits(&[UsesDefaultConfig, ChangesCluster]),
     Row::listed("restore-files", RESTORE, "Restore a host's certificates and configuration")
         .archive(Only),
     Row::listed("reconfigure", RESTORE, "Prepare this host's member before etcd starts")
         .traits(&[Writes]),
     Row::listed("unattended", RESTORE, "Run or control automatic recovery"),
     Row::listed("runbook", RESTORE, "Print recovery instructions for a cluster")
-        .traits(&[DescribesHost, ReadsBackup]),
+        .traits(&[UsesDefaultConfig]),
     Row::listed("status", INSPECT, "Check a snapshot, data directory or restore point")
         .archive(Only)
-        .traits(&[ReadsBackup, ResemblesLiveQuery]),
+        .traits(&[UsesDefaultConfig, ResemblesLiveQuery]),
     Row::listed("drill", INSPECT, "Test a restore with a temporary etcd")
         .archive(Only)
-        .traits(&[ReadsBackup]),
+        .traits(&[UsesDefaultConfig]),
     Row::listed("hashkv", INSPECT, "Compute the HashKV of a backup")
         .archive(Only)
-        .traits(&[ReadsBackup, ResemblesLiveQuery]),
+        .traits(&[UsesDefaultConfig, ResemblesLiveQuery]),
     Row::listed("keys", INSPECT, "List the keys in a backup or a cluster")
         .archive(BeforeOptionalKey)
-        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource, ResemblesLiveQuery]),
+        .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource, ResemblesLiveQuery]),
     Row::listed("get", INSPECT, "Print a value or a Kubernetes object")
         .archive(BeforeOptionalKey)
-        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
+        .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource]),
     Row::listed("history", INSPECT, "Show the versions of a key, or all changes")
         .archive(BeforeOptionalKey)
-        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
+        .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource]),
     Row::listed("diff", INSPECT, "Compare two backups, or a backup and a cluster")
         .archive(EitherOfTwo)
-        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
+        .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource]),
     Row::listed("archive", MAINTAIN, "Create, list, verify, copy and prune archives"),
     Row::new("archive init").archive(Only).traits(&[
         Writes,
@@ -99,10 +100,10 @@ pub(super) const COMMANDS: &[Row] = &[
         IgnoresFingerprint,
     ]),
     Row::new("archive probe").archive(Only).traits(&[Writes, IgnoresIdentity, IgnoresFingerprint]),
-    Row::new("archive list").archive(Only).traits(&[ReadsBackup]),
-    Row::new("archive verify").archive(Only).traits(&[ReadsBackup]),
+    Row::new("archive list").archive(Only).traits(&[UsesDefaultConfig]),
+    Row::new("archive verify").archive(Only).traits(&[UsesDefaultConfig]),
     Row::new("archive export").archive(BeforeDestination),
-    Row::new("archive stats").archive(Only).traits(&[ReadsBackup]),
+    Row::new("archive stats").archive(Only).traits(&[UsesDefaultConfig]),
     Row::new("archive copy").archive(BeforeDestination),
     Row::new("archive repair").archive(Only).traits(&[ReadsSecondLocation]),
     Row::new("archive undelete").archive(Only).traits(&[RestoresOldVersions]),
@@ -118,11 +119,11 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("archive import").archive(Second).traits(&[Writes, TakesNoPoint]),
     Row::listed("prune-snapshots", MAINTAIN, "Delete old snapshot files").traits(&[Writes]),
     Row::listed("records", MAINTAIN, "Show the results of the agents' jobs")
-        .traits(&[DescribesHost, IgnoresIdentity]),
+        .traits(&[UsesDefaultConfig, IgnoresIdentity]),
     Row::listed("convert", MAINTAIN, "Convert another backup tool's settings"),
     Row::listed("check", MONITOR, "Check the health of a cluster"),
     Row::listed("doctor", MONITOR, "Diagnose the cluster, this host and the backups")
-        .traits(&[DescribesHost]),
+        .traits(&[UsesDefaultConfig]),
     Row::listed("top", MONITOR, "Watch the status of an agent's clusters"),
     Row::listed("defragment", MONITOR, "Defragment the members that need it, one at a time"),
     Row::listed("snapshot", ETCDCTL, "snapshot save, snapshot status, snapshot restore"),
@@ -191,11 +192,10 @@ pub(super) enum Trait {
     ConnectsOnlyToLiveSource,
     /// Its first argument is never `@POINT`.
     TakesNoPoint,
-    /// Without an argument it is about this host's cluster, and uses this host's configuration.
-    DescribesHost,
-    /// Its first argument is a backup to read. It uses this host's configuration if that has the
-    /// backup.
-    ReadsBackup,
+    /// It repairs or inspects a cluster, or reads its backups. See [`super::default_config`].
+    UsesDefaultConfig,
+    /// It may write to a running cluster.
+    ChangesCluster,
     /// With `--endpoints`, its result could be mistaken for that of the running cluster.
     ResemblesLiveQuery,
     /// It and its subcommands connect to etcd as a configuration says, so connection flags are

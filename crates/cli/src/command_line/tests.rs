@@ -12,7 +12,7 @@ fn split(line: &str) -> Vec<OsString> {
     parts.take_while(is_argument).filter(|word| *word != "...").map(OsString::from).collect()
 }
 
-/// Parses a documented command line. A configuration that it names is replaced by one that exists.
+/// Parses a documented command line on a host with a default configuration, which also replaces any that it names.
 pub(crate) fn check_syntax(line: &str) -> Result<Args, String> {
     let config = tempfile::NamedTempFile::new().unwrap();
     let text =
@@ -22,10 +22,12 @@ pub(crate) fn check_syntax(line: &str) -> Result<Args, String> {
     if let Some(index) = words.iter().position(|word| word == "--config") {
         words[index + 1] = config.path().into();
     }
-    parse(words).map(|(args, _)| args).map_err(|rejected| match rejected {
-        ParseError::Clap(error) => error.to_string(),
-        ParseError::Failure(failure) => failure.to_string(),
-    })
+    parse_with(words, &[config.path().to_str().unwrap()]).map(|(args, _)| args).map_err(
+        |rejected| match rejected {
+            ParseError::Clap(error) => error.to_string(),
+            ParseError::Failure(failure) => failure.to_string(),
+        },
+    )
 }
 
 #[track_caller]

@@ -145,6 +145,16 @@ impl Invocation {
         self.flags.push(Flag { name: name.to_owned(), value: Some(value), arguments });
     }
 
+    /// Whether the line has neither a mistake nor a request for help.
+    pub(super) fn is_parsed(&self) -> bool {
+        self.unparsed.is_empty()
+    }
+
+    /// The names and values of the flags.
+    pub(super) fn flags(&self) -> impl Iterator<Item = (&str, Option<&OsStr>)> {
+        self.flags.iter().map(|flag| (flag.name.as_str(), flag.value.as_deref()))
+    }
+
     pub(super) fn has_flag(&self, name: &str) -> bool {
         self.flags.iter().any(|flag| flag.name == name)
     }

@@ -2,7 +2,7 @@
 
 use super::import::{self, ImportArgs};
 use crate::args::OutputArgs;
-use crate::output::print_report;
+use crate::output::{print_report, print_verdict};
 use clap::{Args as ClapArgs, Subcommand};
 use rekindle_ops::archive::copy::{self, CopyOptions};
 use rekindle_ops::archive::export::{self, ExportOptions};
@@ -250,6 +250,5 @@ pub(crate) fn run(context: &Context, args: &ArchiveArgs) -> Result<(), Failure> 
 
 /// Prints the report, then returns the status.
 fn finish(outcome: Outcome, output: &OutputArgs) -> Result<(), Failure> {
-    print_report(&outcome.report, output.format())?;
-    outcome.status
+    print_verdict(&outcome.report, output.format(), outcome.status)
 }

@@ -5,7 +5,7 @@ use crate::output;
 use clap::Args as ClapArgs;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_recovery::check::{self, CheckOptions, CheckReport, FindSnapshot};
+use rekindle_recovery::check::{self, CheckOptions, FindSnapshot};
 use std::io::Write;
 
 /// Check the health of every cluster member, and suggest fixes
@@ -27,17 +27,15 @@ pub(crate) struct CheckArgs {
 }
 
 pub(crate) fn run(context: &Context, args: &CheckArgs) -> Result<(), Failure> {
-    let print = |report: &CheckReport| output::print_report(report, args.output.format());
     let find_snapshot: FindSnapshot = |context| Some(super::doctor::last_snapshot(context)?.0);
     let options = CheckOptions { find_snapshot: Some(find_snapshot), ..args.options.clone() };
     if let Some(interval) = options.watch {
         return check::watch(context, &options, interval, |report| {
-            print(report)?;
+            output::print_report(report, args.output.format())?;
             let _ = std::io::stdout().flush();
             Ok(())
         });
     }
     let result = check::check(context, &options)?;
-    print(&result)?;
-    result.exit_status()
+    output::print_verdict(&result, args.output.format(), result.exit_status())
 }

@@ -32,8 +32,7 @@ pub(crate) struct DoctorArgs {
 pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
     let options = DoctorOptions { last_snapshot: last_snapshot(context), ..args.options.clone() };
     let diagnosis = diagnose(context, &options, &last_verified)?;
-    output::print_report(&diagnosis, args.output.format())?;
-    diagnosis.exit_status()
+    output::print_verdict(&diagnosis, args.output.format(), diagnosis.exit_status())
 }
 
 /// File and revision of the snapshot that this host's last save recommends, for a cluster without

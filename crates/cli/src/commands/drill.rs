@@ -1,7 +1,7 @@
 //! `rekindle drill`: tests a backup by restoring it into a temporary etcd.
 
 use crate::args::OutputArgs;
-use crate::output::print_report;
+use crate::output::print_verdict;
 use clap::Args as ClapArgs;
 use rekindle_ops::restore::drill::{DrillOptions, drill};
 use rekindle_ops::runtime::context::Context;
@@ -30,6 +30,5 @@ pub(crate) fn run(context: &Context, args: &DrillArgs) -> Result<(), Failure> {
     // The restored data includes the cluster's secrets.
     rekindle_os::fs::set_private_umask();
     let outcome = drill(context, &args.options)?;
-    print_report(&outcome.report, args.output.format())?;
-    outcome.status
+    print_verdict(&outcome.report, args.output.format(), outcome.status)
 }

@@ -1,7 +1,7 @@
 //! `rekindle archive import`: imports the backups of other tools into an archive.
 
 use crate::args::OutputArgs;
-use crate::output::print_report;
+use crate::output::print_verdict;
 use clap::Args as ClapArgs;
 use rekindle_ops::archive::import::{self, ImportOptions};
 use rekindle_ops::runtime::context::Context;
@@ -24,6 +24,5 @@ pub(crate) struct ImportArgs {
 
 pub(crate) fn run(context: &Context, args: &ImportArgs) -> Result<(), Failure> {
     let Some(outcome) = import::run(context, &args.options)? else { return Ok(()) };
-    print_report(&outcome.report, args.output.format())?;
-    outcome.status
+    print_verdict(&outcome.report, args.output.format(), outcome.status)
 }

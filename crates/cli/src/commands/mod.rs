@@ -76,6 +76,7 @@ use undo::UndoArgs;
 pub(crate) struct Args {
     /// Agent configuration file. It supplies the endpoints, certificates, storage settings and keys
     /// that flags do not give. The archive argument can then be left out, or shortened to @POINT.
+    /// [default: /etc/rekindle/config.yaml, for commands that repair or inspect its cluster or read its backups]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Configuration")]
     pub config: Option<PathBuf>,
     /// Cluster to use, if the configuration has more than one.

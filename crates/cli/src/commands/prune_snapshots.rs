@@ -1,7 +1,7 @@
 //! `rekindle prune-snapshots`: deletes old plain snapshots that have a date in their names.
 
 use crate::args::OutputArgs;
-use crate::output::print_report;
+use crate::output::print_verdict;
 use clap::Args as ClapArgs;
 use rekindle_ops::backup::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
 use rekindle_ops::runtime::context::Context;
@@ -27,6 +27,5 @@ pub(crate) struct PruneSnapshotsArgs {
 
 pub(crate) fn run(context: &Context, args: &PruneSnapshotsArgs) -> Result<(), Failure> {
     let outcome = prune_snapshots(context, &args.options)?;
-    print_report(&outcome.report, args.output.format())?;
-    outcome.status
+    print_verdict(&outcome.report, args.output.format(), outcome.status)
 }

@@ -1,7 +1,7 @@
 //! `rekindle status`: reports a source's contents and checks its integrity.
 
 use crate::args::OutputArgs;
-use crate::output::print_report;
+use crate::output::print_verdict;
 use clap::Args as ClapArgs;
 use rekindle_ops::inspect::status::{StatusOptions, status};
 use rekindle_ops::runtime::context::Context;
@@ -21,6 +21,5 @@ pub(crate) struct StatusArgs {
 
 pub(crate) fn run(context: &Context, args: &StatusArgs) -> Result<(), Failure> {
     let outcome = status(context, &args.options)?;
-    print_report(&outcome.report, args.output.format())?;
-    outcome.status
+    print_verdict(&outcome.report, args.output.format(), outcome.status)
 }

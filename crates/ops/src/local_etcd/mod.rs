@@ -40,8 +40,8 @@ pub(crate) use host::unit_properties;
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
 pub use procedure::Procedure;
 pub use select::{
-    LOCAL_ETCD_VAR, Selector, discover, member_unit, moved_manifest, read_unit, selected,
-    unit_names,
+    LOCAL_ETCD_VAR, Selector, discover, is_configured_member, member_unit, moved_manifest,
+    read_unit, selected, unit_names,
 };
 pub(crate) use select::{NO_SEARCH, from_manifest, read_named, search_host};
 pub use settings::{Mismatch, SettingSource};

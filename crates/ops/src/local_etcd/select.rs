@@ -5,7 +5,7 @@ use super::choice::{self, Purpose};
 use super::export::{self, EXPORT_VAR};
 use super::host::Host;
 use super::manifest::{KUBEADM_PATH, Manifest};
-use super::model::LocalEtcd;
+use super::model::{LocalEtcd, Supervisor};
 use super::process::Process;
 use super::search::{self, SearchResult};
 use super::unit::Program;
@@ -101,6 +101,26 @@ pub fn discover(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
         }
         etcd => Ok(etcd),
     }
+}
+
+/// Whether the context's cluster names a member on this host, and a search without the configuration would not
+/// manage another one. `is_chosen` says that no other cluster can be meant, so an unclear search does not matter.
+pub fn is_configured_member(context: &Context, is_chosen: bool) -> bool {
+    let Some(cluster) = context.cluster().filter(|it| it.member.is_some() || it.names_local_etcd())
+    else {
+        return false;
+    };
+    let selector = Selector { purpose: Purpose::Manage, ..Selector::default() };
+    let is_managed = |etcd: &LocalEtcd| {
+        matches!(etcd.supervisor, Supervisor::Systemd { .. } | Supervisor::StaticPod { .. })
+    };
+    let found = discover(&context.without_config(), selector).ok().flatten();
+    let Some(found) = found.filter(is_managed) else { return is_chosen };
+    let configured = match &cluster.member {
+        Some(member) => Some(member.data_dir.clone()),
+        None => selected(context, selector).ok().flatten().and_then(|it| it.path_flag("data-dir")),
+    };
+    configured == found.path_flag("data-dir")
 }
 
 /// Where an administrator has moved kubeadm's manifest to stop etcd. `None` if it is in its place,

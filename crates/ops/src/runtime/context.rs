@@ -53,6 +53,11 @@ pub struct Context {
 pub trait InheritedFlags: Send + Sync {
     /// The flags that the `rekindle` command in `words` accepts and does not have yet.
     fn for_command(&self, words: &[String]) -> Vec<Argument>;
+
+    /// See [`Context::shorten`].
+    fn shorten(&self, command: &ShellCommand) -> ShellCommand {
+        command.clone()
+    }
 }
 
 /// How far a command got with an archive. It tells which failures missing objects can explain.
@@ -172,6 +177,14 @@ impl Context {
     pub fn suggest(&self, command: ShellCommand) -> ShellCommand {
         let flags = self.inherited_flags.as_ref().map(|flags| flags.for_command(&command.words()));
         command.insert_flags(flags.unwrap_or_default())
+    }
+
+    /// A complete command for this host, without what its default configuration supplies. Only people see this
+    /// form: programs get the full one.
+    pub fn shorten(&self, command: &ShellCommand) -> ShellCommand {
+        self.inherited_flags
+            .as_ref()
+            .map_or_else(|| command.clone(), |flags| flags.shorten(command))
     }
 
     /// Records an archive for [`Context::only_archive`].

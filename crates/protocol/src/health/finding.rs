@@ -15,9 +15,9 @@ pub enum Severity {
     Warning,
 }
 
-/// Defines [`FindingKind`] from rows of description, released name and usual severity.
+/// Defines [`FindingKind`] from rows of description, released name, usual severity and title.
 macro_rules! findings {
-    ($(#[$description:meta] $name:ident: $severity:ident,)+) => {
+    ($(#[$description:meta] $name:ident: $severity:ident, $title:literal;)+) => {
         /// The kind of a finding. Each variant is spelled like its released name.
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum FindingKind {
@@ -36,6 +36,14 @@ macro_rules! findings {
                 }
             }
 
+            /// The problem in a few plain words, for people.
+            pub fn title(&self) -> &'static str {
+                match self {
+                    $(Self::$name => $title,)+
+                    Self::Unknown(_) => "Finding of a newer version",
+                }
+            }
+
             /// The usual severity. A check may choose another one from its evidence.
             pub fn severity(&self) -> Severity {
                 match self {
@@ -49,167 +57,167 @@ macro_rules! findings {
 
 findings! {
     /// The agent's user cannot use a file that the agent needs.
-    AgentFiles: Urgent,
+    AgentFiles: Urgent, "Agent cannot use its files";
     /// An archive has several candidates for the newest restore point.
-    AmbiguousLatest: Warning,
+    AmbiguousLatest: Warning, "Newest restore point is unclear";
     /// An archive is inaccessible.
-    ArchiveAway: Urgent,
+    ArchiveAway: Urgent, "Archive cannot be read";
     /// An archive depends on the cluster that it backs up.
-    ArchiveInCluster: Warning,
+    ArchiveInCluster: Warning, "Archive depends on the cluster";
     /// The keys for Kubernetes encryption at rest are not backed up.
-    AtRestKeysUnsaved: Warning,
+    AtRestKeysUnsaved: Warning, "Encryption keys are not backed up";
     /// No trusted CA has signed a member's certificate.
-    Authority: Urgent,
+    Authority: Urgent, "Certificate is not trusted";
     /// The CA of a member's certificate has expired.
-    AuthorityExpired: Urgent,
+    AuthorityExpired: Urgent, "CA certificate has expired";
     /// The CA of a member's certificate is not valid yet.
-    AuthorityNotYetValid: Urgent,
+    AuthorityNotYetValid: Urgent, "CA certificate is not valid yet";
     /// A verification has found missing or corrupt data in an archive.
-    BackupLost: Urgent,
+    BackupLost: Urgent, "Backup is corrupt or incomplete";
     /// A member is far behind the other members.
-    Behind: Urgent,
+    Behind: Urgent, "Member is far behind";
     /// The certificate that a member presents has expired, or expires soon.
-    Certificate: Urgent,
+    Certificate: Urgent, "Certificate expires";
     /// A member's clock differs from this host's.
-    Clock: Warning,
+    Clock: Warning, "Clocks differ";
     /// A member reports an error or an unknown alarm.
-    Complains: Urgent,
+    Complains: Urgent, "Member reports an error";
     /// The connection settings are unusable.
-    Connection: Urgent,
+    Connection: Urgent, "Connection settings are unusable";
     /// etcd has raised the CORRUPT alarm.
-    Corrupt: Urgent,
+    Corrupt: Urgent, "CORRUPT alarm is active";
     /// The member's data directory is corrupt or unreadable.
-    Damaged: Urgent,
+    Damaged: Urgent, "Member data is corrupt";
     /// Other users may be able to read the data directory.
-    DataReadable: Warning,
+    DataReadable: Warning, "Other users can read the data";
     /// The data directory's file system is almost full.
-    DiskFull: Urgent,
+    DiskFull: Urgent, "Disk is almost full";
     /// Members have different revisions at the same raft index.
-    Diverged: Urgent,
+    Diverged: Urgent, "Members have diverged";
     /// A member does not respond.
-    Down: Urgent,
+    Down: Urgent, "Member is down";
     /// The leader changes frequently.
-    Elections: Warning,
+    Elections: Warning, "Leader changes often";
     /// An archive cannot be decrypted on this host.
-    Encrypted: Warning,
+    Encrypted: Warning, "Private key is missing";
     /// A member's certificate file has expired.
-    Expired: Urgent,
+    Expired: Urgent, "Certificate has expired";
     /// A replacement or a recovery has fenced the data directory.
-    Fenced: Urgent,
+    Fenced: Urgent, "Recovery is not finished";
     /// etcd is running, but its files were deleted.
-    FilesGone: Urgent,
+    FilesGone: Urgent, "Files of a running etcd were deleted";
     /// etcd exits for a known reason that a replacement would not cure.
-    FailsToStart: Urgent,
+    FailsToStart: Urgent, "etcd does not start";
     /// Two sources disagree about one of etcd's settings.
-    Flags: Warning,
+    Flags: Warning, "Settings disagree";
     /// A member's settings have `force-new-cluster`.
-    ForceNewCluster: Warning,
+    ForceNewCluster: Warning, "force-new-cluster is set";
     /// A member belongs to another cluster.
-    Foreign: Urgent,
+    Foreign: Urgent, "Member is in another cluster";
     /// Much of a member's database file is unused.
-    Fragmented: Warning,
+    Fragmented: Warning, "Database is fragmented";
     /// Members have different data.
-    Hashes: Urgent,
+    Hashes: Urgent, "Members have different data";
     /// Static pod manifests were moved out of the kubelet's directory.
-    Held: Urgent,
+    Held: Urgent, "Static pods are stopped";
     /// The saved host files are not enough to rebuild the hosts.
-    HostFilesIncomplete: Warning,
+    HostFilesIncomplete: Warning, "Saved host files are incomplete";
     /// A member's certificate is not valid for its URLs.
-    HostName: Urgent,
+    HostName: Urgent, "Certificate lacks an address";
     /// A recovery from this host could not use a member's host.
-    HostUnreachable: Warning,
+    HostUnreachable: Warning, "Recovery cannot use a host";
     /// All private keys of an archive are on a member's host.
-    IdentitiesOnHost: Warning,
+    IdentitiesOnHost: Warning, "All private keys are on this host";
     /// Other users can access a member's private key.
-    KeyReadable: Warning,
+    KeyReadable: Warning, "Other users can read a private key";
     /// A member's certificate lacks an extended key usage.
-    KeyUsage: Urgent,
+    KeyUsage: Urgent, "Certificate lacks a key usage";
     /// A stopped member has later revisions than the running cluster.
-    KnowsMore: Urgent,
+    KnowsMore: Urgent, "Stopped member has newer data";
     /// A member rejects writes, because too many raft entries are not applied.
-    Lags: Urgent,
+    Lags: Urgent, "Member is overloaded";
     /// Members report different leaders.
-    Leaders: Urgent,
+    Leaders: Urgent, "Members report different leaders";
     /// A member is a learner.
-    Learner: Warning,
+    Learner: Warning, "Member does not vote";
     /// A member of several would start a new cluster if its data were lost.
-    ListsOnlyItself: Warning,
+    ListsOnlyItself: Warning, "Member could start a new cluster";
     /// The running cluster has no backup in an archive yet.
-    NewCluster: Warning,
+    NewCluster: Warning, "Cluster has no backup yet";
     /// A newer etcd version has written the member's data.
-    NewerData: Urgent,
+    NewerData: Urgent, "Data needs a newer etcd";
     /// An archive has no restore point.
-    NoBackup: Urgent,
+    NoBackup: Urgent, "Archive has no restore point";
     /// A member's certificate file has no certificate.
-    NoCertificate: Urgent,
+    NoCertificate: Urgent, "Certificate file has no certificate";
     /// The data directory has no member data.
-    NoData: Urgent,
+    NoData: Urgent, "Member has no data";
     /// No backup is configured or known on this host.
-    NoKnownBackup: Warning,
+    NoKnownBackup: Warning, "No backup is known";
     /// The cluster has no leader.
-    NoLeader: Urgent,
+    NoLeader: Urgent, "Cluster has no leader";
     /// No member serves linearizable reads.
-    NoQuorum: Urgent,
+    NoQuorum: Urgent, "Cluster has no quorum";
     /// etcd has raised the NOSPACE alarm.
-    NoSpace: Urgent,
+    NoSpace: Urgent, "Database is full";
     /// A member responds, but fails linearizable reads.
-    NotServing: Urgent,
+    NotServing: Urgent, "Member does not serve requests";
     /// A member was added, but has never started.
-    NotStarted: Urgent,
+    NotStarted: Urgent, "Member has never started";
     /// The data directory's file system refuses writes.
-    NotWritable: Urgent,
+    NotWritable: Urgent, "Disk rejects writes";
     /// A member's certificate is not valid yet.
-    NotYetValid: Urgent,
+    NotYetValid: Urgent, "Certificate is not valid yet";
     /// All backups are on one disk or in one bucket.
-    OneDestination: Warning,
+    OneDestination: Warning, "All backups are in one location";
     /// The member's data belongs to another cluster.
-    OtherCluster: Urgent,
+    OtherCluster: Urgent, "Data belongs to another cluster";
     /// A file in the data directory has another owner than the directory.
-    Owner: Urgent,
+    Owner: Urgent, "File has the wrong owner";
     /// The endpoint is a gRPC proxy that hides the members.
-    Proxy: Warning,
+    Proxy: Warning, "Endpoint is a proxy";
     /// A member's database is close to its quota.
-    Quota: Urgent,
+    Quota: Urgent, "Database is almost full";
     /// The newest raft snapshot is unusable, but etcd can replay the WAL.
-    RaftSnapshot: Warning,
+    RaftSnapshot: Warning, "Raft snapshot is unusable";
     /// The hosts run different versions of Rekindle.
-    RekindleVersions: Warning,
+    RekindleVersions: Warning, "Rekindle versions differ";
     /// The member's data belongs to a member that was removed.
-    Removed: Urgent,
+    Removed: Urgent, "Member was removed";
     /// A member serves reads slowly.
-    Slow: Warning,
+    Slow: Warning, "Member is slow";
     /// The data directory's disk is too slow for etcd.
-    SlowDisk: Warning,
+    SlowDisk: Warning, "Disk is slow";
     /// The members or the endpoints form separate clusters.
-    Split: Urgent,
+    Split: Urgent, "Cluster is split";
     /// An archive's newest restore point is out of date.
-    Stale: Urgent,
+    Stale: Urgent, "Backup is out of date";
     /// The kubelet runs a second manifest for etcd.
-    StrayManifest: Warning,
+    StrayManifest: Warning, "etcd has a second manifest";
     /// A member is running, but refuses the credentials or the status request.
-    Unasked: Urgent,
+    Unasked: Urgent, "Member rejects the request";
     /// A restore into the data directory has not finished.
-    Unfinished: Urgent,
+    Unfinished: Urgent, "Restore is not finished";
     /// A member's data was not compared with the others'.
-    Unhashed: Warning,
+    Unhashed: Warning, "Member data was not compared";
     /// The member list is unavailable.
-    Unlisted: Urgent,
+    Unlisted: Urgent, "Member list is unavailable";
     /// An archive has not been fully verified recently.
-    Unproven: Warning,
+    Unproven: Warning, "Archive was not verified recently";
     /// No endpoint is reachable.
-    Unreached: Urgent,
+    Unreached: Urgent, "No endpoint is reachable";
     /// Rekindle cannot verify a member's certificate.
-    UnsupportedAlgorithm: Warning,
+    UnsupportedAlgorithm: Warning, "Certificate cannot be verified";
     /// The member has v2 data on which etcd 3.6 does not start.
-    V2BlocksUpgrade: Warning,
+    V2BlocksUpgrade: Warning, "v2 data blocks the upgrade";
     /// The v2 store has keys, which no backup contains.
-    V2Keys: Warning,
+    V2Keys: Warning, "v2 keys are not backed up";
     /// Members run different etcd versions.
-    Versions: Warning,
+    Versions: Warning, "etcd versions differ";
     /// The cluster's revision went backwards.
-    WentBack: Urgent,
+    WentBack: Urgent, "Cluster has lost recent data";
     /// An archive records different member hashes for one revision.
-    WitnessesDiffer: Urgent,
+    WitnessesDiffer: Urgent, "Member hashes differ";
 }
 
 impl FindingKind {

@@ -137,12 +137,17 @@ impl Advisor<'_> {
                 severity: finding.severity,
                 member: finding.member.clone(),
                 what: finding.what.clone(),
-                remedy: advice.to_string(),
+                remedy: self.shortened(advice.clone()).to_string(),
                 kind: finding.kind.clone(),
                 suggestions: advice.suggestions().cloned().collect(),
             }
         };
         findings.iter().map(report).collect()
+    }
+
+    /// `advice` with the short form of the commands for this host.
+    pub(crate) fn shortened(&self, advice: Advice) -> Advice {
+        advice.display_as(|command| self.context.shorten(command))
     }
 
     /// Completes one remedy. A command for several hosts is shown once.

@@ -429,12 +429,12 @@ impl Examination {
     fn next_step(&self, advisor: &Advisor<'_>, cause: &Finding, is_owned: bool) -> Advice {
         let remedy = &advisor.remedy_for(cause, is_owned);
         let topic = advisor.topic(cause, &self.findings);
-        match remedy.first_step() {
-            Some(first) => {
-                advisor.advise(&first, topic).then(format!(" (details under {})", cause.kind))
-            }
+        advisor.shortened(match remedy.first_step() {
+            Some(first) => advisor
+                .advise(&first, topic)
+                .then(format!(" (see \"{}\" below)", cause.kind.title())),
             None => advisor.advise(remedy, topic),
-        }
+        })
     }
 
     /// Turns the warnings that the configuration accepts into notes.

@@ -72,7 +72,8 @@ impl Report for Diagnosis {
         for finding in &self.findings {
             let Finding { name, remedy, .. } = finding;
             let (sign, member) = (finding_sign(finding), member_prefix(finding));
-            details += &format!("{sign} {name}: {member}{}\n", finding_text(finding));
+            details +=
+                &format!("{sign} {} ({name}): {member}{}\n", name.title(), finding_text(finding));
             if next_step.as_ref() != Some(remedy) {
                 details += &format!("   what to do: {remedy}\n");
             }

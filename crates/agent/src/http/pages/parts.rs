@@ -132,7 +132,7 @@ pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
 /// Renders the warnings that the configuration accepts.
 pub(super) fn accepted_list(accepted: &[Alarm]) -> Markup {
     html! { @for alarm in accepted {
-        p .quiet { "Accepted warning " (alarm.name) ": " (alarm.summary) "." }
+        p .quiet { "Accepted warning: " (alarm.name.title()) " (" (alarm.name) "): " (alarm.summary) "." }
     } }
 }
 

@@ -1,7 +1,7 @@
 //! `rekindle restore-files`: lists, compares and restores a host's saved files.
 
 use crate::args::OutputArgs;
-use crate::output::print_report;
+use crate::output::print_verdict;
 use clap::Args as ClapArgs;
 use rekindle_ops::backup::host_files::{self, RestoreFilesOptions};
 use rekindle_ops::runtime::context::Context;
@@ -25,6 +25,5 @@ pub(crate) struct RestoreFilesArgs {
 
 pub(crate) fn run(context: &Context, args: &RestoreFilesArgs) -> Result<(), Failure> {
     let outcome = host_files::restore(context, &args.options)?;
-    print_report(&outcome.report, args.output.format())?;
-    outcome.status
+    print_verdict(&outcome.report, args.output.format(), outcome.status)
 }

@@ -1,7 +1,7 @@
 //! `rekindle save-files`: saves this host's files to an archive if they have changed.
 
 use crate::args::OutputArgs;
-use crate::output::print_report;
+use crate::output::print_verdict;
 use clap::Args as ClapArgs;
 use rekindle_ops::backup::host_files::{self, SaveFilesOptions};
 use rekindle_ops::runtime::context::Context;
@@ -25,6 +25,5 @@ pub(crate) struct SaveFilesArgs {
 
 pub(crate) fn run(context: &Context, args: &SaveFilesArgs) -> Result<(), Failure> {
     let outcome = host_files::save(context, &args.options)?;
-    print_report(&outcome.report, args.output.format())?;
-    outcome.status
+    print_verdict(&outcome.report, args.output.format(), outcome.status)
 }

@@ -97,6 +97,28 @@ has /app/a one
 }
 
 #[test]
+fn short_commands_are_enough_after_init() {
+    run_on_host(
+        r#"
+rekindle init $PWD/archive --yes --listen=off
+rekindle archive list 2>note; grep "and archive $PWD/archive from /etc/rekindle/config.yaml" note
+rekindle drill
+test "$(rekindle get /app/a)" = one
+rekindle restore @Latest --data-dir copy --allow-live-peers --yes; test -s copy/member/snap/db
+ETCDCTL_ENDPOINTS=127.0.0.1:1 rekindle archive list
+if ETCDCTL_ENDPOINTS=127.0.0.1:1 rekindle undo --prefix /app/ --yes 2>error; then false; fi
+grep ETCDCTL_ENDPOINTS error
+if rekindle status @no-such-name 2>error; then false; fi
+grep '`rekindle archive list`' error
+if rekindle status @no-such-name -w json 2>error; then false; fi
+grep "\"list\",\"$PWD/archive\"" error
+stop; rekindle doctor >report 2>&1 || test $? = 10
+cat report; test "$(grep -cF "$(sed -n 2p report)" report)" = 1
+"#,
+    );
+}
+
+#[test]
 fn something_was_deleted_and_only_a_snapshot_file_is_left() {
     let page = read_page("docs/incident.md");
     let [namespace, prefix] = ["-n shop", "--prefix /app/ --as raw"];

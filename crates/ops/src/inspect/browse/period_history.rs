@@ -109,7 +109,9 @@ pub(super) fn run(
     .commands(context, &list);
     let printed = match format {
         Format::Json => vec![printable_json(&to_json(&period.json(&list, &revert)))],
-        Format::Table => period.table(&list, &revert),
+        Format::Table => {
+            period.table(&list, &Vec::from_iter(revert.iter().map(|it| context.shorten(it))))
+        }
         _ => return Err(Failure::usage("--since prints only a table or JSON")),
     };
     ignore_early_stop(

@@ -171,7 +171,8 @@ impl PrefixHistory<'_> {
             text += &format!(" ({})", format_when(burst.first.time));
         }
         match self.suggestions(burst) {
-            Some((_, [diff, undo])) => {
+            Some((_, commands)) => {
+                let [diff, undo] = commands.map(|command| self.commands.context.shorten(&command));
                 format!("{text}\nShow what changed:\n  {diff}\nPlan its undo:\n  {undo}")
             }
             None => {

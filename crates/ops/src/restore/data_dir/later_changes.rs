@@ -85,7 +85,7 @@ fn describe_objects(
             .flag("--since", format_time(point.time()));
         lines.push(format!(
             "most of these changes are deletions. To undo only those, without downtime, run `{}`",
-            context.suggest(undo)
+            context.shorten(&context.suggest(undo))
         ));
     }
     Some(lines).filter(|lines| !lines.is_empty())

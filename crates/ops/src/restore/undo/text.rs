@@ -98,7 +98,7 @@ impl Report<'_> {
         }
         text.extend(sample(others.iter().copied()).map(|names| format!("  {names}\n")));
         let command = reused.iter().find_map(|item| self.put_back_command(item));
-        text.extend(command.map(|it| {
+        text.extend(command.map(|it| self.context.shorten(&it)).map(|it| {
             format!("To give one its old contents, use put-back, for example:\n  {it}\n")
         }));
         text
@@ -263,7 +263,7 @@ impl Report<'_> {
         ] {
             text.extend((count > 0).then(|| format!("  {} {label}\n", group_digits(count))));
         }
-        if let Some(command) = self.command_for_rest() {
+        if let Some(command) = self.command_for_rest().map(|it| self.context.shorten(&it)) {
             let outside = || self.with_share(Share::Outside);
             let kinds = count_kinds(outside()).into_iter();
             let kinds: Vec<_> =

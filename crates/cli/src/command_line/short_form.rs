@@ -1,0 +1,128 @@
+//! Shortens a suggested command by what this host's configuration supplies. A word is left out only if the parser
+//! would put it back, so the short form always means the same.
+
+use super::tokens::Invocation;
+use super::{configured_archive, default_config, definition};
+use clap::Command;
+use rekindle_ops::access::cluster::EnvLookup;
+use rekindle_ops::runtime::configured;
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::suggestion::Argument;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+const CONFIG_FLAGS: [&str; 2] = ["config", "config-cluster"];
+
+/// A command line, after the configuration has completed it.
+#[derive(PartialEq, Eq)]
+struct Meaning {
+    config: PathBuf,
+    cluster: String,
+    archives: Vec<String>,
+    flags: Vec<(String, Option<OsString>)>,
+    positionals: Vec<OsString>,
+}
+
+/// The shortest equivalent of `command`, for a shell with these default configurations and variables.
+pub(super) fn shorten(command: &ShellCommand, paths: &[&str], env: EnvLookup<'_>) -> ShellCommand {
+    let full = command.clone().into_argv();
+    let is_own = full.first() == Some(&Argument::from("rekindle"));
+    if !is_own || !paths.iter().any(|path| Path::new(path).exists()) {
+        return command.clone();
+    }
+    let root = definition();
+    let Some(wanted) = meaning(&root, &full, paths, env) else { return command.clone() };
+    let plain = without_config(&full);
+    let shortest =
+        plain.iter().filter_map(|word| without_archive(word, &wanted.archives)).collect();
+    let is_same = |words: &Vec<_>| meaning(&root, words, paths, env).as_ref() == Some(&wanted);
+    let words = [shortest, plain].into_iter().find(is_same).unwrap_or(full);
+    ShellCommand::rekindle("").inputs(words.into_iter().skip(1))
+}
+
+fn meaning(
+    root: &Command,
+    words: &[Argument],
+    paths: &[&str],
+    env: EnvLookup<'_>,
+) -> Option<Meaning> {
+    let words: Vec<_> = words.iter().map(|word| OsString::from(word.text())).collect();
+    let mut invocation = Invocation::scan(root, &words).filter(Invocation::is_parsed)?;
+    default_config::insert(&mut invocation, paths, env).ok()?;
+    configured_archive::insert_archive(&mut invocation).ok()?;
+    let path = PathBuf::from(invocation.value("config")?);
+    let config = configured::read(&path).ok()?;
+    let cluster = config.cluster(invocation.value("config-cluster").and_then(|it| it.to_str()))?;
+    let flags = invocation.flags().filter(|(name, _)| !CONFIG_FLAGS.contains(name));
+    Some(Meaning {
+        config: path,
+        cluster: cluster.name.clone(),
+        archives: cluster.archives.iter().map(|archive| archive.place.clone()).collect(),
+        flags: flags.map(|(name, value)| (name.to_owned(), value.map(OsString::from))).collect(),
+        positionals: invocation.positionals.clone(),
+    })
+}
+
+fn without_config(words: &[Argument]) -> Vec<Argument> {
+    let mut kept = Vec::new();
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        let text = word.text();
+        let flag = text.strip_prefix("--").and_then(|flag| flag.split('=').next());
+        if !flag.is_some_and(|name| CONFIG_FLAGS.contains(&name)) {
+            kept.push(word.clone());
+        } else if !text.contains('=') {
+            words.next();
+        }
+    }
+    kept
+}
+
+/// `None` for an archive, and `@POINT` for one of its restore points.
+fn without_archive(word: &Argument, archives: &[String]) -> Option<Argument> {
+    let text = word.text();
+    match archives.iter().find_map(|archive| text.strip_prefix(archive.as_str())) {
+        Some("") => None,
+        Some(point) if point.starts_with('@') => Some(point.to_owned().into()),
+        _ => Some(word.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_default_configuration_supplies_is_left_out() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "clusters: [{name: own, endpoints: ['h:1'], archives: [{url: 's3://b/a'}]}]";
+        std::fs::write(&file, text).unwrap();
+        let path = file.path().to_str().unwrap();
+        let short = |line: &str, variable: &str| {
+            let words = line.split(' ').map(|word| word.replace("FILE", path));
+            let env = |name: &str| (name == variable).then(|| "h:2".to_owned());
+            let command = shorten(&ShellCommand::rekindle("").args(words), &[path], &env);
+            command.words()[1..].join(" ").replace(path, "FILE")
+        };
+        for (line, expected) in [
+            ("doctor --config FILE --config-cluster own", "doctor"),
+            ("archive list s3://b/a --config=FILE", "archive list"),
+            ("undo s3://b/a --namespace shop", "undo --namespace shop"),
+            ("recover --all-members s3://b/a@7 --config FILE", "recover --all-members @7"),
+            // Without the archive, `recover` would prefer the members' data.
+            ("recover --all-members s3://b/a --config FILE", "recover --all-members s3://b/a"),
+        ] {
+            assert_eq!(short(line, ""), expected);
+        }
+        for line in [
+            "doctor --config /other.yaml",
+            "doctor --endpoints h:2 --config FILE",
+            "save s3://b/a --config FILE",
+            "restore s3://b/a@7",
+            "archive list s3://b/other --config FILE",
+        ] {
+            assert_eq!(short(line, ""), line);
+        }
+        assert_eq!(short("doctor --config FILE", "ETCDCTL_ENDPOINTS"), "doctor --config FILE");
+    }
+}
