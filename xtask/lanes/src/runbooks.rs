@@ -10,6 +10,8 @@ use xtask::checkout;
 pub const CONFIG: &str = "/etc/rekindle/config.yaml";
 pub const ARCHIVE: &str = "s3://bucket/etcd";
 pub const TIME: &str = "2026-11-20T10:00:00Z";
+/// The command with which a lane waits for a state of the cluster.
+pub const CHECK: &str = "rekindle check --config /etc/rekindle/config.yaml";
 
 /// Headings of docs/incident.md whose commands the lanes run.
 pub const DIAGNOSE: &str = "Diagnose";
@@ -105,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_command_that_nobody_types_is_told_of() {
-        let all = commands::<1>(DIAGNOSE, &[]).unwrap_err().to_string();
+        let all = commands::<1>(UNDO, &[]).unwrap_err().to_string();
         assert!(all.ends_with(" commands, but the test runs 1"), "{all}");
     }
 

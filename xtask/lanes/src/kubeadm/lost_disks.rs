@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use super::checks;
 use super::lab::{HOSTS, Host, Lab};
 use super::manual::{AGENT, Administrator, OTHER_MEMBERS, line_of};
-use crate::runbooks::{self, CONFIG};
+use crate::runbooks::{self, CHECK};
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// The finding of `doctor` for kubeadm's first node.
@@ -30,9 +30,9 @@ pub fn all_before_fix(admin: &Administrator) -> Result<String> {
     let time = admin.now()?;
     admin.wait_for_backup()?;
     lose_disks(admin.lab, &HOSTS)?;
-    let [check, doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
+    let [doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
     admin.lab.wait_for("the empty cluster serves", || {
-        admin.lab.query(AGENT, &format!("({check} || true) | grep '1 of 1 voting members'"))
+        admin.lab.query(AGENT, &format!("({CHECK} || true) | grep '1 of 1 voting members'"))
     })?;
     let findings = admin.lab.attempt(AGENT, &doctor)?.printed;
     ensure!(findings.contains("WentBack"), "doctor does not find the loss:\n{findings}");
@@ -44,8 +44,7 @@ pub fn one(admin: &Administrator) -> Result<String> {
     reset_second_manifest(admin.lab)?;
     follow_doctor(admin)?;
     // The second node has no configuration.
-    let without_config = format!(" --config {CONFIG}");
-    let [plan, replace, _] = runbooks::commands(runbooks::MEMBER_DOWN, &[(&without_config, "")])?;
+    let [plan, replace, _] = runbooks::commands(runbooks::MEMBER_DOWN, &[])?;
     lose_disks(admin.lab, &[2])?;
     admin.diagnose(DEGRADED)?;
     admin.run(2, &plan)?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::lab::{HOSTS, Host, Lab, Outcome};
 use super::messages;
-use crate::runbooks::{self, ARCHIVE, CONFIG};
+use crate::runbooks::{self, ARCHIVE, CHECK, CONFIG};
 
 /// The host that has the configuration and runs the agent. It is kubeadm's first node.
 pub const AGENT: Host = 1;
@@ -70,9 +70,9 @@ impl<'a> Administrator<'a> {
 
     /// Runs `check`, which must exit with `code`, and then `doctor`. Returns what `doctor` prints.
     pub fn diagnose(&self, code: i32) -> Result<String> {
-        let [check, doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
+        let [doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
         self.lab.wait_for(&format!("check exits with {code}"), || {
-            self.lab.query(AGENT, &format!("code=0; {check} >&2 || code=$?; test $code = {code}"))
+            self.lab.query(AGENT, &format!("code=0; {CHECK} >&2 || code=$?; test $code = {code}"))
         })?;
         let Outcome { printed, .. } = self.lab.attempt(AGENT, &doctor)?;
         Ok(printed)

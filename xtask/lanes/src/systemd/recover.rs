@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use xtask::etcd::{Site, founding_arguments};
 
 use super::steps::{Trial, WITHIN};
-use crate::runbooks;
+use crate::runbooks::{self, CHECK, CONFIG};
 
 const UNIT: &str = "etcd.service";
 const DATA_DIR: &str = "/var/lib/etcd";
@@ -29,20 +29,26 @@ fn data_of(site: &Site) -> String {
     format!("/var/lib/etcd-{}", site.name)
 }
 
+/// The commands of a section of the incident page. All hosts share one file system, so each command names the
+/// configuration, and the stand-in for ssh replaces it with the host's own.
+fn commands<const N: usize>(heading: &str) -> Result<[String; N]> {
+    runbooks::commands(heading, &[("rekindle ", &format!("rekindle --config {CONFIG} "))])
+}
+
 /// The manual's commands for a lost quorum, with a backup that the configuration does not name.
 fn recovery_from_backup() -> Result<[String; 2]> {
     let with_backup = format!("--all-members {BACKUP}");
-    runbooks::commands(runbooks::QUORUM_LOST, &[("--all-members", &with_backup)])
+    Ok(commands(runbooks::QUORUM_LOST)?.map(|line| line.replace("--all-members", &with_backup)))
 }
 
 impl Trial {
     /// Deletes a member's data, restores it from a snapshot, and checks its keys and its unit.
     pub(super) fn brings_a_member_back(&self) -> Result<String> {
         let [site] = Site::find(["one"])?;
-        let [check, doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
+        let [doctor] = commands(runbooks::DIAGNOSE)?;
         let [journal] = runbooks::commands(runbooks::WILL_NOT_START, &[])?;
         let [plan, recover] = recovery_from_backup()?;
-        let [undo] = runbooks::commands(runbooks::ROLL_BACK, &[])?;
+        let [undo] = commands(runbooks::ROLL_BACK)?;
         self.install_member(&site)?;
         self.put(&site, 0..KEPT)?;
         let endpoint = site.endpoint();
@@ -51,7 +57,7 @@ impl Trial {
         self.nobody_starts_what_is_fenced(&site)?;
         ensure!(self.count(&site)? == KEPT + LOST, "keys were lost when the fence was removed");
         // The configured archive does not exist, so `doctor` may exit with 10.
-        for line in [check, journal, format!("{doctor} || test $? = 10")] {
+        for line in [CHECK.to_owned(), journal, format!("{doctor} || test $? = 10")] {
             let printed = self.typed(&site, &line)?;
             ensure!(!printed.is_empty(), "`{line}` printed nothing");
         }
@@ -93,14 +99,10 @@ impl Trial {
     /// Recovers three members whose units run as a dedicated user, after all data directories were deleted.
     pub(super) fn brings_a_cluster_back(&self) -> Result<String> {
         let sites = Site::find(["m1", "m2", "m3"])?;
-        let archive = format!("{ARCHIVE}@{}", runbooks::TIME);
-        let point = format!("{}@{}", runbooks::ARCHIVE, runbooks::TIME);
-        let words = [(point.as_str(), archive.as_str()), (runbooks::ARCHIVE, BACKUP)];
-        let [check, _] = runbooks::commands(runbooks::DIAGNOSE, &words)?;
-        let [plan_one, replace, _] = runbooks::commands(runbooks::MEMBER_DOWN, &words)?;
+        let [plan_one, replace, _] = commands(runbooks::MEMBER_DOWN)?;
         let [plan, recover] = recovery_from_backup()?;
-        let [plan_back, back] = runbooks::commands(runbooks::EARLIER_TIME, &words)?;
-        let [undo] = runbooks::commands(runbooks::ROLL_BACK, &words)?;
+        let [plan_back, back] = commands(runbooks::EARLIER_TIME)?;
+        let [undo] = commands(runbooks::ROLL_BACK)?;
         self.machine.run(&["useradd", "--system", USER])?;
         for site in &sites {
             self.install_host(site, &sites)?;
@@ -127,7 +129,7 @@ impl Trial {
             self.machine.run(&["systemctl", "restart", &unit_of(site)])?;
         }
         sites.iter().try_for_each(|site| self.wait_for_member(site))?;
-        self.replaces_one(&sites, [&check, &plan_one, &replace])?;
+        self.replaces_one(&sites, [CHECK, &plan_one, &replace])?;
         ensure!(self.count(&sites[1])? == KEPT, "the key count differs from the backup");
         self.goes_back_and_returns(&sites, [&plan_back, &back, &undo])?;
         Ok(format!(

@@ -85,5 +85,7 @@ pub fn assert_in_manual(command: &str) {
         word => word,
     });
     let example = example.collect::<Vec<_>>().join(" ");
-    assert!(MANUAL.split(['\n', '`']).any(|piece| piece == example), "the manual lacks {example}");
+    let short = example.replace(" --config /etc/rekindle/config.yaml", "");
+    let is_found = MANUAL.split(['\n', '`']).any(|piece| piece == example || piece == short);
+    assert!(is_found, "the manual lacks {example}");
 }

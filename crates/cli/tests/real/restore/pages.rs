@@ -294,6 +294,7 @@ fn the_readme_restores_a_deleted_key() {
     let words = [
         ("rekindle init", INIT),
         ("rekindle agent", "rekindle agent --config=config.yaml"),
+        ("rekindle restore", "rekindle restore --config=config.yaml"),
         ("/backup", here.to_str().unwrap()),
         ("/etc/rekindle", here.to_str().unwrap()),
         ("/var/lib/etcd", &member),
