@@ -29,26 +29,20 @@ fn data_of(site: &Site) -> String {
     format!("/var/lib/etcd-{}", site.name)
 }
 
-/// The commands of a section of the incident page. All hosts share one file system, so each command names the
-/// configuration, and the stand-in for ssh replaces it with the host's own.
-fn commands<const N: usize>(heading: &str) -> Result<[String; N]> {
-    runbooks::commands(heading, &[("rekindle ", &format!("rekindle --config {CONFIG} "))])
-}
-
 /// The manual's commands for a lost quorum, with a backup that the configuration does not name.
 fn recovery_from_backup() -> Result<[String; 2]> {
-    let with_backup = format!("--all-members {BACKUP}");
-    Ok(commands(runbooks::QUORUM_LOST)?.map(|line| line.replace("--all-members", &with_backup)))
+    let with_backup = format!("--all-members {BACKUP} --config {CONFIG}");
+    runbooks::commands(runbooks::QUORUM_LOST, &[("--all-members", &with_backup)])
 }
 
 impl Trial {
     /// Deletes a member's data, restores it from a snapshot, and checks its keys and its unit.
     pub(super) fn brings_a_member_back(&self) -> Result<String> {
         let [site] = Site::find(["one"])?;
-        let [doctor] = commands(runbooks::DIAGNOSE)?;
+        let [doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
         let [journal] = runbooks::commands(runbooks::WILL_NOT_START, &[])?;
         let [plan, recover] = recovery_from_backup()?;
-        let [undo] = commands(runbooks::ROLL_BACK)?;
+        let [undo] = runbooks::commands(runbooks::ROLL_BACK, &[])?;
         self.install_member(&site)?;
         self.put(&site, 0..KEPT)?;
         let endpoint = site.endpoint();
@@ -99,10 +93,10 @@ impl Trial {
     /// Recovers three members whose units run as a dedicated user, after all data directories were deleted.
     pub(super) fn brings_a_cluster_back(&self) -> Result<String> {
         let sites = Site::find(["m1", "m2", "m3"])?;
-        let [plan_one, replace, _] = commands(runbooks::MEMBER_DOWN)?;
+        let [plan_one, replace, _] = runbooks::commands(runbooks::MEMBER_DOWN, &[])?;
         let [plan, recover] = recovery_from_backup()?;
-        let [plan_back, back] = commands(runbooks::EARLIER_TIME)?;
-        let [undo] = commands(runbooks::ROLL_BACK)?;
+        let [plan_back, back] = runbooks::commands(runbooks::EARLIER_TIME, &[])?;
+        let [undo] = runbooks::commands(runbooks::ROLL_BACK, &[])?;
         self.machine.run(&["useradd", "--system", USER])?;
         for site in &sites {
             self.install_host(site, &sites)?;
