@@ -49,15 +49,13 @@ const BROWSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Run continuous backup, scheduled jobs and health checks as a service
 ///
 /// The agent backs up each configured cluster continuously. It takes base backups and snapshots,
-/// prunes and verifies archives, and runs drills on their schedules. It keeps a job history, serves
+/// prunes and verifies archives, and runs drills on their schedules. It records each job run, serves
 /// metrics and a dashboard, and sends alerts. Each job is an ordinary rekindle command, which the
-/// log and the job history show in full. SIGHUP reloads the configuration.
+/// log and the dashboard show in full. SIGHUP reloads the configuration.
 #[derive(Debug, ClapArgs)]
 #[command(
     after_help = "The configuration file is /etc/rekindle/config.yaml, unless --config names \
-                  another. Create it with rekindle init.\n\nExamples:\n  rekindle agent --check \
-                  --strict\n  rekindle agent --config /etc/rekindle/config.yaml\n  rekindle agent \
-                  backup-now --wait"
+                  another. Create it with rekindle init."
 )]
 pub(crate) struct AgentArgs {
     #[command(subcommand)]
@@ -251,7 +249,7 @@ fn resume(
     for cluster in config.clusters.iter().filter(named) {
         if let Some((why, remedy)) = pause_reason(path, config, cluster) {
             context.warn(format!(
-                "cluster {} is still paused: {why}; to resume it: {remedy}",
+                "cluster {} is still paused: {why}. To resume it: {remedy}",
                 cluster.name
             ));
         }
