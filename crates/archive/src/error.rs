@@ -289,8 +289,9 @@ pub enum Error {
     },
     /// A range of the change log does not match the digest in a base backup.
     #[error(
-        "change log mismatch: base backup {base} depends on revisions {first} to {last}, but \
-             the archive now has different data for these revisions"
+        "change log mismatch: base backup {base} depends on {}, but the archive now has \
+         different data there",
+        rekindle_os::text::revision_range(.first, .last)
     )]
     LogMismatch {
         /// The name of the affected base backup.
@@ -309,8 +310,8 @@ pub enum Error {
     /// was rolled back.
     #[error(
         "the snapshot is older than the newest base backup. Either the cluster was rolled back, \
-         or this member is lagging. Rekindle cannot determine which, because a quorum has not \
-         confirmed the current revision (linearizable read)"
+         or this member is lagging. Rekindle cannot determine which, because the cluster did not \
+         answer a linearizable read, which needs a quorum"
     )]
     Lagging,
     /// Writing the base backup took so long that the objects it reuses may have been pruned.

@@ -126,8 +126,8 @@ impl ClusterPlan {
                 url_policy::check_url(endpoint).map_err(refused)?;
             }
             if spec.etcd.is_none() && matches!(remote, Remote::S3(s3) if s3.single_writer) {
-                let message = "each control-plane node would write to the archive; set spec.etcd, \
-                               or use a storage with conditional writes";
+                let message = "only one host may write, but each control-plane node would write to \
+                               the archive. Set spec.etcd, or use a storage with conditional writes";
                 return Err(vec![field_error(&format!("{field}.singleWriter"), message)]);
             }
         }

@@ -148,7 +148,8 @@ fn template_conflict(accepted: Option<&Vec<ClusterPlan>>, new: &ClusterPlan) -> 
     (!is_applied).then(|| FieldError {
         field: "podTemplate".to_owned(),
         message: format!(
-            "the agents use the template of configuration {}, which shares them; make both equal",
+            "this configuration shares its agents with configuration {}, whose podTemplate is \
+             used. Set the same podTemplate in both",
             owner.name()
         ),
     })

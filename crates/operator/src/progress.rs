@@ -52,6 +52,7 @@ impl RequestState {
         let obstacle = self.obstacle(jobs);
         let blocked_since = obstacle.as_ref().map(|_| self.blocked_since.unwrap_or(now));
         let is_overdue = blocked_since.is_some_and(|at| now.duration_since(at) >= DELIVERY_TIMEOUT);
+        let total = rekindle_os::text::count(all, "job");
         let (phase, message) = match (obstacle, failed.first()) {
             _ if jobs == Some(0) => (
                 Phase::Failed,
@@ -60,14 +61,14 @@ impl RequestState {
             (Some(why), _) if is_overdue => (Phase::Failed, format!("request timed out: {why}")),
             (Some(why), _) if all == 0 => (Phase::Waiting, why),
             (Some(why), _) => (Phase::Running, why),
-            _ if pending > 0 => (Phase::Running, format!("{done} of {all} jobs done")),
+            _ if pending > 0 => (Phase::Running, format!("{done} of {total} done")),
             _ if all == 0 => {
                 (Phase::Failed, "the jobs were removed from the configuration".to_owned())
             }
-            (None, None) => (Phase::Done, format!("{all} of {all} jobs done")),
+            (None, None) => (Phase::Done, format!("{all} of {total} done")),
             (None, Some(JobRecord { job, reason, .. })) => {
                 let why = reason.as_deref().unwrap_or_default();
-                (Phase::Failed, format!("{} of {all} jobs failed: {job}: {why}", failed.len()))
+                (Phase::Failed, format!("{} of {total} failed: {job}: {why}", failed.len()))
             }
         };
         self.blocked_since = blocked_since;

@@ -250,7 +250,7 @@ impl ConditionEvaluator<'_> {
         };
         if let Some(reason) = &self.verdict.rejection {
             let message = format!(
-                "Kubernetes rejects the agent: {reason}. Check spec.podTemplate. An agent that already runs is not replaced."
+                "Kubernetes rejects the agent: {reason}. Check spec.podTemplate. If an agent is already running, it keeps running."
             );
             return state("False", "AgentRejected", message);
         }
@@ -318,7 +318,7 @@ impl ConditionEvaluator<'_> {
             None => "The agents are running, and are waiting for the first backup.".to_owned(),
         };
         let alarms = || views().flat_map(|(_, view)| &view.alarms);
-        let names: BTreeSet<_> = alarms().map(|alarm| alarm.name.as_str()).collect();
+        let names: BTreeSet<_> = alarms().map(|alarm| alarm.name.label("")).collect();
         if !names.is_empty() {
             message = format!("{message} Warnings: {}.", Vec::from_iter(names).join(", "));
         }

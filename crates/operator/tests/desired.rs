@@ -238,7 +238,7 @@ fn missing_storage_secret_does_not_block_local_backups() {
         &format!("{field}: Secret s3 not found in this namespace; create the Secret"),
     );
     let want = format!(
-        "{field}: Secret s3 has no value for the key SECRET_KEY (keys found: ACCESS_KEY, key); add the key, or name another in keys.SECRET_KEY"
+        "{field}: Secret s3 has no value for the key SECRET_KEY (keys found: ACCESS_KEY, key); add the key, or name another key in keys.SECRET_KEY"
     );
     check_lacks(Some(&["ACCESS_KEY", "key"]), &want);
     check_lacks(

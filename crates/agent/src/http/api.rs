@@ -233,7 +233,7 @@ impl Server {
                     let holding = state.listings.get(&archive.place);
                     let why =
                         holding.and_then(|it| it.failure.as_ref()).map(|(_, why)| why.clone());
-                    Err(why.unwrap_or_else(|| "the first listing has not finished yet".to_owned()))
+                    Err(why.unwrap_or_else(|| "the agent has not finished reading the list of backups yet".to_owned()))
                 }
             });
             let newest = |it: &Result<(_, _, ArchivePoints), _>| {
@@ -296,7 +296,7 @@ impl Server {
         let (records, more) = found.map_err(|fault| {
             Reply::error(
                 503,
-                format!("cannot read the job history: {fault}"),
+                format!("cannot read the job runs: {fault}"),
                 "check the agent's state directory and its disk",
             )
         })?;
@@ -474,7 +474,7 @@ pub(super) fn run_now(server: &Server, req: &ApiRequest) -> Result<RunView, Repl
         return Err(Reply::error(
             409,
             "the job is already running",
-            "wait for the job to finish, then check the job history",
+            "wait for the job to finish, then check its result on the Job runs page",
         ));
     }
     let request =

@@ -292,7 +292,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/history",
-        "Get the change history of a key.",
+        "Get the versions of a key.",
         &["archive", "point", "key", "secrets"],
         ResponseType::Json(schema::<History>),
         Handler::Blocking(browse::history),
@@ -322,7 +322,7 @@ pub(super) const ROUTES: &[Route] = &[
         response: ResponseType::Text("text/csv"),
         ..page(
             "/api/v1/clusters/{cluster}/records.csv",
-            "Download the job history as CSV.",
+            "Download the job runs as CSV.",
             RECORD_FILTERS,
             Handler::Blocking(api::records_csv),
         )
@@ -361,7 +361,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     browse_route(
         "/clusters/{cluster}/value",
-        "Show a key's value at a point in time, and its history.",
+        "Show a key's value at a point in time, and its other versions.",
         &["archive", "at", "point", "key", "secrets"],
         HTML,
         Handler::BlockingPage(pages::value),
@@ -389,7 +389,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     page(
         "/clusters/{cluster}/records",
-        "Show the job history.",
+        "Show the job runs.",
         RECORD_FILTERS,
         Handler::BlockingPage(pages::records),
     ),

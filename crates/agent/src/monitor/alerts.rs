@@ -14,6 +14,7 @@ use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::text::revision_range;
 use rekindle_protocol::capture::MassDeletion;
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::failure_kind::FailureKind;
@@ -84,7 +85,7 @@ pub(crate) fn firing_alerts(
                 name_clusters(config)
             ),
             &format!(
-                "run `{check}` to list the errors, and correct them; the agent then reloads the file"
+                "run `{check}` to list the errors, and correct them. The agent will then reload the file"
             ),
             *since,
         );
@@ -212,15 +213,15 @@ impl AlertEvaluator<'_> {
                 .filter(|gap| self.now.duration_since(gap.found_at) < GAP_ALERT_DURATION);
             let Some(since) = recent.clone().map(|gap| gap.found_at).min() else { continue };
             let ranges: Vec<_> =
-                recent.map(|gap| format!("{} to {}", gap.first, gap.last)).collect();
+                recent.map(|gap| revision_range(gap.first, gap.last)).collect();
             let summary = format!(
-                "the change log in archive {place} has a gap: revisions {} cannot be restored. \
-                 etcd compacted them before they were backed up",
+                "the change log in archive {place} has a gap: {} cannot be restored. \
+                 etcd compacted the changes before they were backed up",
                 ranges.join(", ")
             );
             let remedy = format!(
                 "run `{}` to see the restorable ranges. To prevent gaps, keep the agent running, \
-                 or make etcd keep more history",
+                 or make etcd keep more old revisions",
                 self.command("archive list").location(place)
             );
             self.raise(AlertName::LogGap, place, &summary, &remedy, since);
@@ -233,7 +234,7 @@ impl AlertEvaluator<'_> {
         let Some(deletion) = state.mass_deletion.filter(is_recent) else { return };
         let undo = state.archives.keys().take(1).fold(self.command("undo"), ShellCommand::location);
         let remedy = format!(
-            "if that was not intended, run `{}`. It prints its plan and asks for confirmation",
+            "if the deletion was not intended, run `{}`. It prints its plan and asks for confirmation",
             undo_between(undo, deletion.first, deletion.last)
         );
         let summary = format!("{} Kubernetes objects were deleted", deletion.objects);
@@ -283,7 +284,7 @@ impl AlertEvaluator<'_> {
             {
                 let summary = "the cluster was rolled back or replaced: the new snapshot does not continue \
                      the history of the previous snapshot. The previous snapshot was kept";
-                let remedy = "if the cluster was not restored on purpose, check its data; the agent log \
+                let remedy = "if the cluster was not restored on purpose, check its data. The agent log \
                      names the snapshot to restore";
                 self.raise(AlertName::AnotherHistory, name, summary, remedy, since);
             }
@@ -293,8 +294,8 @@ impl AlertEvaluator<'_> {
     /// The remedy for members with different data. A majority that was emptied agrees with itself.
     fn divergence_remedy(&self) -> String {
         format!(
-            "run `{}` to compare the members with the archive. Do not replace any member before \
-             that: the one that differs from the others may have the only complete copy",
+            "run `{}` to compare the members with the archive. Do not replace any member \
+             yet: the member that differs from the others may have the only complete copy",
             self.command("doctor")
         )
     }
@@ -431,7 +432,7 @@ impl AlertEvaluator<'_> {
             let summary = format!("{summary}; {}", overdue_cause(job));
             let cause = state.cause_of_delay(name, job, since);
             let remedy = &format!(
-                "check the job history with `{}`, and check that an agent with this job is running",
+                "check the job runs with `{}`, and check that an agent with this job is running",
                 self.command("records").flag("--job", name)
             );
             self.raise(AlertName::JobOverdue, name, &summary, remedy, since).cause = Some(cause);

@@ -134,8 +134,11 @@ impl<'a> AlertGroup<'a> {
         message.cause.iter_mut().for_each(|cause| cause.outage = self.outage().cloned());
         let describe = |alarm: &&Alarm| {
             let cluster = Some(&alarm.cluster).filter(|it| **it != self.leader.cluster);
-            let parts = [alarm.name.as_str(), &alarm.subject, cluster.map_or("", String::as_str)];
-            parts.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ")
+            let label = alarm.name.label(&alarm.subject);
+            match cluster.filter(|it| !it.is_empty()) {
+                Some(cluster) => format!("{label} in cluster {cluster}"),
+                None => label,
+            }
         };
         let shown: Vec<_> = self.effects.iter().take(EFFECTS_SHOWN_MAX).map(describe).collect();
         if !shown.is_empty() {

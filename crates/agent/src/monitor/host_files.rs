@@ -37,7 +37,7 @@ pub(super) fn gap_alerts(
         let save = command("save-files").location(place).arg("--force");
         let mut remedy = format!("{}`{save}`", first.advice_before_command());
         if gaps.len() > 1 {
-            remedy += &format!(". `{}` has the step for each gap", command("doctor"));
+            remedy += &format!(". Run `{}` to see how to fix each problem", command("doctor"));
         }
         let since = state.checked_host_files(place).map_or(at, |known| known.since);
         alerts.push(GapAlert { place, summary, remedy, since });

@@ -179,6 +179,7 @@ pub fn headline(standings: &[Standing]) -> String {
         Standing::Warned if all == 1 => "The cluster can be restored, but has warnings.".to_owned(),
         Standing::Well if all == 1 => "The cluster can be restored.".to_owned(),
         Standing::Lost => format!("{count} of {all} clusters cannot be restored now."),
+        Standing::Urgent if count == 1 => format!("1 of {all} clusters has a critical problem."),
         Standing::Urgent => format!("{count} of {all} clusters have a critical problem."),
         Standing::Warned => {
             format!("All {all} clusters can be restored. Warnings are firing for {count} of them.")
@@ -333,11 +334,12 @@ pub(super) fn proofs(state: &ClusterState) -> Vec<Proof> {
                 Some("listed") => (How::Listed, "checked for missing objects"),
                 _ => (How::Read, "read in full"),
             };
-            let good = verification.and_then(|it| i64::try_from(it.restore_points_good).ok());
-            let points = good.map_or("all restore points".to_owned(), |good| {
-                format!("{} restore points", group_digits(good))
-            });
-            add(how, at, format!("{points} were {what}"));
+            let points = match verification.map(|it| it.restore_points_good) {
+                None => "all restore points were".to_owned(),
+                Some(1) => "1 restore point was".to_owned(),
+                Some(good) => format!("{} restore points were", group_digits(good)),
+            };
+            add(how, at, format!("{points} {what}"));
         }
         let line = state.archives.get(&archive.place).map(|it| &it.status);
         if let Some((revision, at)) = line.and_then(|line| line.proven.zip(line.base_time)) {

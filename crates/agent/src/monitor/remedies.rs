@@ -58,7 +58,7 @@ impl Remedies<'_> {
             (FindingKind::Unreached, _) => {
                 let next = self.next_step(failure);
                 let next =
-                    next.map(|next| format!(". If they are correct: {}", self.of_step(next)));
+                    next.map(|next| format!(". If the test finds no wrong setting: {}", self.of_step(next)));
                 let otherwise = || ". If etcd is stopped, start it".to_owned();
                 test_connections(self.config) + &next.unwrap_or_else(otherwise)
             }
@@ -111,8 +111,8 @@ impl Remedies<'_> {
                 self.command("check")
             ),
             (None, _) => format!(
-                "fix the reported problem; until then, a failed cluster must be recovered \
-                 manually, and `{}` prints the steps",
+                "fix the reported problem. Until then, a failed cluster must be recovered \
+                 manually. `{}` prints the steps",
                 self.command("runbook")
             ),
         }

@@ -109,7 +109,7 @@ macro_rules! alerts {
 alerts! {
     NotFollowed: State, [Critical], "Continuous backup has stopped",
         "Continuous backup has had no response from the cluster for a minute: the cluster is \
-         unreachable, or the capture process keeps exiting.";
+         unreachable, or the continuous backup process keeps exiting.";
     ArchiveBehind: State, [Critical], "Archive lags behind the cluster",
         "For `alerts.maxLag` or longer, an archive with continuous backup has lacked changes of \
          the cluster, has had no usable base backup, or could not be read. Also fires on a standby. \
@@ -189,6 +189,14 @@ alerts! {
          files.";
     Paused: State, [Warning], "Scheduled jobs are paused",
         "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.";
+}
+
+impl AlertName {
+    /// Names an alert for people, such as `Job failed (JobFailed daily)`. `subject` may be empty.
+    pub fn label(&self, subject: &str) -> String {
+        let name = format!("{self} {subject}");
+        format!("{} ({})", self.title(), name.trim_end())
+    }
 }
 
 impl From<RiskKind> for AlertName {
@@ -325,6 +333,12 @@ mod tests {
             // Chat services get the title unescaped.
             assert!(title.chars().all(|letter| letter.is_alphabetic() || " -".contains(letter)));
         }
+    }
+
+    #[test]
+    fn a_label_starts_with_the_title() {
+        assert_eq!(AlertName::JobFailed.label("daily"), "Job failed (JobFailed daily)");
+        assert_eq!(AlertName::JobFailed.label(""), "Job failed (JobFailed)");
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl Repairer<'_> {
     fn replace(&mut self) -> Option<String> {
         let Some(archive) = self.context.cluster.archives.first() else {
             return Some(
-                "automatic member replacement requires an archive, which agents use to coordinate"
+                "automatic member replacement requires an archive, because the agents coordinate through it"
                     .to_owned(),
             );
         };

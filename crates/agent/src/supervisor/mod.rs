@@ -429,20 +429,17 @@ impl Supervisor {
                 let severity = alarm.severity.name();
                 let before = before.map(|it| it.severity.name()).filter(|it| *it != severity);
                 let Alarm { name, subject, summary, remedy, .. } = alarm;
-                let subject =
-                    if subject.is_empty() { String::new() } else { format!(" {subject}") };
                 let change = before.map(|before| format!(" (now {severity}, was {before})"));
                 let change = change.unwrap_or_default();
-                let alert = format!("{name}{subject} [{}]{change}", name.title());
-                let text = format!("{alert}: {summary}. What to do: {remedy}");
+                let alert = name.label(subject);
+                let text = format!("{alert}{change}: {summary}. What to do: {remedy}");
                 let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
                 (self.options.log)(LogLine { level: Level::Alert, cluster, job: None, text });
             }
         }
         for (key, alarm) in &self.firing {
             if !found.contains_key(key) {
-                let alert = format!("{} {}", alarm.name, alarm.subject);
-                let text = format!("alert resolved: {} [{}]", alert.trim_end(), alarm.name.title());
+                let text = format!("alert resolved: {}", alarm.name.label(&alarm.subject));
                 let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
                 (self.options.log)(LogLine { level: Level::Info, cluster, job: None, text });
             }

@@ -96,8 +96,8 @@ fn name_in_use(context: &ClusterContext, archive: &Archive, name: &str) -> Strin
     let remove = ShellCommand::rekindle("archive remove-name").location(place).arg(name);
     let remove = remove.args(context.program.without_output_flag().extra_args);
     format!(
-        "archive {place} already has a restore point named {name}; choose another name, or \
-         release this one with `{remove}`"
+        "archive {place} already has a restore point named {name}. Choose another name, or \
+         remove the existing name with `{remove}`"
     )
 }
 

@@ -69,7 +69,7 @@ pub(super) fn watch_host(context: &ClusterContext, parse: ParseCertificates) {
                     context,
                     job,
                     at,
-                    &format!("the outage in which it failed ended at {at}"),
+                    &format!("it failed during an outage, which ended at {at}"),
                 );
             }
         }

@@ -79,7 +79,7 @@ impl PendingRecords {
 /// Saves a job run on this host and in each archive. An archive that fails now is retried later.
 pub(super) fn save_record(context: &ClusterContext, record: &Record) {
     if let Err(fault) = records::put(&context.records.local, record) {
-        let text = format!("cannot save the job run in the local job history: {fault}");
+        let text = format!("cannot save the job run in the local state directory: {fault}");
         context.log(Level::Warning, Some(&record.job), text);
     }
     for archive in &context.cluster.archives {
@@ -202,7 +202,7 @@ fn sync_and_expire(context: &ClusterContext, now: Timestamp, keep: SignedDuratio
         context.log(
             Level::Info,
             None,
-            format!("cannot synchronize or clean up the job history: {fault}"),
+            format!("cannot synchronize or clean up the stored job runs: {fault}"),
         );
     }
 }

@@ -57,7 +57,7 @@ pub enum FormatError {
         what: &'static str,
     },
     /// Unexpected bytes follow the end of a structure.
-    #[error("{extra} unexpected bytes after {what}")]
+    #[error("{} after {what}", rekindle_os::text::count(.extra, "unexpected byte"))]
     TrailingBytes {
         /// Name of the structure that should have been last.
         what: &'static str,

@@ -57,7 +57,7 @@ impl Journal {
         let lock = open_lock_file(&path).map_err(|error| spool_error(&path, &error))?;
         if lock.try_lock().is_err() {
             let cause =
-                "the journal is locked by another capture process on this host, which is running \
+                "the journal is locked by another continuous backup process on this host, which is running \
                  or still shutting down"
                     .to_owned();
             return Err(Error::Spool { path: directory.display().to_string(), cause });

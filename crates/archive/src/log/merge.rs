@@ -238,8 +238,8 @@ impl Merger {
             let told = (records, Some(state), SourceMember { cluster, member, term });
             if told != (kept, latest, last.source) {
                 return Err(last.corrupt(
-                    &"the archive already has a change-log segment for these revisions, and that \
-                      segment was not written from this local journal",
+                    &"the archive already has a change-log segment for these revisions, and that segment \
+                     does not come from this host's journal (local buffer of changes)",
                 ));
             }
         }

@@ -191,10 +191,10 @@ impl fmt::Display for RetentionReason {
                 "last backup before the cluster was restored or rolled back (kept for a week)",
             ),
             Self::UnconfirmedRestart => f.write_str(
-                "last backup before an interruption in which a rollback cannot be ruled out (kept \
-                 for a week)",
+                "last backup before an interruption, during which the cluster may have been rolled \
+                 back (kept for a week)",
             ),
-            Self::Captured => f.write_str("required for the changes that capture writes next"),
+            Self::Captured => f.write_str("required by continuous backup"),
             Self::NewestReadable => f.write_str("newest readable backup"),
             Self::NoRule => f.write_str("within the retention limits"),
             Self::Named(name) => write!(f, "named {name}"),
@@ -203,7 +203,7 @@ impl fmt::Display for RetentionReason {
             Self::PitrWindow => f.write_str("required for point-in-time recovery"),
             Self::Period { unit, begins } => write!(f, "newest backup of the {unit} {begins}"),
             Self::ProvesRestore => f.write_str(
-                "evidence of a restore (kept until the replaced cluster's backups have aged out)",
+                "shows that the cluster was restored (kept until the old cluster's backups expire)",
             ),
             Self::Postponed => f.write_str("deletion postponed to the next prune"),
             Self::Replaced => f.write_str(

@@ -219,7 +219,7 @@ impl<'a> Verification<'a> {
                 if let Some(missing) = last.later(1).filter(|missing| first > *missing) {
                     let gap = (missing, Revision::new(first.get() - 1).unwrap_or(missing));
                     let name: Arc<str> = names::log(timeline).into();
-                    let reason = "no segment contains these revisions. The revisions from here to \
+                    let reason = "no segment contains these revisions. The revisions from this gap to \
                          the next base backup cannot be restored";
                     self.observed.revisions.insert(Arc::clone(&name), gap);
                     self.observed.objects.insert(name, ObjectState::Lost(reason.to_owned()));

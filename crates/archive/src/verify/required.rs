@@ -137,12 +137,13 @@ impl Verification<'_> {
             if let ObjectState::Lost(reason) = &mut state {
                 reason.push_str(match names::parse_point_name(&name) {
                     Some(_) => {
-                        ". If the archive has no copy, remove the name with rekindle \
+                        ". If you have no copy of the archive, remove the name with rekindle \
                          archive remove-name"
                     }
                     None => {
-                        ". If the archive has several histories, a restore must name one. If the \
-                         archive has no copy, back up the cluster, then delete the record"
+                        ". If the archive has several histories, a restore must name one. If you \
+                         have no copy of the archive, back up the cluster, then delete this history \
+                         marker"
                     }
                 });
             }

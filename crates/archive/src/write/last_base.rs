@@ -58,7 +58,7 @@ impl LastBase {
         revision: Revision,
     ) -> Result<Result<Self, String>, Error> {
         let Some(path) = table_path(request) else {
-            return Ok(Err("no spool directory is available".to_owned()));
+            return Ok(Err("no staging directory (--spool) is available".to_owned()));
         };
         let table = match DigestTable::open(&path) {
             Ok(Some(table)) => table,

@@ -384,7 +384,7 @@ impl BaseTask<'_> {
         self.members.conflicts().record_conflict(member, state);
         let cause = format!(
             "the snapshot of member {member} conflicts with the changes that were backed up: \
-             {contradiction}. The next snapshot will show which data is correct. It is taken from \
+             {contradiction}. The next snapshot will show which data is correct. It will be taken from \
              another member if possible. To compare the members, run `rekindle check --deep \
              --force-hash-scan`"
         );

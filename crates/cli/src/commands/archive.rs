@@ -79,8 +79,8 @@ pub(crate) struct ProbeArgs {
 
 /// List the restore points of an archive.
 ///
-/// Timelines that only a restart of capture separates are shown as one history. No private key is
-/// required, but with one the timelines are compared where they meet.
+/// A restart of continuous backup can start a new timeline. Such timelines are shown as one history.
+/// No private key is required. With a private key, the timelines are compared where they meet.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
@@ -155,9 +155,9 @@ pub(crate) struct RepairArgs {
 
 /// Recover an archive that was deleted or overwritten in a versioned S3 bucket.
 ///
-/// Each object's original version is written on top of it; no version is removed. With
+/// Each object's original version becomes its newest version again. No version is removed. With
 /// --versions-before, only the changes since that time are undone, and objects that were added
-/// since then are deleted. Stop the agent and capture first. To read the archive without changing
+/// since then are deleted. Stop the agent and any `rekindle capture` first. To read the archive without changing
 /// it, add --old-versions to list, verify, copy or restore instead.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct UndeleteArgs {
@@ -204,7 +204,7 @@ pub(crate) struct PruneArgs {
 /// erased. The old objects are deleted by the first `archive prune` that runs at least 24 hours
 /// later.
 ///
-/// Delete the key in the cluster and compact etcd's history first, or the next backup will contain
+/// Delete the key in the cluster and compact etcd's old revisions first, or the next backup will contain
 /// the key again. Copies of the archive and exported snapshots are not changed.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ForgetArgs {

@@ -9,7 +9,7 @@ use rekindle_ops::runtime::error::Failure;
 
 /// Test a backup by restoring it into a temporary etcd
 ///
-/// The drill restores one member into a temporary directory in the spool and starts etcd for local
+/// The drill restores one member into a temporary directory under --spool and starts etcd for local
 /// clients only. It compares etcd's HashKV with the backup's, checks each --probe, and writes
 /// a test key. It then stops etcd and removes the directory. The exit code is 3 if the restored
 /// data does not match the backup.

@@ -83,7 +83,7 @@ pub(crate) fn run(context: &Context, args: &RecordsArgs) -> Result<(), Failure> 
     )
 }
 
-/// Opens the storage that holds the job history at `location`.
+/// Opens the storage that holds the job runs at `location`.
 fn open_history_store(
     context: &Context,
     location: &str,
@@ -101,7 +101,7 @@ fn open_history_store(
             Failure::new(
                 Code::NotFound,
                 format!(
-                    "no job history found: {named} is neither an archive nor an agent's state \
+                    "no job runs found: {named} is neither an archive nor an agent's state \
                      directory"
                 ),
             )
@@ -124,7 +124,7 @@ fn configured_records(
     let storage = &args.store;
     let Some(cluster) = context.cluster() else {
         return Err(Failure::usage(
-            "no archive or configuration was specified to read the job history from",
+            "no archive or configuration was specified to read the job runs from",
         )
         .remedy("specify an archive, or the agent's configuration with --config"));
     };
@@ -143,7 +143,7 @@ fn configured_records(
     if archived.is_none() && own.is_none() {
         return Err(Failure::new(
             Code::NotFound,
-            "cannot read the job history from any archive or from this host",
+            "cannot read the job runs from any archive or from this host",
         )
         .remedy(
             "run the command on the agent's host as the agent's user, or on a host that can \

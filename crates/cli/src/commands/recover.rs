@@ -23,8 +23,8 @@ use rekindle_recovery::recover::{RecoverOptions, recover};
 ///
 /// If a step fails, all hosts are rolled back, unless the restored cluster may already be serving
 /// requests. In that case, use --resume ID to continue, or --resume ID --rollback to return to the
-/// old data. An interrupt rolls back until the restored data is moved into place. After that, the
-/// command finishes.
+/// old data. If you interrupt the command before the restored data is moved into place, it rolls
+/// back. If you interrupt it later, it finishes the recovery.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RecoverArgs {
     #[command(flatten)]

@@ -9,8 +9,8 @@ use rekindle_recovery::replace::{ReplaceOptions, replace};
 
 /// Replace this host's failed etcd member while the other members have a quorum
 ///
-/// Run the command on the failed member's host. It stops etcd, moves the data directory aside and
-/// fences it, removes the member, and adds it again as a learner. It then starts etcd with an empty
+/// Run the command on the failed member's host. It stops etcd, moves the data directory aside,
+/// blocks etcd from starting, removes the member, and adds it again as a learner. It then starts etcd with an empty
 /// data directory, and promotes the learner when it has caught up. No data is deleted.
 ///
 /// If the command is interrupted, run it again to resume. It also continues with a learner that was

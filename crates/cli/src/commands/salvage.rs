@@ -13,8 +13,8 @@ use rekindle_ops::runtime::error::Failure;
 /// healthy, use `rekindle replace` instead, which loses nothing.
 ///
 /// Gaps are filled from unreachable pages, from each --fill-from, and from the member's WAL. The
-/// report lists what is still missing or uncertain. If anything is, the snapshot is written only
-/// with --accept-loss; otherwise the exit code is 4. The source is never modified.
+/// report lists what is still missing or uncertain. If the list is not empty, the snapshot is
+/// written only with --accept-loss; otherwise the exit code is 4. The source is never modified.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct SalvageArgs {
     #[command(flatten)]

@@ -162,7 +162,7 @@ impl PlanBuilder<'_> {
         let (keys, alternative) = if keys.is_empty() {
             ("none".to_owned(), String::new())
         } else {
-            (keys.join(", "), format!(", or name another in keys.{standard}"))
+            (keys.join(", "), format!(", or name another key in keys.{standard}"))
         };
         let message = format!(
             "Secret {id} has no value for the key {key} (keys found: {keys}); add the key{alternative}"

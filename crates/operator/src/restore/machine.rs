@@ -360,7 +360,7 @@ impl Machine<'_> {
     /// Returns where a member's old directories are kept.
     fn old_data(&self, target: &Target) -> String {
         let (dir, id) = (&target.data_dir, restore_id(self.restore));
-        let wal = target.wal_dir.as_ref().map(|wal| format!(" (WAL: beside or in {wal})"));
+        let wal = target.wal_dir.as_ref().map(|wal| format!(" (old WAL: next to or inside {wal})"));
         // Only `member` is renamed if the data directory is a mount point or holds other files.
         format!("{dir}.fenced-{id} or {dir}/member.fenced-{id}{}", wal.unwrap_or_default())
     }

@@ -263,8 +263,9 @@ fn member_count(
     let count = match (overridden, listed) {
         (0, Some(listed)) if listed < replicas => {
             return Err(Refusal::needs_overrides(format!(
-                "the StatefulSet has {replicas} replicas, but its initial cluster lists {listed}: \
-                 correct one of them, or {SET_MEMBERS}"
+                "the StatefulSet has {}, but its initial cluster lists {listed}: \
+                 correct one of them, or {SET_MEMBERS}",
+                rekindle_os::text::count(replicas, "replica")
             )));
         }
         (0, Some(listed)) => listed,
@@ -273,9 +274,10 @@ fn member_count(
         _ if overridden > replicas && listed == Some(overridden) => overridden,
         _ => {
             return Err(Refusal::needs_overrides(format!(
-                "spec.overrides.members lists {overridden} members, but the StatefulSet has \
-                 {replicas} replicas: create a new EtcdRestore with one member for each pod, in \
-                 the order of the pods"
+                "spec.overrides.members lists {}, but the StatefulSet has {}: create a new \
+                 EtcdRestore with one member for each pod, in the order of the pods",
+                rekindle_os::text::count(overridden, "member"),
+                rekindle_os::text::count(replicas, "replica")
             )));
         }
     };

@@ -4,9 +4,10 @@
 use super::parts::absolute_time;
 use crate::http::activity::ActivityView;
 use crate::state::activity::{Deletion, Period};
-use crate::text::{format_duration, format_utc, group_digits};
+use crate::text::{format_duration, format_utc};
 use jiff::Timestamp;
 use maud::{Markup, html};
+use rekindle_os::text::count;
 
 /// Width of the chart, in SVG units.
 const WIDTH: f64 = 1200.0;
@@ -51,7 +52,7 @@ impl ActivityChart<'_> {
             false => "No puts or deletes were observed".to_owned(),
         };
         let deletions_title = match self.view.deletions.first() {
-            Some(largest) => format!("Deletions, up to {}", format_keys(largest.keys)),
+            Some(largest) => format!("Deletions, up to {}", count(largest.keys, "key")),
             None => "No deletions were observed".to_owned(),
         };
         html! {
@@ -83,7 +84,7 @@ impl ActivityChart<'_> {
             @for deletion in self.view.deletions.iter().take(DRAWN_DELETIONS_MAX).rev() {
                 @let (x, height) = (self.x(deletion.began), height(deletion.keys as f64, largest as f64));
                 g .spike data-href=((self.link)(deletion)) {
-                    title { (format_keys(deletion.keys)) " deleted at " (format_utc(deletion.began)) }
+                    title { (count(deletion.keys, "key")) " deleted at " (format_utc(deletion.began)) }
                     rect .target x=(x - 10) y="0" width="20" height="60" {}
                     rect .deletes x=((x - 3).clamp(0, 1194)) y=(60 - height) width="6" height=(height) {}
                 }
@@ -165,7 +166,7 @@ impl ActivityChart<'_> {
                 ol .deletions {
                     @for deletion in self.view.deletions.iter().take(LISTED_MAX) {
                         li { a data-soft href=((self.link)(deletion)) {
-                            (format_keys(deletion.keys)) (if deletion.delayed { " before " } else { " at " })
+                            (count(deletion.keys, "key")) (if deletion.delayed { " before " } else { " at " })
                             (absolute_time(deletion.began))
                         } }
                     }
@@ -178,12 +179,6 @@ impl ActivityChart<'_> {
             }
         }
     }
-}
-
-/// Formats a number of keys with its noun.
-pub(super) fn format_keys(keys: u64) -> String {
-    let number = group_digits(i64::try_from(keys).unwrap_or(i64::MAX));
-    format!("{number} {}", if keys == 1 { "key" } else { "keys" })
 }
 
 /// Scales a value to a lane. Any value above zero is visible.

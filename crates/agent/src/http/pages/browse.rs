@@ -16,6 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 use rekindle_config::Role;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::text::count;
 use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::jobs::browse::{
     Change, Difference, Differences, History, Key, Keys, Prefix, Prefixes, Sum, Version,
@@ -248,11 +249,6 @@ fn prefix_contents(browser: &ArchiveBrowser<'_>, prefix: &str) -> Result<Markup,
     })
 }
 
-fn count(number: u64, what: &str) -> String {
-    let shown = group_digits(i64::try_from(number).unwrap_or(i64::MAX));
-    if number == 1 { format!("1 {what}") } else { format!("{shown} {what}s") }
-}
-
 fn prefixes(request: &ApiRequest, top: &str, found: &[Prefix]) -> Markup {
     let most = found.iter().map(|it| it.bytes).max().unwrap_or(1).max(1);
     let row = |it: &Prefix| {
@@ -292,7 +288,7 @@ fn keys_table(request: &ApiRequest, top: &str, keys: &Keys) -> Markup {
     let rows: Vec<_> = keys.kvs.iter().filter_map(row).collect();
     html! {
         @if !rows.is_empty() { (table("Keys", &head, rows)) }
-        @if keys.more { p .quiet { "Only the first " (count(keys.kvs.len() as u64, "key")) " are listed. Use a longer prefix to see \
+        @if keys.more { p .quiet { "Only the first " (count(keys.kvs.len(), "key")) " are listed. Use a longer prefix to see \
                                                                                             the others." } }
     }
 }
@@ -349,7 +345,7 @@ fn versions(request: &ApiRequest, key: &str, history: &History) -> Markup {
         ]
     };
     let rows = history.versions.iter().rev().map(row).collect();
-    table("Key history, newest first", &["Time", "Revision", "Change", "Value"], rows)
+    table("Key versions, newest first", &["Time", "Revision", "Change", "Value"], rows)
 }
 
 fn change(change: &Change) -> Markup {

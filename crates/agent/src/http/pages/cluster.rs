@@ -187,7 +187,7 @@ fn jobs_table(
         jobs.iter().find(|job| request.field("asked") == Some(&job.name) && job.running.is_none());
     html! {
         (table("Scheduled jobs", &head, jobs.iter().map(row).collect()))
-        @if let Some(job) = wanted { p role="status" { strong { (job.name) " was queued." } " The job history will show the result." } }
+        @if let Some(job) = wanted { p role="status" { strong { (job.name) " was queued." } " The Job runs page will show the result." } }
         @if let Some(backup_now) = backup_now.filter(|_| !may) {
             p .quiet { "To take a backup before an upgrade, run this command on the agent's host:" }
             (command(&backup_now))

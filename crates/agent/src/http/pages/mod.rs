@@ -73,7 +73,7 @@ const TABS: [(&str, &str); 7] = [
     ("", "Overview"),
     ("/points", "Restore points"),
     ("/inside", "Contents"),
-    ("/records", "Job history"),
+    ("/records", "Job runs"),
     ("/drills", "Drills"),
     ("/members", "Members"),
     ("/storage", "Storage"),

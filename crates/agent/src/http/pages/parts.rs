@@ -103,10 +103,8 @@ fn split_at_backticks(text: &str) -> Vec<&str> {
 pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
     let describe = |alarm: &Alarm| {
         html! {
-            (if alarm.severity == Severity::Critical { "Critical" } else { "Warning" }) ": " (alarm.name.title())
-            " (" (alarm.name)
-            @if !alarm.subject.is_empty() { " " (alarm.subject) }
-            "), started " (age(alarm.since, rendered_at))
+            (if alarm.severity == Severity::Critical { "Critical" } else { "Warning" }) ": "
+            (alarm.name.label(&alarm.subject)) ", started " (age(alarm.since, rendered_at))
         }
     };
     html! {
@@ -132,7 +130,7 @@ pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
 /// Renders the warnings that the configuration accepts.
 pub(super) fn accepted_list(accepted: &[Alarm]) -> Markup {
     html! { @for alarm in accepted {
-        p .quiet { "Accepted warning: " (alarm.name.title()) " (" (alarm.name) "): " (alarm.summary) "." }
+        p .quiet { "Accepted warning: " (alarm.name.label("")) ": " (alarm.summary) "." }
     } }
 }
 

@@ -28,7 +28,7 @@ pub(in super::super) fn records(server: &Server, request: &ApiRequest) -> Result
     let older = view.records.last().filter(|_| view.more).map(|last| last.slot);
     let html = html! {
         section {
-            h1 { "Job history" }
+            h1 { "Job runs" }
             (filters(request, &names))
             @if view.records.is_empty() { p { "No job runs match the filters." } }
             @else { (list(&view.records)) }
@@ -42,7 +42,7 @@ pub(in super::super) fn records(server: &Server, request: &ApiRequest) -> Result
         }
     };
     let parts = vec![Part { id: "records", html }];
-    Ok(Page { title: format!("Job history of {name}"), tab: Some("/records"), parts })
+    Ok(Page { title: format!("Job runs of {name}"), tab: Some("/records"), parts })
 }
 
 /// Returns the current query string with one parameter replaced, or removed if `value` is empty.

@@ -3,7 +3,7 @@
 
 use super::super::Server;
 use super::super::api::{self, MomentView};
-use super::activity::{ActivityChart, format_keys};
+use super::activity::ActivityChart;
 use super::parts::{absolute_time, age, command, table};
 use super::{Page, Part};
 use crate::http::activity::{self, ActivityView, SelectedDeletion};
@@ -18,6 +18,7 @@ use crate::text::{bytes, format_duration, format_rfc3339, format_utc, group_digi
 use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
 use rekindle_config::Archive;
+use rekindle_os::text::count;
 use std::collections::BTreeMap;
 
 /// Horizontal resolution of the time axis, in SVG units.
@@ -145,10 +146,10 @@ fn round_up_end(now: Timestamp, width: i64) -> Timestamp {
 
 fn describe_deletion(deletion: &Deletion) -> Markup {
     html! {
-        p { "The deletion of " (format_keys(deletion.keys)) " began "
+        p { "The deletion of " (count(deletion.keys, "key")) " began "
             (if deletion.delayed { "before " } else { "at " }) (absolute_time(deletion.began))
             ", after revision " (group_digits(deletion.revision_before)) "."
-            @if deletion.delayed { " The agent received it late, so the keys may already be missing \
+            @if deletion.delayed { " The agent learned of the deletion late, so the keys may already be missing \
                                     at the selected time. Restore by revision." }
         }
     }
@@ -287,10 +288,10 @@ impl TimeAxis<'_> {
                 li { i .base {} " Base backup" }
                 li { i .drill {} " Successful drill" }
                 @if has_failed { li { i .drill .failed {} " Failed drill" } }
-                @if has_loss { li { i .gap {} " Never captured: only base backups can be restored" } }
+                @if has_loss { li { i .gap {} " No change log: only base backups can be restored" } }
             }
             @if let Some((_, to, _)) = pruned.last() {
-                p .quiet { "The change log before " (absolute_time(*to)) " was pruned, as the retention rules say. \
+                p .quiet { "The change log before " (absolute_time(*to)) " was pruned by the retention rules. \
                             The base backups of that period can be restored." }
             }
             @for (from, to, why) in gaps {
@@ -299,7 +300,7 @@ impl TimeAxis<'_> {
                     (if is_loss { "Gap in the change log" } else { "No change log" })
                     " from " (absolute_time(from)) " to " (absolute_time(to)) ", "
                     (format_duration(to.duration_since(from).as_secs().unsigned_abs()))
-                    (if is_loss { ": those changes were never captured." } else { ": it was pruned or never captured." })
+                    (if is_loss { ": the changes of this period were never backed up." } else { ": the changes of this period were pruned or never backed up." })
                 }
             }
         }
@@ -317,9 +318,9 @@ impl TimeAxis<'_> {
             html! { @if is_seen { rect class=(class) x=(begin) y=(y) width=((end - begin).max(3)) height=(height) {} } }
         };
         let bases = self.points.columns(self.from, self.to, COLUMNS);
-        let count = self.points.bases_within(self.from, self.to).len();
+        let total = count(self.points.bases_within(self.from, self.to).len(), "base backup");
         let about = format!(
-            "{count} base backups from {} to {}",
+            "{total} from {} to {}",
             format_utc(self.from),
             format_utc(self.to)
         );
@@ -451,8 +452,8 @@ impl TimeAxis<'_> {
             p .quiet {
                 @if within.len() > last.len() { "Showing the newest " (LISTED_BASES_MAX) " of " (group_digits(number)) ". " }
                 "Last listed " (age(listed, self.request.rendered_at)) " from " code { (self.archive.place) }
-                @if self.points.unreadable > 0 { "; " (self.points.unreadable) " object(s) cannot be read: run \
-                                                                                `rekindle archive verify` for details" }
+                @if self.points.unreadable > 0 { "; " (count(self.points.unreadable, "object")) " cannot be read: run \
+                    `rekindle archive verify` for details" }
             }
         }
     }

@@ -82,5 +82,5 @@ fn only_changes_that_were_never_captured_are_red() {
         "{page}"
     );
     let [page, api] = set_spans(&[(14, 14), (8, 3), (2, 0)]);
-    assert!(page.contains("were never captured") && api.contains("notCaptured"), "{page}");
+    assert!(page.contains("were never backed up") && api.contains("notCaptured"), "{page}");
 }

@@ -195,10 +195,10 @@ impl Record {
                 format!("revision {} (only the files were checked)", drill.revision)
             }
             JobOutput::Verify(verify) => format!(
-                "{}: {} of {} restore points passed verification (level: {})",
+                "{}: {} of {} passed verification (level: {})",
                 verify.verdict,
                 verify.restore_points_good,
-                verify.restore_points_verified,
+                rekindle_os::text::count(verify.restore_points_verified, "restore point"),
                 verify.level
             ),
             JobOutput::Prune(prune) => format!("removed: {}", prune.removed),

@@ -64,7 +64,7 @@ impl AlertEvaluator<'_> {
             (Some(why), _) => split_remedy(why).0,
             (None, _) if protection.state == Restorable::Unknown => "the storage does not respond",
             (None, None) => "its base backups are missing",
-            (None, Some(capture)) if !capture.is_running => "the capture process is not running",
+            (None, Some(capture)) if !capture.is_running => "continuous backup is not running",
             (None, Some(_)) if destination.stands_by => {
                 "the host that writes to it has not caught up"
             }

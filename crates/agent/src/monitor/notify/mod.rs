@@ -91,12 +91,15 @@ impl Receiver {
                 }
                 Attempt::Delivered(_) | Attempt::Failed { is_first: false, .. } => continue,
                 Attempt::Failed { alert: (name, ..), cause, .. } => {
-                    format!("for alert {name} to {receiver} (will retry): {cause}")
+                    format!("to {receiver} (will retry): {cause}. Alert: {}", name.label(""))
                 }
                 Attempt::Expired { resolution, cause } => {
                     self.tracker.finish(&resolution);
-                    let name = &resolution.alarm.name;
-                    format!("for a day: dropped the resolved alert {name} for {receiver}: {cause}")
+                    let alert = resolution.alarm.name.label("");
+                    format!(
+                        "to {receiver} for a day: {cause}. The agent stopped sending the message \
+                         \"Resolved: {alert}\""
+                    )
                 }
             };
             warn(log, format!("webhook delivery failed {problem}"));

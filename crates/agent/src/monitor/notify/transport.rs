@@ -118,10 +118,10 @@ async fn follow_redirects(
             301..=303 | 307 | 308 => {
                 redirect_target(request.url(), header(&response, LOCATION), has_credentials)
             }
-            _ => Err("it is not a redirect to one location"),
+            _ => Err("it does not name a single location"),
         };
         *request.url_mut() = target.map_err(|reason| {
-            format!("{cause}, which was not followed because {reason}: configure the final URL")
+            format!("{cause}. The redirect was not followed because {reason}: configure the final URL")
         })?;
     }
     Err("too many redirects: configure the final URL".to_owned().into())

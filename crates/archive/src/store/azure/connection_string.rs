@@ -43,7 +43,7 @@ impl ConnectionString {
         }
         let account = account.or_else(|| account_of(endpoint.as_deref()?));
         Ok(Self {
-            account: account.ok_or("it needs AccountName, or a URL in BlobEndpoint")?,
+            account: account.ok_or("expected AccountName, or a URL in BlobEndpoint")?,
             key,
             sas: get("sharedaccesssignature"),
             endpoint,

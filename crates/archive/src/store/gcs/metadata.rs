@@ -58,8 +58,8 @@ impl MetadataServer {
             }
             Err(_) if self.is_optional.load(Ordering::Relaxed) => {
                 tracing::warn!(
-                    "no Google Cloud credentials were found, so requests to the storage endpoint \
-                     have none. For an emulator, set STORAGE_EMULATOR_HOST to skip the search"
+                    "no Google Cloud credentials were found, so storage requests are sent without \
+                     credentials. For an emulator, set STORAGE_EMULATOR_HOST to skip the search"
                 );
                 Token::new(NO_TOKEN.to_owned(), RECHECK_INTERVAL)
             }

@@ -191,15 +191,15 @@ impl Selection {
         }
         for ReusedName { name, kept, other } in self.reused_names() {
             tracing::warn!(
-                "the name {name} was given to several backups; it selects {}, not {}",
+                "the name {name} was given to several backups. The name selects {}, not {}",
                 kept.backup().escape_debug(),
                 other.backup().escape_debug()
             );
         }
         if !self.overwritten_snapshots.is_empty() {
             tracing::warn!(
-                "overwritten snapshots are read in their last version; select an earlier one with \
-                 --versions-before"
+                "some snapshots were overwritten, and their newest version is read. Select an earlier \
+                 version with --versions-before"
             );
         }
     }
@@ -282,7 +282,7 @@ impl Store {
 
     fn no_versions(&self) -> StoreError {
         let advice = match self.location().split_once("://") {
-            _ if self.is_read_only() => "This store already shows them, and is read-only",
+            _ if self.is_read_only() => "This location is already open for reading old versions",
             Some(("gs", _)) => {
                 "Restore soft-deleted objects with `gcloud storage restore`, or list noncurrent \
                  ones with `gcloud storage ls --all-versions` and copy them back with `gcloud \

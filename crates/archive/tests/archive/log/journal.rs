@@ -19,7 +19,7 @@ fn journal_persists_entries() {
     let id = {
         let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
         let other = Journal::open(&path, 1 << 30, now_is()).unwrap_err();
-        assert!(other.to_string().contains("locked by another capture"), "{other}");
+        assert!(other.to_string().contains("locked by another continuous backup"), "{other}");
         cuts.iter().for_each(|cut| journal.add(cut).unwrap());
         journal.writer_id().unwrap()
     };

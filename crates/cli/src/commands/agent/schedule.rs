@@ -49,7 +49,7 @@ fn describe_job(context: &Context, cluster: &Cluster, job: &Job) -> String {
         text += &format!(", {}", job.location);
     }
     if job.name == "base" && cluster.capture.bases == rekindle_config::Capture::AUTO {
-        text += "\nauto: also after about 3 million revisions, and hourly on etcd 3.4";
+        text += "\nauto: also runs after about 3 million revisions. On etcd 3.4, runs every hour";
     }
     text + &drill_note(context, cluster, &job.name).unwrap_or_default()
 }

@@ -44,8 +44,8 @@ pub(super) fn run(config: &Config, args: &TestAlertArgs) -> Result<(), Failure> 
     let failures = webhooks.iter().filter(|delivery| delivery.error.is_some()).count();
     print_report(&DeliveryReport { webhooks }, args.output.format())?;
     if failures > 0 {
-        let total = selected.len();
-        let message = format!("webhook delivery failed for {failures} of {total} webhooks");
+        let total = rekindle_os::text::count(selected.len(), "webhook");
+        let message = format!("webhook delivery failed for {failures} of {total}");
         return Err(Failure::new(Code::Failed, message));
     }
     Ok(())

@@ -34,8 +34,8 @@ const FAILURE_REPEAT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const MAX_TRACKED_FAILURES: usize = 32;
 
 const SPOOL_FULL_MESSAGE: &str = "the disk of the staging directory (--spool) is full. Changes \
-     are buffered in memory only. If capture stops now, the archives will lack the buffered \
-     changes. Free some space on that disk";
+     are buffered in memory only. If continuous backup stops now, the archives will lack the \
+     buffered changes. Free some space on that disk";
 
 const STOPPING_MESSAGE: &str =
     "stopping after pending changes are written; interrupt again to exit immediately";
@@ -311,8 +311,8 @@ impl CaptureReporter {
         if status.lag_revisions > 0 {
             let seconds = status.lag_duration.as_secs_f64();
             text += &format!(
-                ", {} revisions ({seconds:.1} s) behind the cluster",
-                group_digits(status.lag_revisions)
+                ", {} ({seconds:.1} s) behind the cluster",
+                text::count(status.lag_revisions, "revision")
             );
         }
         for (location, archive) in self.locations.iter().zip(&status.archives) {
@@ -339,16 +339,16 @@ impl CaptureReporter {
             }
             Notice::MemberUnresponsive { member } => {
                 let text = format!(
-                    "member {member} is not responding. The watch restarts, on another member if \
+                    "member {member} is not responding. The watch will restart, on another member if \
                      possible"
                 );
                 CaptureLine::Note { failed: true, archive: None, text }
             }
             Notice::WatchLagging { revisions } => {
                 let text = format!(
-                    "continuous backup is {} revisions behind, and is catching up from a \
+                    "continuous backup is {} behind, and is catching up from a \
                      snapshot. The watch was stopped to reduce the load on etcd",
-                    group_digits(*revisions)
+                    text::count(*revisions, "revision")
                 );
                 CaptureLine::Note { failed: true, archive: None, text }
             }
@@ -384,11 +384,10 @@ impl CaptureReporter {
                 let (archive, first, last) =
                     (self.location(*archive).to_owned(), first.get(), last.get());
                 let text = format!(
-                    "revisions {} to {} cannot be restored from {archive} in this timeline. They \
+                    "{} cannot be restored from {archive} in this timeline. The changes \
                      were not written in time: etcd compacted them, or the journal (local buffer) \
                      dropped them. Another timeline may have them. To see the gaps, run `{}`",
-                    group_digits(first),
-                    group_digits(last),
+                    text::revision_range(group_digits(first), group_digits(last)),
                     ShellCommand::rekindle("archive list").location(&archive),
                 );
                 CaptureLine::Gap { archive, first, last, text }
@@ -415,8 +414,8 @@ impl CaptureReporter {
                     (false, 0) => String::new(),
                     (false, keys) => {
                         format!(
-                            ", except for {} keys that were deleted while capture was not running",
-                            group_digits(keys)
+                            ", except for {} deleted while continuous backup was not running",
+                            text::count(keys, "key")
                         )
                     }
                 };

@@ -24,7 +24,7 @@ use rekindle_ops::source::point::{
 };
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::text::escape_controls;
+use rekindle_os::text::{escape_controls, revision_range};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::restore_job::{CHOICES_INTRO, POINT_FIELD, SNAPSHOT_FIELD};
@@ -74,7 +74,7 @@ pub(crate) struct RestoreArgs {
     /// State that the preStop hook of etcd's container removes no member, as in Milvus's image.
     #[arg(long)]
     pub allow_pre_stop_hook: bool,
-    /// Give root its present password in the restored data, instead of the one in the backup.
+    /// Keep root's current password in the restored data, instead of the password in the backup.
     #[arg(long)]
     pub reset_root_password: bool,
     /// Print the plan without restoring anything.
@@ -233,7 +233,7 @@ impl Session<'_> {
             return Ok(None);
         }
         if !self.args.yes {
-            context.confirm("The pods will be stopped, and the data of every member replaced.")?;
+            context.confirm("The pods will be stopped, and the data of every member will be replaced.")?;
         }
         self.calls.check_interrupted()?;
         Ok(Some(plan.id.clone()))
@@ -393,7 +393,7 @@ fn render_plan(args: &RestoreArgs, plan: &RestorePlan) -> String {
     };
     let lost = match plan.latest_revision {
         Some(latest) if latest > plan.revision => {
-            format!("revisions {} to {latest}, and any later writes", plan.revision + 1)
+            format!("{}, and any later writes", revision_range(plan.revision + 1, latest))
         }
         _ => format!("any writes after revision {}", plan.revision),
     };
@@ -409,7 +409,7 @@ fn render_plan(args: &RestoreArgs, plan: &RestorePlan) -> String {
     ];
     rows.extend(plan.wal_dir.clone().map(|path| ("WAL directory", path)));
     if plan.resets_root_password {
-        rows.push(("Root password", "will be the present one, not the backup's".to_owned()));
+        rows.push(("Root password", "will keep its current value, not the value in the backup".to_owned()));
     }
     rows.extend(plan.members.iter().map(|member| {
         let (urls, claims) = (member.peer_urls.join(","), member.claims.join(", "));

@@ -48,8 +48,7 @@ impl Executor {
             self.api::<Pod>(restore).create(&dry_run, &pod).await.map(drop)
         };
         for task in TASKS {
-            let remedy = "Create what is missing, or change the configuration's spec.podTemplate. For \
-                          another user, create a new EtcdRestore with spec.overrides.user";
+            let remedy = "Create what is missing, or change the configuration's spec.podTemplate. To run as another user, create a new EtcdRestore with spec.overrides.user";
             if let Some(reason) = self.reason(restore, create(task).await, remedy)? {
                 return Ok(Some(format!("a Job of the restore would be rejected: {reason}")));
             }

@@ -25,12 +25,13 @@ impl Machine<'_> {
                 format!("The data is verified. Waiting for the pods to become ready: {names}.");
             return;
         }
-        let readiness = format!("{} of {count} pods are ready", count - unready.len());
+        let pods = if count == 1 { "pod is" } else { "pods are" };
+        let readiness = format!("{} of {count} {pods} ready", count - unready.len());
         let problem = unready.first().map(|pod| {
             format!(
                 ", but {readiness}, and Services send no requests to the others ({names}). Check \
-                 the probe with `kubectl -n {} describe pod {pod}`. If it logs in, it needs a \
-                 password of the restored data",
+                 the probe with `kubectl -n {} describe pod {pod}`. If the probe logs in to etcd, \
+                 it needs a password that is valid in the restored data",
                 self.restore.target_namespace()
             )
         });

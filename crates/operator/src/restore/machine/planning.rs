@@ -199,9 +199,10 @@ impl<'a> Machine<'a> {
             _ if self.restore.spec.allow_live_cluster => return None,
             Some(false) if unreached.is_empty() => return None,
             Some(false) => format!(
-                "The cluster may still have quorum: the Job cannot reach ready pods ({}). Let pods \
-                 with the label {RESTORE_LABEL} reach the client port, in any NetworkPolicy or \
-                 service mesh, and create a new EtcdRestore. The verification needs that too.",
+                "The cluster may still have quorum: the Job cannot reach ready pods ({}). In any \
+                 NetworkPolicy or service mesh, let pods with the label {RESTORE_LABEL} reach etcd's \
+                 client port. Then create a new EtcdRestore. The final verification also needs this \
+                 access.",
                 unreached.join(", ")
             ),
             Some(true) => {
@@ -210,7 +211,7 @@ impl<'a> Machine<'a> {
             None => {
                 "The cluster may still have quorum: a member accepts connections but cannot be \
                      queried. Correct the Secrets with etcd's credentials, or create a new \
-                     EtcdRestore with others in spec.etcd."
+                     EtcdRestore with other credentials in spec.etcd."
                     .to_owned()
             }
         };

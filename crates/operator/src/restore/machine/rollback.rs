@@ -39,7 +39,7 @@ impl Machine<'_> {
             self.actions.clear();
             // Once no restored data is active, the members that have their old data can run.
             if kind == RestoreTask::Deactivate || self.restart(target) {
-                let reason = format!("the rollback failed: {reason}. Its cause was: {failure}");
+                let reason = format!("the rollback failed: {reason}. The rollback was started because: {failure}");
                 self.fail(&reason, Some(target));
             }
             return;
@@ -73,11 +73,12 @@ impl Machine<'_> {
         let is_staged = jobs.any(|job| job.task == RestoreTask::Stage && !job.never_started);
         let advice = match target {
             _ if !is_staged => "No data was changed.".to_owned(),
-            None => "Members may be fenced. No old data was deleted.".to_owned(),
+            None => "Members may be fenced (blocked from starting). No old data was deleted.".to_owned(),
             Some(target) => format!(
-                "Members may be fenced, and etcd does not start on those. No old data was deleted. \
-                 Scale the StatefulSet to 0. On every volume, rename {old} to its name without the \
-                 suffix, after moving away what has that name. Then scale up, or create a new \
+                "Members may be fenced (blocked from starting). No old data was deleted. \
+                 Scale the StatefulSet to 0. On every volume, find the old data in {old}. \
+                 Rename it to its name without the .fenced-ID suffix. If that name exists, move the \
+                 existing file or directory away first. Then scale up, or create a new \
                  EtcdRestore.",
                 old = self.old_data(target),
             ),

@@ -55,6 +55,6 @@ pub(super) fn obstacle(pod: &Pod) -> Option<String> {
 pub(super) fn describe_job(job: &ObservedJob) -> String {
     match job.pods.last() {
         Some(pod) => describe(pod),
-        None => format!("Job {} has no pod (its events show why, if this lasts)", job.name),
+        None => format!("Job {} has no pod (if this continues, check the Job's events)", job.name),
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn check_hook(container: &Container, launches: &[Launch]) -> Result<(
         return Ok(());
     }
     Err("the preStop hook removes members from the cluster: scaling to zero would make a rollback \
-         impossible; remove the hook (in Bitnami's chart, set removeMemberOnContainerTermination to \
+         impossible. Remove the hook (in Bitnami's chart, set removeMemberOnContainerTermination to \
          false). If the hook's script is empty in your image, as in Milvus's, set \
          spec.allowPreStopHook to true"
         .to_owned())
@@ -107,7 +107,7 @@ pub(super) fn check_pods(
     let namespace = set.namespace().unwrap_or_default();
     Err(format!(
         "the preStop hook of pod {pod} removes members from the cluster: the pod is from an older \
-         template, and scaling to zero would make a rollback impossible; wait until it is \
+         template, and scaling to zero would make a rollback impossible. Wait until the pod is \
          replaced. If an unready pod stalls the rollout, run `kubectl -n {namespace} delete pod \
          {pod}`. That runs the hook, which removes this member if the cluster has quorum"
     ))
@@ -132,7 +132,7 @@ pub(super) fn warnings(launch: &Launch, spec: &EtcdRestoreSpec) -> Vec<String> {
     let secret = launch.secret.as_ref().map(|name| format!("Secret {name} may set variables"));
     if let Some(reason) = launch.opaque.clone().or(secret) {
         warnings.push(format!(
-            "Not all settings were checked, because {reason}. Make sure that none forces a new \
+            "Not all settings were checked, because {reason}. Make sure that no setting forces a new \
              cluster or restores a snapshot. If etcd has a separate WAL directory, create a new \
              EtcdRestore with spec.overrides.walDir."
         ));
@@ -142,7 +142,7 @@ pub(super) fn warnings(launch: &Launch, spec: &EtcdRestoreSpec) -> Vec<String> {
     if launch.is_bitnami && has_password && !spec.reset_root_password {
         warnings.push(
             "The users and passwords will be those of the backup. The pods become ready only if the \
-             chart's root password is the backup's."
+             chart has the same root password as the backup."
                 .to_owned(),
         );
     }
