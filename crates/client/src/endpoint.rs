@@ -45,10 +45,10 @@ pub enum EndpointFault {
     #[error("invalid port {0:?}: expected a number from 1 to 65535")]
     Port(String),
     /// Spaces stand in for commas.
-    #[error("it contains a space; separate endpoints with commas, without spaces")]
+    #[error("the endpoint contains a space. Separate endpoints with commas, without spaces")]
     Space,
     /// A list starts or ends with a comma, or has two in a row.
-    #[error("the list has an extra comma, or a space after a comma has ended the argument")]
+    #[error("the list has an extra comma, or a space after a comma")]
     ExtraComma,
     /// A path follows the port.
     #[error("an endpoint must not have a path, but got {0:?}")]

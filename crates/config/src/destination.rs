@@ -11,7 +11,7 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Archive {
-    /// Name of the archive in metrics and in the job history. Required if the cluster has several
+    /// Name of the archive in metrics and in job runs. Required if the cluster has several
     /// archives.
     #[serde(default = "defaults::archive_name")]
     pub name: String,
@@ -124,7 +124,7 @@ pub struct Drill {
     /// Path of the etcd binary to start on the restored data. It must match the cluster's version.
     /// The default is `etcd` in `PATH`, else the binary of this host's static pod. If no etcd is
     /// found, the drill only checks the restored data and its HashKV, and notes this in the job
-    /// history.
+    /// run.
     pub etcd: Option<PathBuf>,
     /// Key prefixes that must exist after the restore: `PREFIX` for at least one key, or
     /// `PREFIX=COUNT` for at least COUNT keys. Probes require an etcd binary.
@@ -157,7 +157,7 @@ pub struct HostFiles {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Snapshots {
-    /// Name of the job in metrics and in the job history.
+    /// Name of the job in metrics and in job runs.
     pub name: String,
     /// Schedule of the snapshots.
     pub schedule: String,

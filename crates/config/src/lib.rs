@@ -48,7 +48,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Config {
-    /// Directory for the agent's local state: journals, job history, a copy of this file, and the
+    /// Directory for the agent's local state: journals, job runs, a copy of this file, and the
     /// fingerprints of known archives. Keep it off etcd's data disk.
     #[serde(rename = "stateDir", alias = "state", default = "defaults::state_dir")]
     pub state: PathBuf,
@@ -70,7 +70,7 @@ pub struct Config {
     /// A URL that the agent requests regularly, so that an external monitor can detect a stopped
     /// agent (dead man's switch).
     pub heartbeat: Option<Heartbeat>,
-    /// How long the job history is kept. The last successful run of each job is always kept.
+    /// How long job runs are kept. The last successful run of each job is always kept.
     #[serde(
         rename = "jobHistoryRetention",
         alias = "keepRecords",

@@ -19,7 +19,7 @@ pub fn parse_point_name(text: &str) -> Result<String, String> {
         text.starts_with(|it: char| it.is_ascii_lowercase()) && text.chars().all(is_allowed);
     if !has_form || text.len() > LENGTH_MAX {
         return Err(format!(
-            "a name starts with a letter, and has at most {LENGTH_MAX} lower-case letters, digits, \
+            "a name must start with a letter, and have at most {LENGTH_MAX} lower-case letters, digits, \
              dots and hyphens"
         ));
     }
@@ -34,7 +34,7 @@ pub fn parse_point_name(text: &str) -> Result<String, String> {
         || parse_duration(text).is_ok()
     {
         return Err(
-            "this already selects a restore point, as a time, a revision or an ID does".into()
+            "this name is reserved, because it looks like a time, a revision or an ID".into()
         );
     }
     Ok(text.to_owned())

@@ -36,7 +36,7 @@ impl Cluster {
             let period = Period(Schedule::parse(schedule, None).ok()?.shortest_interval());
             let age = oldest_kept(keep).filter(|age| *age < period)?;
             Some(format!(
-                "cluster {}: {subject}: backups are kept for only {age}, but the job runs every {period}. So all except the newest are deleted. Note that m means minutes, and mo means months",
+                "cluster {}: {subject}: backups are kept for only {age}, but the job runs every {period}. All backups except the newest will be deleted. Note that m means minutes, and mo means months",
                 self.name
             ))
         };

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Cluster {
-    /// Name of the cluster in metrics and in the job history. Use lower-case letters, digits and
+    /// Name of the cluster in metrics and in job runs. Use lower-case letters, digits and
     /// hyphens.
     pub name: String,
     /// Client URLs of the cluster, such as `https://10.0.0.1:2379`. Other members are discovered

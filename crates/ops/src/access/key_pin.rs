@@ -102,8 +102,7 @@ impl KeyPin {
              there before"
         );
         Err(Failure::refused(message).remedy(format!(
-            "mount the file system, or restore archive.json from a copy of the archive; if this \
-             location should no longer be an archive, remove {}",
+            "mount the file system, or restore archive.json from a copy of the archive. If this location should no longer be an archive, remove {}",
             pin.display()
         )))
     }
@@ -139,8 +138,7 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "pinned the keys of {}: fingerprint {}. This host will now accept only these \
-                 keys; compare the fingerprint with the one that rekindle archive init or rekey \
+                "pinned the keys of {}: fingerprint {}. This host will now accept only these keys. Compare the fingerprint with the one that rekindle archive init or rekey \
                  printed",
                 self.location, self.fingerprint
             ));
@@ -190,7 +188,7 @@ fn keys_changed_error(
         "fingerprint mismatch for archive {location}: expected {pinned}, found {current}. {authorization}"
     );
     Failure::refused(message).remedy(format!(
-        "confirm the change with the owner of the archive's keys; if rekindle archive init or \
+        "confirm the change with the owner of the archive's keys. If rekindle archive init or \
          rekey printed exactly this fingerprint, add --fingerprint {current}"
     ))
 }
@@ -228,7 +226,7 @@ fn read_pin_file(path: PathBuf) -> Result<PinFile, Failure> {
         )
         .remedy(
             "remove the file, then add --fingerprint with the value that rekindle archive \
-                 init or rekey printed; the file records which archive keys this host trusts",
+                 init or rekey printed. The file records which archive keys this host trusts",
         )),
     }
 }

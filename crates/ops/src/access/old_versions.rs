@@ -5,7 +5,7 @@
 use crate::runtime::context::{ArchiveUse, Context};
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
-use crate::runtime::text::group_digits;
+use crate::runtime::text::count;
 use rekindle_archive::{BaseEntry, HiddenObjects, Location, Store};
 use rekindle_etcd::Revision;
 use rekindle_os::advice;
@@ -54,7 +54,7 @@ pub(crate) fn explain_snapshot(
     };
     match find() {
         Some(folder) => failure
-            .append(&format!("older versions exist of {object}: it was deleted"))
+            .append(&format!("older versions exist of {object}, which was deleted"))
             .remedy(recovery_advice(context, "status", &object.to_string(), &folder)),
         None => failure,
     }
@@ -79,7 +79,7 @@ pub(crate) fn warn_of_deleted_newer_backups(
     if let Ok(Some(deleted)) = store.deleted_revision_after(base.header.facts.timeline, latest) {
         context.warn(format!(
             "newer backups were deleted from {}: the latest restore point has revision {latest}, \
-             but older versions exist of backups up to revision {deleted}; {}",
+             but older versions exist of backups up to revision {deleted}. To get them back, {}",
             store.location(),
             recovery_advice(context, "archive list", store.location(), store)
         ));
@@ -108,10 +108,12 @@ fn hidden_objects(store: &Store) -> Option<HiddenObjects> {
 }
 
 fn describe(store: &Store, hidden: &HiddenObjects) -> String {
+    let changed = hidden.deleted + hidden.overwritten;
     format!(
-        "older versions exist in {}: at least {} object(s) were deleted or overwritten",
+        "older versions exist in {}: at least {} {} deleted or overwritten",
         store.location(),
-        group_digits(hidden.deleted + hidden.overwritten),
+        count(changed, "object"),
+        if changed == 1 { "was" } else { "were" },
     )
 }
 

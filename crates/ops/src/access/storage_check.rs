@@ -54,7 +54,7 @@ pub(crate) fn ensure_writes_are_conditional(store: &Store) -> Result<(), Failure
         "conditional writes no longer work at {location}, so two hosts could overwrite each other's backups: {cause}"
     ))
     .remedy(advice!(
-        "undo recent changes to the bucket, such as versioning. Or, if only one host writes backups, move them to a new location with ",
+        "undo recent changes to the bucket, such as versioning. Or, if only one host writes backups, move the backups to a new location with ",
         copy.arg("--single-writer").purpose("copy the archive")
     )))
 }

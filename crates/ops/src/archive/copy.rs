@@ -11,7 +11,6 @@ use crate::runtime::options::{OtherStorageOptions, ReadKeyOptions, StorageOption
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Report};
 use crate::runtime::text;
-use crate::runtime::text::group_digits;
 use crate::runtime::time::now;
 use rekindle_archive::points::Selector;
 use rekindle_archive::{
@@ -91,7 +90,7 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
     let copied = if names.is_empty() { Vec::new() } else { to.list()?.bases };
     for point in names.iter().filter(|it| !it.has_expired(now()) && it.find(&copied).is_some()) {
         if !to.add_name(point, now())? {
-            context.warn(format!("the copy has another restore point named {}", point.name));
+            context.warn(format!("the name {} was not copied: the copy already uses it for another restore point", point.name));
         }
     }
     let report = TransferReport { done: &done, verb: "copied", location: to.store().location() };
@@ -163,8 +162,7 @@ impl Report for TransferReport<'_> {
         let bytes = text::format_bytes(self.done.bytes);
         let copied = match self.done.objects {
             0 => "0 objects (the destination is up to date)".to_owned(),
-            1 => format!("1 object, {bytes}"),
-            count => format!("{} objects, {bytes}", group_digits(count)),
+            count => format!("{}, {bytes}", text::count(count, "object")),
         };
         text::key_value_lines(&[("archive", self.location.to_owned()), (self.verb, copied)])
             + &skipped_table(&self.done.skipped)
@@ -197,7 +195,7 @@ pub(super) fn ensure_all_copied(done: &TransferSummary, source: &Store) -> Resul
     match skipped().count() {
         0 => Ok(()),
         count => {
-            let what = format!("cannot copy {} object(s)", group_digits(count));
+            let what = format!("cannot copy {}", text::count(count, "object"));
             // An object in Glacier or without permission is not bad data.
             let refusal = skipped().take(MAX_RECHECKS).find_map(|it| source.read_refusal(&it.name));
             if let Some(refusal) = refusal {

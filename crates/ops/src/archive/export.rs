@@ -38,7 +38,7 @@ pub struct ExportOptions {
     /// Replace an existing file after the new one is complete.
     #[arg(long)]
     pub force: bool,
-    /// Export only the current version of each key, mark all history as compacted, and clear a NOSPACE alarm.
+    /// Export only the current version of each key, mark all old revisions as compacted, and clear a NOSPACE alarm.
     #[arg(long)]
     pub compact: bool,
     /// Increase the revision by this amount, and export only the current version of each key; use
@@ -382,7 +382,7 @@ impl Report for ExportedSnapshot<'_> {
         let mut lines = vec![
             ("exported", self.path.display().to_string()),
             ("revision", revision),
-            ("records", group_digits(self.database.records)),
+            ("key versions", group_digits(self.database.records)),
             ("size", text::format_bytes(self.database.size)),
             ("SHA-256", self.digest.to_string()),
             ("HashKV", format!("{} ({})", self.hash.hash, self.describe_hash_check())),
@@ -390,7 +390,7 @@ impl Report for ExportedSnapshot<'_> {
         if self.database.unknown_leases > 0 {
             let leases = group_digits(self.database.unknown_leases);
             let text = format!(
-                "{leases} with an unknown TTL; they will expire {UNKNOWN_LEASE_S} s after etcd \
+                "{leases} with an unknown TTL, which will expire {UNKNOWN_LEASE_S} s after etcd \
                  starts"
             );
             lines.push(("leases", text));

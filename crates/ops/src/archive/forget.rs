@@ -98,7 +98,7 @@ pub fn run(context: &Context, options: &ForgetOptions) -> Result<Outcome, Failur
     let forgot = context.with_progress("erasing", None, position, carry_out).map_err(|error| {
         Failure::from(error).append(
             "the erasure is incomplete: each restore point is either unchanged or no longer \
-             contains the key; run the command again to finish",
+             contains the key. Run the command again to finish",
         )
     })?;
     let deletable_after = format_time(Moment(now().0.saturating_add(GRACE_PERIOD_MS)));
@@ -106,12 +106,12 @@ pub fn run(context: &Context, options: &ForgetOptions) -> Result<Outcome, Failur
         0 => Ok(()),
         count => {
             let what = format!(
-                "cannot delete {count} old restore point(s): the storage backend refused the \
-                 deletion"
+                "cannot delete {}: the storage backend refused the deletion",
+                text::count(count, "old restore point")
             );
             Err(Failure::new(Code::Failed, what).remedy(
                 "run the command again after the retention period or hold ends, or delete \
-                 permission is granted; until then, these restore points still contain the key",
+                 permission is granted. Until then, the key is still in the archive",
             ))
         }
     };
@@ -204,8 +204,8 @@ impl Report for ForgetPlanReport<'_> {
         let rows: Vec<_> = plan.points().map(row).collect();
         let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
         let written = format!(
-            "{} archive object(s) ({}) contain matching keys",
-            group_digits(objects),
+            "matching keys are in {} ({})",
+            text::count(objects, "archive object"),
             text::format_bytes(bytes)
         );
         let mut lines = vec![("data", written)];
@@ -213,11 +213,12 @@ impl Report for ForgetPlanReport<'_> {
             lines.push(("change log", log));
         }
         if unreadable > 0 {
-            let (count, bytes) = (group_digits(unreadable), text::format_bytes(unreadable_bytes));
+            let corrupt = text::count(unreadable, "corrupt object");
+            let bytes = text::format_bytes(unreadable_bytes);
             let line = format!(
-                "{count} corrupt object(s) ({bytes}) will also be deleted. No base backup needs them, \
-             but their part of the change log will be lost. If you have an intact copy of the \
-             archive, first run: rekindle archive repair ARCHIVE --from COPY"
+                "{corrupt} ({bytes}) will also be deleted. No base backup is affected, but a part \
+                 of the change log will be lost. If you have an intact copy of the archive, first \
+                 run: rekindle archive repair ARCHIVE --from COPY"
             );
             lines.push(("corrupt", line));
         }
@@ -231,9 +232,9 @@ fn describe_log_rewrite(plan: &ForgetPlan) -> Option<String> {
     let first = plan.segments().map(|it| it.first).min()?;
     let last = plan.segments().map(|it| it.last).max()?;
     Some(format!(
-        "{} segment(s) between revisions {first} and {last} will be rewritten without the erased \
-         keys",
-        group_digits(count)
+        "{} ({}) will be rewritten without the erased keys",
+        text::count(count, "segment"),
+        text::revision_range(first, last)
     ))
 }
 
@@ -285,22 +286,22 @@ impl Report for ForgetReport<'_> {
 
     fn text(&self) -> String {
         let Self { forgot, deletable_after: goes, .. } = self;
-        let marked = group_digits(forgot.marked);
+        let marked = text::count(forgot.marked, "object");
         let bytes = text::format_bytes(forgot.marked_bytes);
         text::key_value_lines(&[
         (
             "erased",
             format!(
-                "from {} restore points and {} change log segments",
-                group_digits(forgot.bases),
-                group_digits(forgot.segments)
+                "from {} and {}",
+                text::count(forgot.bases, "restore point"),
+                text::count(forgot.segments, "change log segment")
             ),
         ),
         (
             "old data",
             format!(
-                "{marked} object(s) ({bytes}) will be deleted by the first prune after {goes}, \
-                 unless the bucket still retains them"
+                "{marked} ({bytes}) will be deleted by the first prune after {goes}, \
+                 unless the bucket still retains the data"
             ),
         ),
         (
@@ -311,9 +312,9 @@ impl Report for ForgetReport<'_> {
         ),
         (
             "other copies",
-            "hosts that run rekindle capture keep the key in their journal (local buffer) for up \
-             to two days. If such a host could not reach this archive, it may upload the key \
-             later; then erase the key again"
+            "hosts that run continuous backup keep the key in their journal (local buffer) for up \
+             to two days. A host that could not reach this archive may upload the key later. \
+             In that case, erase the key again"
                 .into(),
         ),
 ]) + &undeleted_text(&forgot.undeletable)

@@ -28,8 +28,8 @@ pub struct ArchiveInitOptions {
     pub place: Option<String>,
     /// Declare that only one host writes to the archive, for storage without conditional writes.
     ///
-    /// The archive records this mode. Standby captures, schedules shared by several agents and
-    /// automatic recovery are then refused.
+    /// The archive records this mode. Continuous backup on a standby host, schedules shared by
+    /// several agents and automatic recovery are then refused.
     #[arg(long)]
     pub single_writer: bool,
     /// Create the archive even if a versioned bucket holds a deleted archive at that location.
@@ -273,8 +273,7 @@ impl NewKeys {
         if !self.identities.is_empty() {
             rows.push((
                 "important",
-                "Each new private key was tested and decrypts the entire archive. Without one, no \
-                 backup can be restored.\nCopy at least one private key to a safe location away \
+                "Each new private key was tested and decrypts the entire archive. Without a private key, no backup can be restored.\nCopy at least one private key to a safe location away \
                  from this host.\nThen remove the keys that this host does not need: taking a \
                  backup requires no private key."
                     .to_owned(),

@@ -88,9 +88,9 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
     }));
     match catalog.records() {
         Ok(records) => {
-            log.rows.extend(records.valid.iter().map(|it| ("record", describe_record(it))));
+            log.rows.extend(records.valid.iter().map(|it| ("history marker", describe_record(it))));
         }
-        Err(error) => context.warn(format!("cannot show the history records: {error}")),
+        Err(error) => context.warn(format!("cannot show the history markers: {error}")),
     }
     let report = ListReport {
         names: &names,
@@ -111,10 +111,10 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
     let status = match listing.unreadable.len() {
         0 => Ok(()),
         count => {
-            let message = format!("cannot read {count} object(s) in the archive");
+            let message = format!("cannot read {} in the archive", text::count(count, "object"));
             Err(Failure::new(Code::BadData, message).remedy(
-                "recover earlier versions of these objects if the storage backend keeps them; the \
-                 listed restore points do not need these objects",
+                "recover an earlier version of each unreadable object, if the storage keeps \
+                 versions. The listed restore points are not affected",
             ))
         }
     };
@@ -124,19 +124,19 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
 fn describe_record(record: &HistoryRecord) -> String {
     let what = match record.event {
         HistoryEvent::Restore => "was restored by a recovery",
-        HistoryEvent::Start => "was kept",
+        HistoryEvent::Start => "was kept with its existing data",
         HistoryEvent::Rollback => "was rolled back",
         HistoryEvent::Origin => "was restored",
         HistoryEvent::Copy => "was restored as a copy",
     };
     let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
     if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
-        text += &format!("; continues from {timeline}:{revision}");
+        text += &format!(". The history continues from {timeline}:{revision}");
     }
     let given_up = record.given_up.iter().filter_map(|history| Some(history.timeline?.to_string()));
     match given_up.collect::<Vec<_>>().join(", ") {
         none if none.is_empty() => text,
-        timelines => format!("{text}; given up: {timelines}"),
+        timelines => format!("{text}. Abandoned timelines: {timelines}"),
     }
 }
 
@@ -183,9 +183,9 @@ pub(super) fn summarize_log(catalog: &Catalog<'_>) -> Result<LogSummary, Failure
         let history = history_of(timeline);
         let revisions = format_revisions(first, last);
         let reason = if first == last {
-            "it was not captured, or was pruned"
+            "it was not backed up, or was pruned"
         } else {
-            "they were not captured, or were pruned"
+            "they were not backed up, or were pruned"
         };
         rows.push((
             "gap",
@@ -200,7 +200,7 @@ pub(super) fn summarize_log(catalog: &Catalog<'_>) -> Result<LogSummary, Failure
     }
     let mut disputes = Vec::new();
     for dispute @ Dispute { timeline, first, disputed_by: by } in catalog.disputes()? {
-        rows.push(("disputed", dispute.to_string()));
+        rows.push(("conflict", dispute.to_string()));
         disputes.push(LogDispute {
             timeline: timeline.to_string(),
             first: first.get(),
@@ -211,10 +211,7 @@ pub(super) fn summarize_log(catalog: &Catalog<'_>) -> Result<LogSummary, Failure
 }
 
 fn format_revisions(first: Revision, last: Revision) -> String {
-    match first == last {
-        true => format!("revision {}", group_digits(first)),
-        false => format!("revisions {} to {}", group_digits(first), group_digits(last)),
-    }
+    text::revision_range(group_digits(first), group_digits(last))
 }
 
 /// Describes a range of a history. `unlogged` is the number of its revisions without a timestamp.
@@ -258,14 +255,15 @@ fn restart_rows(
         let newest = newest.timeline();
         let links = histories.back_from(newest).filter_map(|timeline| histories.link(timeline));
         let count = links.filter(|link| !link.is_confirmed).count();
+        let restarts = text::count(count, "restart");
         let text = match locked {
             Some(failure) => format!(
-                "not compared across {count} restart(s) of timeline {newest}: {}",
+                "not compared across {restarts} of continuous backup (timeline {newest}): {}",
                 failure.message
             ),
             None => format!(
-                "not confirmed across {count} restart(s) of timeline {newest}: the archive has too \
-                 little data from both sides"
+                "not confirmed across {restarts} of continuous backup (timeline {newest}): the \
+                 archive has too little data to compare from before and after the restart"
             ),
         };
         (count > 0).then_some(("continuity", text))

@@ -9,7 +9,7 @@ use crate::runtime::error::{Failure, split_name_file};
 use crate::runtime::options::{ReadKeyOptions, RetentionOptions, StorageOptions};
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Report};
-use crate::runtime::text::{self, group_digits};
+use crate::runtime::text;
 use crate::runtime::time::{format_time, now};
 use rekindle_archive::{
     BaseEntry, Error, GRACE_PERIOD_MS, ListedObject, LogRange, PrunePlan, PruneRequest,
@@ -81,7 +81,7 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
         context.show(&planned.text());
         let what = match to_delete {
             0 => "Part of the change log will be deleted.".to_owned(),
-            to_delete => format!("{} restore point(s) will be deleted.", group_digits(to_delete)),
+            to_delete => format!("{} will be deleted.", text::count(to_delete, "restore point")),
         };
         context.confirm(&what)?;
     }
@@ -89,15 +89,16 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
     let done = plan.execute(&archive)?;
     if done.retained_erased > 0 {
         context.warn(format!(
-            "erased data is still stored: the bucket retains {} object(s) with erased keys",
-            group_digits(done.retained_erased)
+            "erased data is still stored: the bucket retains {} with erased keys",
+            text::count(done.retained_erased, "object")
         ));
     }
     let status = match done.undeletable.len() {
         0 => Ok(()),
         count => {
             let what = format!(
-                "cannot delete {count} object(s): the storage backend refused the deletion"
+                "cannot delete {}: the storage backend refused the deletion",
+                text::count(count, "object")
             );
             Err(Failure::new(Code::Failed, what).remedy(
                 "run the prune again after the object lock expires or delete permission is granted",
@@ -117,7 +118,7 @@ fn planning_error(error: Error) -> Failure {
         Code::BadData if !is_name => failure.remedy(advice!(
             "repair the archive from a copy with ",
             suggest::repair_archive(),
-            ". If there is no copy, delete the unreadable object; a prune may then delete \
+            ". If there is no copy, delete the unreadable object. A prune may then delete \
                  the data that only this object needs"
         )),
         _ => failure,
@@ -192,7 +193,7 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
         + &text::key_value_lines(&[
             (
                 "base backups",
-                format!("{} restore point(s) will be deleted", group_digits(to_delete)),
+                format!("{} will be deleted", text::count(to_delete, "restore point")),
             ),
             ("change log", describe_log_pruning(plan, keeps_log)),
             (
@@ -200,7 +201,7 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
                 format_objects(
                     plan.marked.len(),
                     total_bytes(&plan.marked),
-                    "will be marked as unused now; a prune can delete them 24 hours later",
+                    "will be marked as unused now, and a prune can delete the data 24 hours later",
                 ),
             ),
             (
@@ -208,7 +209,7 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
                 format_objects(
                     plan.collected.len(),
                     total_bytes(&plan.collected),
-                    "will be deleted (an earlier prune marked them as unused)",
+                    "will be deleted (marked as unused by an earlier prune)",
                 ),
             ),
             (
@@ -216,14 +217,14 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
                 format_objects(
                     plan.files.len(),
                     total_bytes(&plan.files),
-                    "will be deleted (they are older than every restore point)",
+                    "will be deleted (older than every restore point)",
                 ),
             ),
             (
                 "partial files",
                 format!(
-                    "{} file(s) left by an interrupted process will be deleted",
-                    group_digits(plan.staged)
+                    "{} left by an interrupted process will be deleted",
+                    text::count(plan.staged, "file")
                 ),
             ),
         ])
@@ -232,23 +233,23 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
 /// Describes the change log ranges that will be deleted or will lose their timestamps.
 fn describe_log_pruning(plan: &PrunePlan, keeps_log: bool) -> String {
     let remedy = match keeps_log {
-        true => "they are older than --pitr-window",
+        true => "older than --pitr-window",
         false => "add --pitr-window DURATION to keep them",
     };
     let dated = match format_ranges(&plan.undated) {
         None => String::new(),
         Some(ranges) => format!(
-            "revisions {ranges} will lose their timestamps, so they can be restored with \
-             --to-revision but not with --to-time ({remedy})"
+            "the timestamps of {ranges} will be deleted ({remedy}). You can then restore with \
+             --to-revision, but not with --to-time"
         ),
     };
     match format_ranges(&plan.log) {
         None if dated.is_empty() => "nothing will be deleted".to_owned(),
         None => dated,
         Some(ranges) => format!(
-            "revisions {ranges} will be deleted, so these restore points between base backups \
-             will be lost ({remedy}){}{dated}",
-            if dated.is_empty() { "" } else { "; " }
+            "{ranges} will be deleted, so these restore points between base backups will be \
+             lost ({remedy}){}{dated}",
+            if dated.is_empty() { "" } else { "\n" }
         ),
     }
 }
@@ -266,19 +267,24 @@ fn format_ranges(ranges: &[LogRange]) -> Option<String> {
         }
         overlaps
     });
-    let shown: Vec<_> =
-        ranges.iter().take(SHOWN).map(|(first, last)| format!("{first} to {last}")).collect();
+    if let [(first, last)] = ranges.as_slice() {
+        return Some(text::revision_range(first, last));
+    }
+    let shown = ranges.iter().take(SHOWN).map(|(first, last)| {
+        if first == last { first.to_string() } else { format!("{first} to {last}") }
+    });
+    let shown: Vec<_> = shown.collect();
     let more = match ranges.len().saturating_sub(SHOWN) {
         0 => String::new(),
-        more => format!(" and {more} more ranges"),
+        more => format!(" and {}", text::count(more, "more range")),
     };
-    (!ranges.is_empty()).then(|| shown.join(", ") + &more)
+    (!ranges.is_empty()).then(|| format!("revisions {}{more}", shown.join(", ")))
 }
 
 fn format_objects(count: usize, bytes: u64, which: &str) -> String {
     match count {
         0 => "none".to_owned(),
-        _ => format!("{} objects ({}) {which}", group_digits(count), text::format_bytes(bytes)),
+        _ => format!("{} ({}) {which}", text::count(count, "object"), text::format_bytes(bytes)),
     }
 }
 
@@ -326,12 +332,12 @@ impl Report for PruneReport<'_> {
     fn text(&self) -> String {
         let done = self.done;
         let summary = text::key_value_lines(&[
-            ("deleted", format!("{} restore points", group_digits(done.bases))),
+            ("deleted", text::count(done.bases, "restore point")),
             (
                 "marked",
                 format!(
-                    "{} unused object(s); a prune can delete them 24 hours from now",
-                    group_digits(done.marked)
+                    "{}, which a prune can delete 24 hours from now",
+                    text::count(done.marked, "unused object")
                 ),
             ),
             (
@@ -350,9 +356,8 @@ impl Report for PruneReport<'_> {
 fn retained_text(done: &PruneSummary) -> String {
     let Some((name, reason)) = done.retained.first() else { return String::new() };
     let kept = format!(
-        "{} object(s) are protected by the bucket's retention policy or a hold; a later prune \
-         will delete them",
-        group_digits(done.retained.len())
+        "{} protected by the bucket's retention policy or a hold. A later prune will try again",
+        text::count(done.retained.len(), "object")
     );
     text::key_value_lines(&[("kept", kept), ("first", format!("{name}: {reason}"))])
 }
@@ -378,7 +383,7 @@ mod tests {
             let [first, last] = [first, last].map(|it| rekindle_etcd::Revision::new(it).unwrap());
             LogRange { timeline: rekindle_archive::format::TimelineId([id; 16]), first, last }
         });
-        assert_eq!(format_ranges(&ranges).as_deref(), Some("2 to 11, 20 to 30"));
+        assert_eq!(format_ranges(&ranges).as_deref(), Some("revisions 2 to 11, 20 to 30"));
     }
 
     #[test]

@@ -176,7 +176,7 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
             "hosts",
             "Other hosts will refuse to save to this archive until you confirm the new fingerprint \
              once with\nrekindle save --fingerprint. Until then, continuous backup buffers changes \
-             in its journal"
+              on the local disk"
                 .to_owned(),
         ));
     }
@@ -200,7 +200,8 @@ fn next_steps(context: &Context, archive: &Archive, has_followed: bool) -> Strin
     if writers.is_empty() {
         text += "If the host runs an agent, add --config with the agent's configuration file.\n";
     }
-    text + "Continuous backup then resumes. Restart only a capture that was started with --fingerprint."
+    text + "Continuous backup then resumes. A restart is needed only if `rekindle capture` was \
+     started with --fingerprint."
 }
 
 fn result_text(archive: &Archive, plan: &RekeyPlan, next: Option<String>) -> String {

@@ -113,7 +113,8 @@ fn open_and_repair_keys(
     let place = Location::parse(&storage.for_first().location(Some(&options.archive))?)?;
     let repaired = other.repair_public_keys(&storage.for_first().open(context, &place)?)?;
     if repaired > 0 {
-        context.info(format!("{message}; restored {repaired} public key files from the copy"));
+        let files = text::count(repaired, "public key file");
+        context.info(format!("{message}; restored {files} from the copy"));
     }
     open_archive(context, &options.archive, &storage.for_first())
 }
@@ -142,9 +143,9 @@ fn report_copy_only_points(
     if only_there > 0 {
         let (from, to) = (other.store().location(), archive.store().location());
         context.info(format!(
-            "{} restore point(s) exist only in the copy. In this archive, they were pruned, lost, \
-             or rewritten by archive forget. To copy back the pruned and lost ones, run: {}",
-            group_digits(only_there),
+            "found {} only in the copy (pruned, lost, or rewritten by archive forget in this \
+             archive). To copy back what was pruned or lost, run: {}",
+            text::count(only_there, "restore point"),
             ShellCommand::rekindle("archive copy").location(from).location(to)
         ));
     }

@@ -39,11 +39,11 @@ pub fn run(context: &Context, options: &StatsOptions) -> Result<Outcome, Failure
     let status = match stats.unreadable {
         0 => Ok(()),
         count => {
-            let message = format!("cannot read {} object(s) in the archive", group_digits(count));
+            let message = format!("cannot read {} in the archive", text::count(count, "object"));
             Err(Failure::new(Code::BadData, message).remedy(advice!(
                 "run ",
                 suggest::verify_archive(),
-                " to list these objects and the restore points that they affect"
+                " to list the unreadable objects and the affected restore points"
             )))
         }
     };

@@ -86,7 +86,7 @@ pub fn run(context: &Context, options: &UndeleteOptions) -> Result<Output, Failu
     execute(context, &store, &plan)?;
     if plan.is_archive {
         let bases = check(context, &store, &identities)
-            .map_err(|failure| failure.with_progress("the undelete itself was completed"))?;
+            .map_err(|failure| failure.with_progress("the objects were undeleted, but the check of the archive failed"))?;
         report.base_backups = Some(bases);
     }
     report.next_steps = Some(next_steps(context, &store, &plan));
@@ -100,7 +100,7 @@ fn execute(context: &Context, store: &Store, plan: &UndeletePlan) -> Result<(), 
     match context.with_progress("undeleting", Some(plan.bytes()), position, work) {
         Ok(_) => Ok(()),
         Err(error) => Err(Failure::from(error)
-            .with_progress("some objects may be back already; run the same command to resume")),
+            .with_progress("some objects may be recovered already. Run the same command to resume")),
     }
 }
 
@@ -141,7 +141,7 @@ fn next_steps(context: &Context, store: &Store, plan: &UndeletePlan) -> String {
         let verify = ShellCommand::rekindle("archive verify").location(store.location());
         steps += &format!(
             "  Verify the backups (an encrypted archive needs --identity): {}\n  Restart the \
-             agent or capture that writes to this archive.\n",
+             agent (or `rekindle capture`) that writes to this archive.\n",
             context.suggest(verify.flag("--level", "proven"))
         );
     }
@@ -260,10 +260,10 @@ impl Report for UndeleteReport<'_> {
             text += &undone_text(self.plan);
         }
         let Some(next_steps) = &self.next_steps else { return text };
-        let changes = group_digits(self.plan.changes.len());
-        text += &format!("Undid the changes to {changes} object(s).\n");
+        let changes = text::count(self.plan.changes.len(), "object");
+        text += &format!("Undid the changes to {changes}.\n");
         if let Some(bases) = self.base_backups {
-            text += &format!("The archive has {} base backup(s).\n", group_digits(bases));
+            text += &format!("The archive has {}.\n", text::count(bases, "base backup"));
         }
         text + next_steps
     }
@@ -295,7 +295,7 @@ fn plan_text(location: &str, plan: &UndeletePlan) -> String {
     text += &snapshots_text(plan);
     text.extend(plan.reused_names.iter().map(reused_name_text));
     if plan.is_archive && groups.len() > 1 {
-        text += "Some of these deletions may be pruning. To undo only the changes since a time, \
+        text += "A normal prune may have made some of these deletions. To undo only the changes since a time, \
                  add --versions-before TIME.\n";
     }
     let mut omitted = std::collections::BTreeMap::<_, usize>::new();
@@ -303,12 +303,12 @@ fn plan_text(location: &str, plan: &UndeletePlan) -> String {
         *omitted.entry(omission(object.reason).1).or_default() += 1;
     }
     for (reason, count) in omitted {
-        text += &format!("Left out, {} object(s): {reason}\n", group_digits(count));
+        text += &format!("Left out {}: {reason}\n", text::count(count, "object"));
     }
     if let Some(at) = plan.unconfirmed_erasure {
         text += &format!(
             "Ignored a deletion mark of {} that claims an erasure. If you ran `rekindle archive \
-             forget` then, run it again after the undelete.\n",
+             forget` at that time, run that command again after the undelete.\n",
             format_time(at)
         );
     }
@@ -352,7 +352,8 @@ fn undone_text(plan: &UndeletePlan) -> String {
     let warning = |(at, command, effect): (Option<Moment>, &str, &str)| {
         Some(format!(
             "Warning: --versions-before undoes the archive {command} of {}, so {effect}. If you \
-             ran it, choose a later time, or run it again after the undelete.\n",
+             ran that command yourself, choose a later time, or repeat the command after the \
+             undelete.\n",
             format_time(at?)
         ))
     };

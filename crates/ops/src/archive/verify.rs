@@ -251,16 +251,16 @@ fn member_hashes_line(verdict: &Verdict) -> String {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
         0 => "none compared. The data was compared only with each base backup".to_owned(),
         count => format!(
-            "the archive matches {} HashKV value(s) reported by etcd members, up to revision {}",
-            group_digits(count),
+            "the archive matches {} reported by etcd members, up to revision {}",
+            text::count(count, "HashKV value"),
             verdict.newest_witness
         ),
     };
     if verdict.incomparable_witnesses > 0 {
-        let count = group_digits(verdict.incomparable_witnesses);
+        let count = text::count(verdict.incomparable_witnesses, "value");
         line += &format!(
-            ". {count} value(s) were not compared, because the key versions that \
-             they cover are not in these restore points"
+            ". {count} could not be compared, because these restore points lack the key \
+             versions that were hashed"
         );
     }
     line
@@ -282,9 +282,8 @@ fn verdict_text(
     let erased = intact.iter().filter(|point| point.entry.header.facts.has_erased).count();
     if erased > 0 {
         let line = format!(
-            "{} restore points had keys erased by archive forget. Only their remaining data was \
-             verified",
-            group_digits(erased)
+            "{} had keys erased by archive forget. Only the remaining data was verified",
+            text::count(erased, "restore point")
         );
         rows.push(("erased keys", line));
     }
@@ -326,7 +325,7 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
     };
     match (remain.len(), all) {
         (_, 0) => "none".to_owned(),
-        (0, all) => format!("NONE of {} restore point(s) can be restored", group_digits(all)),
+        (0, all) => format!("NONE can be restored ({} checked)", group_digits(all)),
         (good, all) if good == all => format!("{} intact{}", group_digits(good), ends(remain)),
         (good, all) => {
             format!("{} of {} intact{}", group_digits(good), group_digits(all), ends(remain))
@@ -339,10 +338,9 @@ fn finding_row(found: &Finding) -> Vec<String> {
         found.revisions.map_or_else(|| "-".to_owned(), |(first, last)| format!("{first}-{last}"));
     let takes = match found.affected_bases.len() {
         0 if found.object.ends_with("/log") => "the rest of the change log".to_owned(),
-        0 if found.is_history_record() => "the choice of a history".to_owned(),
+        0 if found.is_history_record() => "which history is restored".to_owned(),
         0 => "nothing".to_owned(),
-        1 => "1 restore point".to_owned(),
-        count => format!("{} restore points", group_digits(count)),
+        count => text::count(count, "restore point"),
     };
     vec![found.kind.to_string(), revisions, takes, found.object.clone(), found.reason.clone()]
 }
@@ -376,9 +374,11 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
         |word: FindingKind| verdict.findings.iter().filter(|found| found.kind == word).count();
     match worst_finding(verdict) {
         Some(FindingKind::Lost) => {
+            let objects = count(FindingKind::Lost);
             let message = format!(
-                "{} objects in the archive are missing or corrupt",
-                group_digits(count(FindingKind::Lost))
+                "{} in the archive {} missing or corrupt",
+                text::count(objects, "object"),
+                if objects == 1 { "is" } else { "are" }
             );
             let repair = advice!("repair the archive from a copy with ", suggest::repair_archive());
             let mut lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
@@ -415,10 +415,10 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             )))
         }
         Some(_) => {
-            let delayed = group_digits(count(FindingKind::Unavailable));
+            let delayed = text::count(count(FindingKind::Unavailable), "object");
             let message = format!(
-                "cannot verify {delayed} object(s) in the archive: the storage backend did not \
-                 return them"
+                "cannot verify {delayed} in the archive: the storage backend did not return the \
+                 data"
             );
             Err(Failure::new(Code::Transient, message))
         }

@@ -9,7 +9,7 @@ use crate::runtime::options::RetentionOptions;
 use crate::runtime::options::StorageOptions;
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report};
-use crate::runtime::text::{self, group_digits};
+use crate::runtime::text;
 use crate::runtime::time::{format_time, now};
 use jiff::Timestamp;
 use rekindle_archive::{Error, RetentionPolicy, RetentionReason, store_time};
@@ -149,7 +149,7 @@ pub fn prune_snapshots(
     let count = to_delete.len() + partial_files.len();
     if count > 0 && !options.yes {
         context.show(&plan.text());
-        context.confirm(&format!("{} file(s) will be deleted.", group_digits(count)))?;
+        context.confirm(&format!("{} will be deleted.", text::count(count, "file")))?;
     }
     if let Storage::Objects(store) = &storage {
         // The clock check needs to create an object. If that fails, the check is skipped.
@@ -175,8 +175,8 @@ pub fn prune_snapshots(
         None => Ok(()),
         Some(first) => {
             let message = format!(
-                "cannot delete {} file(s); first error: {first}",
-                group_digits(undeleted.len())
+                "cannot delete {}. First error: {first}",
+                text::count(undeleted.len(), "file")
             );
             Err(Failure::new(Code::Failed, message))
         }
@@ -217,9 +217,9 @@ fn report_retained(context: &Context, plan: &mut PruneSnapshotsOutput, retained:
     }
     if !retained.is_empty() {
         context.warn(format!(
-            "{} snapshot(s) are protected by the bucket's retention policy or a hold; a later \
-             prune will delete them",
-            group_digits(retained.len())
+            "kept {} protected by the bucket's retention policy or a hold. A later prune will try \
+             again",
+            text::count(retained.len(), "snapshot")
         ));
     }
 }
@@ -289,14 +289,14 @@ impl Report for PruneSnapshotsOutput {
         let rows: Vec<_> = self.snapshots.iter().map(row).collect();
         let mut text = text::table(&["TIME", "SNAPSHOT", "ACTION", "REASON"], &rows);
         let summary = |count: usize, noun: &str, bytes: u64| {
-            format!("{} {noun}, {}", group_digits(count), text::format_bytes(bytes))
+            format!("{}, {}", text::count(count, noun), text::format_bytes(bytes))
         };
         text += &text::key_value_lines(&[(
             "to delete",
-            summary(self.removed, "snapshots", self.removed_bytes),
+            summary(self.removed, "snapshot", self.removed_bytes),
         )]);
         if self.left_files > 0 {
-            let files = summary(self.left_files, "files", self.left_bytes);
+            let files = summary(self.left_files, "file", self.left_bytes);
             text += &text::key_value_lines(&[("partial files to delete", files)]);
         }
         text

@@ -300,7 +300,7 @@ impl LocalEtcd {
     pub fn ensure_matches_process(&self) -> Result<(), Failure> {
         self.mismatches().first().map_or(Ok(()), |mismatch| {
             Err(Failure::refused(mismatch.message.clone()).remedy(
-                "change the setting back to the value that etcd runs with or, if the change is \
+                "change the setting back to the value that etcd runs with. If the change is \
                  intended, stop etcd first",
             ))
         })

@@ -132,8 +132,8 @@ fn moved_manifest_error(path: &str, found: &[LocalEtcd]) -> Failure {
         return failure.remedy(advice!(
             "run ",
             Advice::sequence(commands, "hand the manifest over to Rekindle"),
-            ", then run this command again. In the kubelet's directory, the manifest would start \
-             an empty etcd"
+            ", then run this command again. Do not move the manifest back: etcd has no data, so \
+             the kubelet would start an empty etcd"
         ));
     }
     failure.remedy(advice!(
@@ -231,7 +231,7 @@ fn standard_layout(distribution: &'static Distribution) -> LocalEtcd {
     for (name, value) in distribution.fixed_flags {
         settings.set(name, value, &source, &|path| HostPath::resolve(path, None));
     }
-    settings.doubt_all("etcd is not running, and its settings are in no file");
+    settings.doubt_all("etcd is not running, and no file contains its settings");
     LocalEtcd { distribution, ..LocalEtcd::new(source, Supervisor::Distribution, settings) }
 }
 

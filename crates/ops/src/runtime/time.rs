@@ -163,7 +163,7 @@ fn parse_calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> 
     };
     Some(match zone {
         Some(zone) => zone.to_ambiguous_timestamp(civil).unambiguous().map_err(|_| {
-            "the clocks changed then, so this local time occurred twice or not at all".to_owned()
+            "this local time occurred twice or not at all, because the clocks changed".to_owned()
         }),
         None => in_local_zone(civil, named?, now.time_zone()),
     })
@@ -234,7 +234,7 @@ fn parse_time_of_day(text: &str, now: &Zoned) -> Option<Result<Timestamp, String
     Some(today.and_then(|time| {
         let is_past = time <= now.timestamp();
         is_past.then_some(time).ok_or_else(|| {
-            format!("today, this time is in the future. Add the day, as in \"yesterday {text}\"")
+            format!("this time is still in the future today. Add the day, as in \"yesterday {text}\"")
         })
     }))
 }

@@ -6,6 +6,7 @@
 use super::{SnapshotHistory, Storage};
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
+use crate::runtime::text::count;
 use rekindle_etcd::Revision;
 use rekindle_os::command::quote_for_display;
 use rekindle_protocol::diagnostics::PointCandidate;
@@ -201,8 +202,8 @@ impl<'a> Reader<'a> {
     fn warn_of_skipped(&self) {
         if let Some((name, reason)) = self.skipped.last_key_value() {
             self.context.warn(format!(
-                "cannot check {} snapshot(s) for a cluster rollback, such as {}: {reason}",
-                self.skipped.len(),
+                "cannot check {} for a cluster rollback, including {}: {reason}",
+                count(self.skipped.len(), "snapshot"),
                 self.storage.location(name)
             ));
         }
@@ -220,7 +221,7 @@ fn refuse(longer: &[LastSnapshot], newest: &LastSnapshot) -> Option<Failure> {
     let mut failure = Failure::refused(message).of_kind(FailureKind::Ambiguous);
     for snapshot in longer.iter().chain([newest]) {
         let which =
-            if snapshot == newest { "the newest snapshot" } else { "the last of its history" };
+            if snapshot == newest { "the newest snapshot" } else { "the last one before a rollback" };
         let description = format!("revision {}, {which}", snapshot.revision);
         let (point, recommended) = (snapshot.location.clone(), snapshot == best);
         let mark = if recommended { " (recommended)" } else { "" };

@@ -12,7 +12,6 @@ use crate::runtime::options::{OtherStorageOptions, SpoolOptions, StorageOptions,
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text;
-use crate::runtime::text::group_digits;
 use crate::runtime::time::format_time;
 use crate::source::foreign::ingest::{ImportedSet, Importer};
 use crate::source::foreign::objects::BrctlBackups;
@@ -183,11 +182,10 @@ fn plan_text(sets: &[SnapshotChain]) -> String {
             );
         }
         text += &format!(
-            "will import a full snapshot at revision {} and the changes up to revision {} ({} \
-             delta snapshots)\n",
+            "will import a full snapshot at revision {} and the changes up to revision {} ({})\n",
             set.full.last,
             set.last_revision(),
-            group_digits(set.deltas.len())
+            text::count(set.deltas.len(), "delta snapshot")
         );
     }
     text
@@ -203,7 +201,9 @@ fn summary_output(archive: &Archive, imported: &[ImportedSet]) -> Output {
         let (first, last) = (it.base.last, it.last_revision);
         // The end time is known only for data that this run imported.
         let at = if it.is_new { format!(" ({})", format_time(it.at)) } else { String::new() };
-        lines.push(("revisions", format!("all from {first} to {last}{at}")));
+        let range =
+            if first == last { first.to_string() } else { format!("all from {first} to {last}") };
+        lines.push(("revisions", range + &at));
         lines.push(("cluster", it.base.cluster.to_string()));
     }
     if leases > 0 {

@@ -5,7 +5,7 @@ use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, host_files_failure};
 use crate::runtime::options::{ReadKeyOptions, StorageOptions};
 use crate::runtime::report::Output;
-use crate::runtime::text::group_digits;
+use crate::runtime::text::{self, group_digits};
 use crate::runtime::time::format_time;
 use crate::source::folder::{backup_time, list_backups};
 use crate::source::foreign::ingest::Importer;
@@ -175,8 +175,8 @@ impl PlainSnapshots {
         };
         let all: String = self.snapshots.iter().map(line).collect();
         format!(
-            "will import {} snapshots, oldest first:\n{all}",
-            group_digits(self.snapshots.len())
+            "will import {}, oldest first:\n{all}",
+            text::count(self.snapshots.len(), "snapshot")
         )
     }
 
@@ -355,8 +355,9 @@ impl ImportedSnapshots {
         let revision = self.bases.iter().map(|it| it.last.get()).max().unwrap_or_default();
         let mut lines = vec![("archive", location.clone())];
         if let (Some(first), Some(last)) = (self.bases.first(), self.bases.last()) {
-            let (count, new) = (group_digits(self.bases.len()), group_digits(self.new_bases));
-            lines.push(("imported", format!("{count} restore points ({new} new)")));
+            let points = text::count(self.bases.len(), "restore point");
+            let new = group_digits(self.new_bases);
+            lines.push(("imported", format!("{points} ({new} new)")));
             lines.push((
                 "oldest",
                 format!("revision {} ({})", first.last, format_time(first.state_at)),
@@ -376,9 +377,8 @@ impl ImportedSnapshots {
             lines.push((
                 "host files",
                 format!(
-                    "{} backup(s) of static pod manifests and certificates; to restore them, use \
-                     {how}",
-                    self.file_sets
+                    "{} of static pod manifests and certificates. To restore the files, use {how}",
+                    text::count(self.file_sets, "backup")
                 ),
             ));
         }
@@ -399,7 +399,8 @@ impl ImportedSnapshots {
         match self.skipped.len() {
             0 => Ok(()),
             count => {
-                Err(Failure::new(Code::BadData, format!("{count} file(s) could not be imported"))
+                let files = text::count(count, "file");
+                Err(Failure::new(Code::BadData, format!("{files} could not be imported"))
                     .remedy(
                         "see the reason for each skipped file above, and move files that are not \
                      snapshots to another directory",

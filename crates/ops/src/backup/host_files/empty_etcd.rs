@@ -86,7 +86,7 @@ impl Holds {
         let mut report = |how: String| {
             held.push(format!(
                 "etcd has no data on this host, and would start an empty cluster, so {how}. \
-                 `rekindle replace`, `rekindle recover` and `rekindle restore` release it"
+                 `rekindle replace`, `rekindle recover` or `rekindle restore` will let etcd start again"
             ));
         };
         for path in &self.manifests {

@@ -142,7 +142,7 @@ impl LocalFiles {
                 Err(error) => (Code::Failed, error.to_string()),
             };
             return Err(cannot_save(code, path, &why).remedy(
-                "restore the file, or remove the setting that names it. A component needs it to start",
+                "restore the file, or remove the setting that names it. etcd or a Kubernetes component needs the file to start",
             ));
         }
         Ok(())
@@ -168,7 +168,7 @@ fn ensure_required(required: &[(&str, &str)]) -> Result<(), Failure> {
             _ => (Code::Failed, "run the command as a user who can read this path"),
         };
         let message = format!(
-            "cannot save {path} (all other files were saved): {error}. A restore needs it: {why}"
+            "cannot save {path} (all other files were saved): {error}. A restore needs it, because {why}"
         );
         return Err(Failure::new(code, message).remedy(remedy));
     }

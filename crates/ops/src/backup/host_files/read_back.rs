@@ -14,6 +14,7 @@ use crate::runtime::calls::CallRunner;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::ReadKeyOptions;
+use crate::runtime::text::count;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -73,8 +74,8 @@ pub(crate) fn summary(check: &HostFilesCheck) -> String {
     let verdict = match (check.gaps.len(), &check.unread) {
         (0, Some(why)) => return format!("not checked: {why}"),
         (0, None) if check.objects.is_empty() => "no host has saved files".to_owned(),
-        (0, None) => format!("no gap in the newest files of {} host(s)", check.objects.len()),
-        (count, _) => format!("{count} gap(s) in the saved files"),
+        (0, None) => format!("no gap in the newest files of {}", count(check.objects.len(), "host")),
+        (gaps, _) => format!("{} in the saved files", count(gaps, "gap")),
     };
     let parts = check.unread.iter().chain(&check.not_checked);
     parts.fold(verdict, |text, why| format!("{text}\nnot checked: {why}"))

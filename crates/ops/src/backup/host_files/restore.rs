@@ -67,7 +67,7 @@ pub fn restore(context: &Context, options: &RestoreFilesOptions) -> Result<Outco
     let (found, unreadable) = archive.list_host_files()?;
     for name in &unreadable {
         context.warn(format!(
-            "archive object {name} is corrupt; run rekindle archive verify ARCHIVE for \
+            "archive object {name} is corrupt. Run rekindle archive verify ARCHIVE for \
                    details, or rekindle archive repair ARCHIVE --from COPY to restore it from a \
                    copy"
         ));
@@ -371,9 +371,9 @@ impl Report for FileDiffReport {
             .iter()
             .map(|(path, difference)| vec![difference.label().to_owned(), path.clone()]);
         let count = format!(
-            "{} of {} files and directories differ",
+            "differences in {} of {}",
             group_digits(self.differences.len()),
-            group_digits(self.backup.entries)
+            text::count(self.backup.entries, "path")
         );
         text::table(&["DIFFERENCE", "PATH"], &rows.collect::<Vec<_>>())
             + &text::key_value_lines(&[("compared", count)])
@@ -411,8 +411,8 @@ impl Report for RestoredFilesReport {
 
     fn text(&self) -> String {
         let restored = format!(
-            "{} files and directories of host {} (saved {}) under {}; {} were already identical",
-            group_digits(self.written),
+            "{} of host {} (saved {}) under {} ({} already identical)",
+            text::count(self.written, "path"),
             self.backup.host,
             self.backup.time,
             self.root.display(),
@@ -422,8 +422,8 @@ impl Report for RestoredFilesReport {
         rows.extend(self.moved_aside.iter().map(|path| ("old file", path.clone())));
         if self.chown_failures > 0 {
             let message = format!(
-                "cannot set the owner of {} file(s): only root can change owners",
-                group_digits(self.chown_failures)
+                "cannot set the owner of {}: only root can change owners",
+                text::count(self.chown_failures, "file")
             );
             rows.push(("owners", message));
         }

@@ -15,7 +15,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::options::{SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report};
-use crate::runtime::text::{self, group_digits};
+use crate::runtime::text;
 use crate::runtime::time::{format_time, now};
 use clap::Args;
 use jiff::Timestamp;
@@ -223,18 +223,18 @@ impl Report for SavedFilesReport<'_> {
             (
                 "files",
                 format!(
-                    "{word}: {} files and directories of host {}",
-                    group_digits(files.entries.len()),
+                    "{word}: {} of host {}",
+                    text::count(files.entries.len(), "path"),
                     files.host
                 ),
             ),
             ("object", saved.name.clone()),
         ];
         if let Some(Certificate { path, subject, not_after }) = soonest {
-            let days = not_after.duration_since(Timestamp::now()).as_hours() / 24;
+            let days = text::count(not_after.duration_since(Timestamp::now()).as_hours() / 24, "day");
             rows.push((
                 "next expiry",
-                format!("{not_after} (in {days} days): certificate {subject} in {path}"),
+                format!("{not_after} (in {days}): certificate {subject} in {path}"),
             ));
         }
         rows.extend(check.as_ref().map(|check| ("check", summary(check))));

@@ -1,5 +1,6 @@
 //! Restores host files, and compares them with the files on disk.
 
+use crate::runtime::text;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_os::fs::remove_if_exists;
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
@@ -122,7 +123,7 @@ pub(super) fn check_conflicts<'a>(
     if let (Some((_, path, _)), false) = (ways.first(), replace) {
         let others = match ways.len() {
             1 => " already exists".to_owned(),
-            count => format!(" and {} more file(s) already exist", count - 1),
+            count => format!(" and {} already exist", text::count(count - 1, "more file")),
         };
         let message =
             format!("{}{others} with different content; nothing was written", path.display());

@@ -38,8 +38,9 @@ pub(super) fn resolve(
     let files = [&tls.ca_cert, &tls.cert, &tls.key];
     if is_plain && files.into_iter().flatten().any(|path| path.starts_with("/proc")) {
         context.warn(
-            "etcd's certificates exist only inside its container, so the agent cannot ask members \
-             that require TLS. To let it, pass the files on the host with --cacert, --cert and --key",
+            "etcd's certificates exist only inside its container, so the agent cannot connect to \
+             members that require TLS. Pass the certificate files on the host with --cacert, --cert \
+             and --key",
         );
         tls = TlsFiles::default();
     }

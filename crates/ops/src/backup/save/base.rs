@@ -150,7 +150,7 @@ impl ArchiveTarget {
         }
         let spools = host_spools(context, Some(self.spool.directory()));
         if let Err(error) = self.archive.record_origin(&spools, &written.facts) {
-            context.warn(format!("cannot write a history record to the archive: {error}"));
+            context.warn(format!("cannot write a history marker to the archive: {error}"));
         }
         let is_kept = self.allows_history_loss;
         if is_kept {
@@ -183,14 +183,13 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
     match notice {
         ContinuityNotice::Waiting(limit) => context.info(format!(
             "cannot compare the snapshot with the change log on this host; waiting up to {} s for \
-             a running capture to confirm the timeline",
+             continuous backup to confirm the timeline",
             limit.as_secs()
         )),
         ContinuityNotice::Unconfirmed(timeline) => context.info(format!(
             "this host cannot compare the snapshot with the change log of timeline {timeline}, so \
-             the backup continues in a new timeline. If the cluster was not restored or rolled \
-             back, commands that read the archive join the timelines. To check, run `{}` \
-             with the private key",
+             the backup starts a new timeline. Unless the cluster was restored or rolled back, \
+              both timelines will be read as one history. To check, run `{}` with the private key",
             context.suggest(ShellCommand::rekindle("archive list").location(location))
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
@@ -311,10 +310,10 @@ impl Report for BaseReport<'_> {
             (
                 "size",
                 format!(
-                    "{} of key versions, {} written ({} objects)",
+                    "{} of key versions, {} written ({})",
                     text::format_bytes(facts.logical_bytes),
                     text::format_bytes(facts.new_bytes),
-                    group_digits(self.written.objects)
+                    text::count(self.written.objects, "object")
                 ),
             ),
             ("SHA-256", format!("{} (snapshot checksum, verified)", saved.digest)),
@@ -339,15 +338,14 @@ fn format_comparison(comparison: &BaseComparison) -> String {
         }
         BaseComparison::Agreed { older, counts, .. } => {
             let mut text = format!(
-                "consistent with the base backup of revision {older}; {} key versions already \
-                 stored, {} new",
-                group_digits(counts.known),
+                "consistent with the base backup of revision {older}; {} already stored, {} new",
+                text::count(counts.known, "key version"),
                 group_digits(counts.new)
             );
             if counts.unverified > 0 {
                 text += &format!(
-                    "; {} key version(s) could not be verified, because etcd had compacted them",
-                    group_digits(counts.unverified)
+                    ". {} could not be verified, because etcd had compacted the old revisions",
+                    text::count(counts.unverified, "key version")
                 );
             }
             text

@@ -458,7 +458,7 @@ async fn select_members(
         Err(error) if only_learners_respond(client, &error).await => {
             context.warn(
                 "the snapshot may be out of date, because only a learner responds and a learner \
-                 can lag behind the cluster; add a voting member to --endpoints",
+                 can lag behind the cluster. Add a voting member to --endpoints",
             );
             0
         }
@@ -713,7 +713,7 @@ fn member_failure(failure: Failure) -> Failure {
 fn corrupt_member_error(first: &str) -> Failure {
     let message = format!("the member's database is corrupt, and so is its snapshot: {first}");
     Failure::new(Code::BadData, message).remedy(
-        "save from another member (--endpoints), and replace the corrupt member; the snapshot was \
+        "save from another member (--endpoints), and replace the corrupt member. The snapshot was \
          discarded",
     )
 }

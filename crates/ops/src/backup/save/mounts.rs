@@ -56,7 +56,7 @@ fn check_with(spool: &Path, file: &Path, device: DeviceLookup<'_>) -> Result<(),
     );
     let known = spool.join(MOUNTS_FILE);
     Err(Failure::refused(message).remedy(format!(
-        "mount the file system; if {mount} is no longer a mount point, remove its line from {}",
+        "mount the file system. If {mount} is no longer a mount point, remove its line from {}",
         known.display()
     )))
 }

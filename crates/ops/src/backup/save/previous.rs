@@ -96,7 +96,8 @@ impl PreviousSnapshot {
             None if self.stored.is_encrypted => {
                 let copy = preserve()?;
                 context.warn(format!(
-                    "the previous snapshot cannot be checked, and is kept as {copy}"
+                    "the previous snapshot is encrypted and cannot be checked for a cluster rollback, so \
+                     it is kept as {copy}"
                 ));
                 return Ok(None);
             }

@@ -34,10 +34,10 @@ impl SavedSnapshot {
     }
 
     pub(super) fn keys_line(&self) -> String {
-        let records = group_digits(self.checked.status.records);
+        let versions = text::count(self.checked.status.records, "key version");
         match self.checked.status.live_keys {
-            Some(keys) => format!("{} ({records} key versions)", group_digits(keys)),
-            None => format!("{records} key versions (a compaction is in progress)"),
+            Some(keys) => format!("{} ({versions})", group_digits(keys)),
+            None => format!("{versions} (a compaction is in progress)"),
         }
     }
 
@@ -45,9 +45,9 @@ impl SavedSnapshot {
         match self.checked.status.report.findings_total {
             0 => INTACT_MESSAGE.to_owned(),
             count => format!(
-                "all keys and values are intact, but the database's internal metadata has {} \
-                 error(s); the first is: {}",
-                group_digits(count),
+                "all keys and values are intact, but the database's internal metadata has {}. \
+                 The first is: {}",
+                text::count(count, "error"),
                 self.checked
                     .status
                     .report

@@ -44,7 +44,7 @@ pub struct DefragmentOptions {
     /// also meets --free-bytes
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100), default_value_t = 45)]
     pub free_percent: u64,
-    /// End a NOSPACE alarm: discard the history of all keys, defragment every member, and clear
+    /// End a NOSPACE alarm: discard all old revisions, defragment every member, and clear
     /// the alarm
     #[arg(long, conflicts_with_all = ["free_bytes", "free_percent"])]
     pub clear_nospace: bool,
@@ -75,9 +75,9 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
     if options.clear_nospace {
         if calls.wait(nospace_alarms(&client))?.is_empty() {
             return Err(Failure::refused("the cluster has no NOSPACE alarm")
-                .remedy("remove --clear-nospace to defragment without discarding any history"));
+                .remedy("remove --clear-nospace to defragment without discarding old revisions"));
         }
-        context.info("The history of all keys will be discarded, and the alarm cleared.");
+        context.info("All old revisions will be discarded, and the alarm will be cleared.");
     }
     let before = query_members(&calls, &client)?;
     let plan = plan(&before, thresholds).map_err(refusal)?;
@@ -137,7 +137,7 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
 fn clear_alarms(context: &Context, calls: &CallRunner, client: &Client) -> Result<(), Failure> {
     if let Some(status) = calls.wait(fullest_member(client))? {
         let mut message = format!(
-            "live keys fill the quota: without any history, the database uses {} of {}",
+            "live keys fill the quota: even without old revisions, the database uses {} of {}",
             text::format_bytes(status.db_size),
             text::format_bytes(status.db_size_quota)
         );
@@ -221,7 +221,7 @@ async fn connect_all_members(context: &Context, given: Client) -> Result<Client,
             )
         });
         refusal(missing.collect::<Vec<_>>().join("; ")).remedy(
-            "start the members that are down; if their advertised URLs are unreachable from this \
+            "start the members that are down. If their advertised URLs are unreachable from this \
              host, list one endpoint for each member in --endpoints or in the configuration",
         )
     })

@@ -25,7 +25,7 @@ pub use rekindle_config::static_pod::KUBEADM_PATH;
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 /// The remedy if Rekindle cannot add its startup flags, such as `--initial-cluster`, to etcd's
 /// manifest or unit.
-pub const USE_COMMANDS_REMEDY: &str = "use --start-command and --stop-command instead; the start command must pass \
+pub const USE_COMMANDS_REMEDY: &str = "use --start-command and --stop-command instead. The start command must pass \
      $ETCD_INITIAL_CLUSTER and $ETCD_INITIAL_CLUSTER_STATE to etcd";
 
 /// A parsed manifest: etcd's flags, keyed by name without dashes, and its volume mounts.

@@ -304,7 +304,7 @@ impl Failure {
                 corrupt_archive(message).remedy(advice!(
                     "restore the name from a copy of the archive with ",
                     suggest::repair_archive(),
-                    ", or give it up with ",
+                    ", or remove the name with ",
                     remove.arg(name).purpose("remove the name")
                 ))
             }
@@ -332,7 +332,7 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
              try again",
         ),
         Error::TimeLimitExceeded | Error::Vanished { .. } => {
-            (Code::Transient, "run the command again; it will then write a full base backup")
+            (Code::Transient, "run the command again, which will write a full base backup")
         }
         Error::ClockAhead { .. } => (
             Code::Refused,
@@ -357,7 +357,7 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
         Error::Spool { .. } | Error::Journal { .. } => (
             Code::Failed,
             "check the free space and permissions of the staging directory, or choose another \
-             with --spool; each capture process needs its own staging directory",
+             with --spool. Each continuous backup process needs its own staging directory",
         ),
         _ => return None,
     })

@@ -63,7 +63,7 @@ fn kind(error: &Error) -> Option<FailureKind> {
 fn remedy(error: &Error) -> Option<Advice> {
     let text = match error {
         error if error.is_refused_by_learners() => {
-            "add the client URL of a voting member to --endpoints; a learner serves only its status, \
+            "add the client URL of a voting member to --endpoints. A learner serves only its status, \
              snapshots and serializable reads, and accepts no --user"
         }
         Error::Endpoint { .. } | Error::NoEndpoints => {
@@ -113,7 +113,7 @@ fn remedy(error: &Error) -> Option<Advice> {
             return Some(advice!(
                 "check that the cluster has a leader with ",
                 suggest::check_cluster(),
-                ", or increase --command-timeout; if there is no leader, ",
+                ", or increase --command-timeout. If there is no leader, ",
                 suggest::save_without_quorum(),
                 " saves the data of one member"
             ));

@@ -321,7 +321,7 @@ impl From<rekindle_datadir::Error> for Failure {
             ),
             rekindle_datadir::Error::NotADataDir { .. } => Self::refused(message).remedy(
                 "specify etcd's data directory (its --data-dir), an empty directory, or a new \
-                 path; if etcd does use this directory, create an empty member directory in it",
+                 path. If etcd does use this directory, create an empty subdirectory named member in it",
             ),
             rekindle_datadir::Error::LogElsewhere { .. } => Self::refused(message).remedy(
                 "pass etcd's WAL directory as --wal-dir, because the data and the WAL must be \
@@ -329,8 +329,9 @@ impl From<rekindle_datadir::Error> for Failure {
                  elsewhere",
             ),
             rekindle_datadir::Error::MountInside { .. } => Self::refused(message).remedy(
-                "stop etcd, and mount that file system at the data directory itself, with etcd's \
-                 files below member, or outside it as etcd's --wal-dir. Change /etc/fstab too",
+                "stop etcd. Mount that file system at the data directory itself, with etcd's files \
+                 in the subdirectory member. Or mount it outside the data directory, and use it \
+                 as etcd's --wal-dir. Change /etc/fstab too",
             ),
             rekindle_datadir::Error::NotAFile { .. } => Self::usage(message).remedy(
                 "specify a file name inside the directory, for example DIR/etcd-%Y%m%dT%H%M%SZ.db",
@@ -343,7 +344,7 @@ impl From<rekindle_datadir::Error> for Failure {
                         resume,
                         " or ",
                         rollback,
-                        ". The old data directory is intact, and etcd cannot start until then"
+                        ". Until then, etcd cannot start. The old data directory is intact"
                     ),
                 )
             }

@@ -56,15 +56,15 @@ pub(super) fn other_authorities(
         return if saved.is_empty() {
             Ok(Vec::new())
         } else {
-            Err("the data was not read".to_owned())
+            Err("the backup of etcd's data was not read".to_owned())
         };
     };
     let mut stored = keys_and_fields(hosts).into_iter();
     let stored = stored.find_map(|(key, field)| Some((values.get(&key)?, key, field)));
     let (value, key, field) = match (stored, saved.is_empty()) {
         (None, true) => return Ok(Vec::new()),
-        (None, false) => return Err("the data has no ConfigMap with it".to_owned()),
-        (Some(_), true) => return Err("no host has saved it at a known path".to_owned()),
+        (None, false) => return Err("etcd's data has no ConfigMap with the CA".to_owned()),
+        (Some(_), true) => return Err("no host has saved the CA file at a known path".to_owned()),
         (Some(stored), false) => stored,
     };
     let published = published_authority(hosts, &key, value, field)?;

@@ -115,12 +115,12 @@ impl Assignment<'_> {
             self.unassigned.iter().map(|it| it.addresses().next()).collect();
         let anonymous = Vec::from_iter(self.anonymous.iter().copied()).join(", ");
         if !self.has_members {
-            result.not_checked.push("the members' hosts: the members are unknown".to_owned());
+            result.not_checked.push("the members' hosts: the member list is unknown".to_owned());
         }
         for member in &self.unassigned {
             let host = member.label();
             if machines.len() <= self.anonymous.len() {
-                let why = format!("the files of {anonymous} do not show a member");
+                let why = format!("the files of {anonymous} do not show which member runs there");
                 result.not_checked.push(format!("the host of member {host}: {why}"));
                 continue;
             }
