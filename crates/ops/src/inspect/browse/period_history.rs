@@ -7,7 +7,7 @@ use super::objects;
 use super::open::BrowseSource;
 use super::period::{ClusterPoints, time_of};
 use super::render::{format_object_key, to_json};
-use super::reverts::Reverts;
+use super::reverts::{RevertCommands, Reverts};
 use super::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -73,7 +73,8 @@ pub(super) fn run(
     let (from, timeline) = (start.revision()?, point_of(&start)?.entry.timeline());
     if from > end.revision() || coverage.timelines.iter().all(|(id, _)| *id != timeline) {
         let message =
-            "cannot list the writes: the period ends before it starts, or in another history";
+            "cannot list the changes: the period ends before it starts, or a restore or rollback \
+             happened during it";
         return Err(Failure::new(Code::NotFound, message).remedy(
             "check both times. Across a restore, compare two points with `rekindle diff`",
         ));
@@ -94,13 +95,13 @@ pub(super) fn run(
     coverage.gaps.retain(|gap| gap.last > from);
     for gap in &coverage.gaps {
         context.warn(format!(
-            "changes may be missing, and times may be too late: {}",
+            "changes may be missing, and the times shown may be too late: {}",
             format_gap(gap)
         ));
     }
     let period = Period { options, decoder: &decoder, targets, start: &start, end, coverage };
     let list = period.read(from)?;
-    let revert = Reverts {
+    let RevertCommands { commands: revert, omitted } = Reverts {
         options,
         coverage: &period.coverage,
         end: end.revision(),
@@ -110,7 +111,8 @@ pub(super) fn run(
     let printed = match format {
         Format::Json => vec![printable_json(&to_json(&period.json(&list, &revert)))],
         Format::Table => {
-            period.table(&list, &Vec::from_iter(revert.iter().map(|it| context.shorten(it))))
+            let revert = Vec::from_iter(revert.iter().map(|it| context.shorten(it)));
+            period.table(&list, &revert, &omitted)
         }
         _ => return Err(Failure::usage("--since prints only a table or JSON")),
     };
@@ -172,7 +174,12 @@ impl<'a> Period<'a> {
         Ok(list)
     }
 
-    fn table(&self, list: &ChangeList<'_>, revert: &[ShellCommand]) -> Vec<String> {
+    fn table(
+        &self,
+        list: &ChangeList<'_>,
+        revert: &[ShellCommand],
+        omitted: &[ListedChange],
+    ) -> Vec<String> {
         let mut lines = vec![format!(
             "Changes up to revision {} ({}):",
             self.end.revision(),
@@ -187,7 +194,7 @@ impl<'a> Period<'a> {
         lines.extend(list.changes.is_empty().then(|| none.to_owned()));
         if !list.routine.is_empty() {
             let counts = list.routine.iter().map(|(kind, count)| {
-                format!("{} {}", group_digits(count), printable(kind.as_bytes()))
+                format!("{} ({})", printable(kind.as_bytes()), group_digits(count))
             });
             lines
                 .push(format!("Routine writes, not listed: {}", Vec::from_iter(counts).join(", ")));
@@ -195,6 +202,15 @@ impl<'a> Period<'a> {
         if !revert.is_empty() {
             lines.push("To revert, run the following. Each command prints its plan and asks for confirmation.".to_owned());
             lines.extend(revert.iter().map(|command| format!("  {command}")));
+        }
+        if !omitted.is_empty() {
+            let names = name_some(&Vec::from_iter(omitted.iter().map(name)));
+            lines.push(format!("No command is shown for the changes to: {names}"));
+            lines.push(
+                "To get the command for one of these, run `rekindle history` again with its name \
+                 and the same times."
+                    .to_owned(),
+            );
         }
         lines
     }

@@ -27,9 +27,16 @@ pub(super) struct Reverts<'a> {
     pub has_targets: bool,
 }
 
+/// The result of [`Reverts::commands`].
+pub(super) struct RevertCommands {
+    pub commands: Vec<ShellCommand>,
+    /// One change of each key that needs a command of its own, and got none because of [`COMMANDS_MAX`].
+    pub omitted: Vec<ListedChange>,
+}
+
 impl Reverts<'_> {
     /// `undo` comes first, because it keeps the UIDs of deleted objects.
-    pub(super) fn commands(&self, context: &Context, list: &ChangeList<'_>) -> Vec<ShellCommand> {
+    pub(super) fn commands(&self, context: &Context, list: &ChangeList<'_>) -> RevertCommands {
         let lasting = || list.changes.iter().filter(|it| !it.is_temporary);
         let is_undone = |change: &&ListedChange| {
             change.action == ChangeAction::Deleted && !change.name.as_ref().is_some_and(is_routine)
@@ -62,11 +69,14 @@ impl Reverts<'_> {
         };
         let (objects, keys): (Vec<_>, Vec<_>) =
             shared.into_iter().partition(|it| it.name.is_some());
+        let omitted = own.values().skip(COMMANDS_MAX).map(|changes| ListedChange::clone(changes[0]));
+        let omitted = omitted.collect();
         let own = own.into_values().take(COMMANDS_MAX);
         let own = own.filter_map(|changes| put_back(&changes, changes.last()?.revision));
         let shared = [objects, keys].into_iter().filter_map(|changes| put_back(&changes, self.end));
         let undo = self.undo(&deleted).map(|it| source.with_decoding(it));
-        undo.into_iter().chain(own.chain(shared).flatten()).collect()
+        let commands = undo.into_iter().chain(own.chain(shared).flatten()).collect();
+        RevertCommands { commands, omitted }
     }
 
     fn undo(&self, deleted: &[&ListedChange]) -> Option<ShellCommand> {
