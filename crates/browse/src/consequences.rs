@@ -1,7 +1,7 @@
 //! Describes what the restore of a Kubernetes cluster means for the systems that keep running.
 
 use crate::text::printable;
-use rekindle_k8s::{Object, ObjectKey, has_finished, is_routine, is_transient};
+use rekindle_k8s::{Object, ObjectKey, Resource, has_finished, is_routine, is_transient};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -45,17 +45,17 @@ fn classify((change, name, object): &ChangedObject) -> Option<((u8, &'static str
     let was_finished = *change != Created && object.as_ref().is_some_and(has_finished);
     Some(match (name.resource.as_str(), change) {
         _ if name.is_custom() => return None,
-        ("nodes", Created) => ((0, "Nodes that the cluster will forget"), None),
-        ("nodes", Deleted) => ((1, "deleted Nodes that the cluster will expect"), None),
-        ("persistentvolumes", Created) => ((2, "volumes that the cluster will forget"), handle()),
+        ("nodes", Created) => ((0, "Nodes that will be missing from the cluster"), None),
+        ("nodes", Deleted) => ((1, "deleted Nodes that the cluster will list again"), None),
+        ("persistentvolumes", Created) => ((2, "volumes that Kubernetes will no longer track"), handle()),
         ("persistentvolumes", Deleted) => {
-            ((3, "deleted volumes that the cluster will expect"), handle())
+            ((3, "deleted volumes that Kubernetes will expect to exist"), handle())
         }
         ("services", Created) if is_balancer => {
-            ((4, "load balancers that the cluster will forget"), address())
+            ((4, "load balancers that Kubernetes will no longer track"), address())
         }
         ("services", Deleted) if is_balancer => {
-            ((5, "deleted load balancers that the cluster will expect"), address())
+            ((5, "deleted load balancers that Kubernetes will expect to exist"), address())
         }
         ("jobs", _) if !was_finished => ((6, "Jobs that may run again"), None),
         ("secrets", Modified) => ((7, "Secrets that will revert"), None),
@@ -74,6 +74,21 @@ fn is_notable((change, name, _): &ChangedObject) -> bool {
 pub fn is_mostly_deleted(changes: &[ChangedObject]) -> bool {
     let notable = || changes.iter().filter(|change| is_notable(change));
     notable().filter(|(change, ..)| *change == LaterChange::Deleted).count() * 2 > notable().count()
+}
+
+/// The words that follow a number of objects of the resource `plural`, or of `keys`. The singular
+/// of a custom resource is unknown.
+pub fn resource_noun(count: usize, plural: &str) -> String {
+    if count != 1 {
+        return plural.to_owned();
+    }
+    if plural == "keys" {
+        return "key".to_owned();
+    }
+    Resource::built_in()
+        .chain(Resource::of_openshift())
+        .find(|resource| resource.plural == plural)
+        .map_or_else(|| format!("object of {plural}"), |resource| resource.singular)
 }
 
 /// One line for each kind of consequence, the most serious first.
@@ -100,7 +115,8 @@ pub fn describe_consequences(changes: &[ChangedObject]) -> Vec<String> {
             LaterChange::Deleted => "exist again",
             LaterChange::Modified => "revert",
         };
-        let kinds = kinds.into_iter().map(|(kind, count)| format!("{count} {kind}"));
+        let kinds =
+            kinds.into_iter().map(|(kind, count)| format!("{count} {}", resource_noun(count, &kind)));
         (format!("{subject} that will {action}"), kinds.collect::<Vec<_>>())
     });
     let line = |(title, names): (String, Vec<String>)| {
@@ -150,15 +166,22 @@ mod tests {
             plain(Deleted, "shop.example/widgets/shop/w"),
         ];
         let want = [
-            "Nodes that the cluster will forget: new",
-            "volumes that the cluster will forget: v (vol-1)",
-            "deleted load balancers that the cluster will expect: shop/web (192.0.2.7)",
+            "Nodes that will be missing from the cluster: new",
+            "volumes that Kubernetes will no longer track: v (vol-1)",
+            "deleted load balancers that Kubernetes will expect to exist: shop/web (192.0.2.7)",
             "Jobs that may run again: shop/billing",
             "Secrets that will revert: shop/tls",
-            "custom resources that will exist again: 1 widgets.shop.example",
+            "custom resources that will exist again: 1 object of widgets.shop.example",
         ];
         assert_eq!(describe_consequences(&changes), want);
         assert!(!is_mostly_deleted(&changes));
         assert!(is_mostly_deleted(&changes[5..]));
+    }
+
+    #[test]
+    fn one_object_has_a_singular_noun() {
+        let nouns = ["ingresses", "routes", "keys"].map(|plural| resource_noun(1, plural));
+        assert_eq!(nouns, ["ingress", "route", "key"]);
+        assert_eq!(resource_noun(2, "ingresses"), "ingresses");
     }
 }

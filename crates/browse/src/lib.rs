@@ -50,7 +50,7 @@ mod value;
 pub use change_list::{ChangeAction, ChangeList, ListedChange};
 pub use changes::FieldChange;
 pub use compare::{Comparison, DifferingKeys, DigestSeed};
-pub use consequences::{LaterChange, describe_consequences, is_mostly_deleted};
+pub use consequences::{LaterChange, describe_consequences, is_mostly_deleted, resource_noun};
 pub use differences::{ChangeKind, DiffTotals, Difference, Differences, KeyMetadata, RevisionDiff};
 pub use group::{KeyGroup, KeyGrouper};
 pub use history::{KeyHistory, KeyVersion};

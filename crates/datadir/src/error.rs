@@ -57,7 +57,7 @@ pub enum Error {
     },
     /// A file system is mounted inside a directory that would be renamed.
     #[error(
-        "cannot move the old data aside, because it contains the mount point {}: after a reboot, \
+        "cannot move the old data aside, because it contains the mount point {}. After a reboot, \
          that file system would be mounted at the same path, and etcd would use its old files",
         mount_point.display()
     )]

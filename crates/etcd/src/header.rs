@@ -33,7 +33,11 @@ pub fn declared_size(head: &[u8]) -> Result<u64, rekindle_bolt::Error> {
 
 /// Bytes that precede a database, such as a banner or a log line from the command that copied it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{count} bytes{} precede the database", if *.is_text { " of text" } else { "" })]
+#[error(
+    "the database is preceded by {count} {}{}",
+    if *.count == 1 { "byte" } else { "bytes" },
+    if *.is_text { " of text" } else { "" }
+)]
 pub struct LeadingBytes {
     /// The offset at which the database begins.
     pub count: usize,

@@ -146,7 +146,7 @@ impl Incident {
 impl ListedBurst {
     fn new(burst: &DeletionBurst<'_>, role: BurstRole) -> Self {
         let undated =
-            if burst.first.is_undated { " (at unknown times before this one)" } else { "" };
+            if burst.first.is_undated { " (exact times unknown, no later than the time shown)" } else { "" };
         Self {
             first: burst.first.at,
             last: burst.last_at,

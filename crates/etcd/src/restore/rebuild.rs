@@ -42,7 +42,7 @@ pub enum RebuildError {
     #[error(transparent)]
     Source(#[from] Error),
     /// Writing the output failed.
-    #[error("writing the database: {0}")]
+    #[error("cannot write the database: {0}")]
     Write(#[from] BulkError),
     /// A metadata bucket of the source exceeds the size limit.
     #[error(

@@ -304,7 +304,7 @@ impl StatusReport<'_> {
             return format!("{INTACT_MESSAGE}{unproven}");
         }
         let shown = 10;
-        let mut lines = vec![format!("CORRUPT: {} problem(s) found", group_digits(findings.len()))];
+        let mut lines = vec![format!("CORRUPT: {} found", text::count(findings.len(), "problem"))];
         lines.extend(findings.iter().take(shown).cloned());
         if findings.len() > shown {
             lines
@@ -323,9 +323,9 @@ impl StatusReport<'_> {
         let share = &self.status.kubernetes;
         let records = self.status.records.max(1);
         format!(
-            "{} keys, {} key versions ({} %), {}",
-            group_digits(share.live_keys.unwrap_or_default()),
-            group_digits(share.records),
+            "{}, {} ({} %), {}",
+            text::count(share.live_keys.unwrap_or_default(), "key"),
+            text::count(share.records, "key version"),
             share.records * 100 / records,
             text::format_bytes(share.bytes)
         )
@@ -337,8 +337,10 @@ impl StatusReport<'_> {
         }
         let state = &log.state;
         let mut line = format!(
-            "{} files, term {}, committed up to index {}",
-            log.segments, state.hard_state.term, state.hard_state.commit
+            "{}, term {}, committed up to index {}",
+            text::count(log.segments, "file"),
+            state.hard_state.term,
+            state.hard_state.commit
         );
         let applied = self.facts.as_ref().map(AppliedState::of);
         let fault = log.fault(&applied.unwrap_or_default());
@@ -347,10 +349,10 @@ impl StatusReport<'_> {
             0 => line += "; all entries are applied to the database",
             beyond => {
                 line += &format!(
-                    "\nwarning: {} WAL entries are not in the database and may include \
-                     acknowledged writes; etcd applies them at startup, and `rekindle restore \
-                     --dry-run` shows how many a restore from this directory would apply",
-                    group_digits(beyond)
+                    "\nwarning: the database lacks {}, which may include acknowledged writes. \
+                     etcd applies the WAL at startup. To see how much of it a restore from this \
+                     directory would apply, run `rekindle restore` with --dry-run",
+                    text::count(beyond, "WAL entry")
                 );
             }
         }
@@ -453,9 +455,9 @@ impl Report for StatusReport<'_> {
             (
                 "key versions",
                 format!(
-                    "{} ({} deletions)",
+                    "{} ({})",
                     group_digits(status.records),
-                    group_digits(status.tombstones)
+                    text::count(status.tombstones, "deletion")
                 ),
             ),
         ];

@@ -147,8 +147,9 @@ impl Journals {
             let reached = self.deliver_journal(archive, directory, *last)?;
             if reached < *last {
                 let message = format!(
-                    "cannot deliver this host's journal to {}: its revisions after {reached}, up to \
-                     {last}, are corrupt or not known to continue the change log",
+                    "cannot deliver this host's journal to {}: its revisions after {reached}, up \
+                     to {last}, are corrupt, or may belong to another history than the archive's \
+                     change log",
                     archive.store().location()
                 );
                 outcome = Outcome::Stranded(Failure::refused(message).remedy(format!(

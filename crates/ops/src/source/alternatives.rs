@@ -101,12 +101,12 @@ fn intact_point_remedy(
         None => String::new(),
     };
     let restore = format!(
-        "restore {point}, the nearest intact restore point: {} of the cluster's {} other \
-         restore points are intact, and this one is revision {} from {}{later_hint}. Alternatively, ",
-        group_digits(intact.len()),
-        group_digits(of_cluster().count()),
+        "restore {point}, the nearest intact restore point (revision {} from {}). Intact restore \
+         points of this cluster: {} of the other {}{later_hint}. Alternatively, ",
         facts.last,
         format_time(facts.state_at),
+        group_digits(intact.len()),
+        group_digits(of_cluster().count()),
     );
     advice!(restore, repair)
 }

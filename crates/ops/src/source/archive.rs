@@ -16,7 +16,6 @@ use crate::runtime::context::{ArchiveUse, Context};
 use crate::runtime::error::Failure;
 use crate::runtime::options::ReadKeyOptions;
 use crate::runtime::text;
-use crate::runtime::text::group_digits;
 use crate::runtime::time::{format_time, now};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -96,9 +95,9 @@ fn warn_of_erased_data(context: &Context, base: &Base, tail: Option<&Tail>, revi
     }
     if base.erased > 0 {
         context.warn(format!(
-            "{} key versions were erased by archive forget, so this restore point does \
-             not contain all data that the cluster had at revision {revision}",
-            group_digits(base.erased)
+            "archive forget erased {}, so this restore point does not contain all data that the \
+             cluster had at revision {revision}",
+            text::count(base.erased, "key version")
         ));
     }
 }
@@ -442,11 +441,10 @@ impl ArchivePoint {
         let since = SignedDuration::from_millis(at.0.saturating_sub(self.time().0).max(0));
         let time =
             if self.is_before_base_time { String::new() } else { format!(" (spanning {since:#})") };
-        let noun = if count == 1 { "revision" } else { "revisions" };
         (revision > self.revision()).then(|| {
             format!(
-                "{} later {noun}{time}; the archive reaches revision {revision} ({})",
-                group_digits(count),
+                "{}{time}; the archive reaches revision {revision} ({})",
+                text::count(count, "later revision"),
                 format_time(at)
             )
         })
@@ -481,10 +479,9 @@ impl ArchivePoint {
     pub(crate) fn describe_downloads(&self) -> Result<String, Error> {
         let objects = objects_to_read(&self.archive, &self.entry, &self.base, self.tail.as_ref())?;
         let bytes = objects.iter().map(|object| object.bytes).sum();
-        let noun = if objects.len() == 1 { "object" } else { "objects" };
         Ok(format!(
-            "{} {noun} from the archive, at most {}",
-            group_digits(objects.len()),
+            "{} from the archive, at most {}",
+            text::count(objects.len(), "object"),
             text::format_bytes(bytes)
         ))
     }
@@ -598,7 +595,7 @@ impl ArchivePoint {
         let first = self.successors.iter().filter_map(first_of).find(|it| it.time() > requested)?;
         let next = first.cluster();
         Some(format!(
-            "; the next cluster is {next}, and its first base backup is at revision {} ({}). The \
+            ". The next cluster is {next}, and its first base backup is at revision {} ({}). The \
              earlier revisions of that cluster have no timestamps, and some may be older than the \
              requested time. Use @{next}:REVISION to select any of them that was not compacted",
             first.revision(),
@@ -610,9 +607,8 @@ impl ArchivePoint {
     fn uncertain_revisions_warning(&self, uncertain_until: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(uncertain_until);
         format!(
-            "the timestamps of revisions {next} to {uncertain_until} are uncertain, so some of these \
-                 revisions may also have been written before the requested time. Use \
-                 --to-revision to select one of them"
+            "the timestamps are uncertain for {}, which may also have been written before the \
+             requested time. Use --to-revision to select an exact revision", text::revision_range(next, uncertain_until)
         )
     }
 

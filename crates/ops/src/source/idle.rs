@@ -32,8 +32,9 @@ pub(super) fn describe_idle_capture(
             .is_some_and(|claim| !claim.is_released);
     Ok(is_idle.then(|| {
         format!(
-            "revision {} was last confirmed as current at {}. An idle capture confirms it every \
-             {} minutes, so later changes are missing only if capture has failed since then",
+            "revision {} was last confirmed as current at {}. While nothing changes, continuous \
+             backup confirms this every {} minutes. Later changes are missing only if continuous \
+             backup has failed since then",
             log.last(),
             format_time(until),
             IDLE_HEARTBEAT_INTERVAL.as_secs() / 60

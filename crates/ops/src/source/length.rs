@@ -10,6 +10,11 @@ use rekindle_os::command::quote_for_display;
 use rekindle_protocol::exit::Code;
 use std::os::unix::fs::MetadataExt;
 
+/// `1 byte follows`, or `2 bytes follow`.
+fn follow(number: u64, noun: &str) -> String {
+    if number == 1 { format!("1 {noun} follows") } else { format!("{number} {noun}s follow") }
+}
+
 /// What is known about a file whose length is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LengthFault {
@@ -23,8 +28,8 @@ pub(crate) enum LengthFault {
     },
     /// A snapshot whose SHA-256 matches is followed by other data.
     #[error(
-        "{extra} extra bytes follow the snapshot; the first {snapshot} bytes are a complete \
-         snapshot with a matching SHA-256"
+        "{} the snapshot; the first {snapshot} bytes are a complete snapshot with a matching \
+         SHA-256", follow(*.extra, "extra byte")
     )]
     ExtraBytes {
         /// Size of the snapshot in bytes, with its SHA-256.
@@ -34,8 +39,8 @@ pub(crate) enum LengthFault {
     },
     /// The bytes after the last page are neither whole pages nor a matching SHA-256.
     #[error(
-        "unexpected file size: {extra} bytes follow the last page of the database, and they do \
-         not begin with its SHA-256 checksum"
+        "unexpected file size: {} the last page of the database, and the database's SHA-256 \
+         checksum is not there", follow(*.extra, "byte")
     )]
     Unexplained {
         /// Number of bytes after the last page.

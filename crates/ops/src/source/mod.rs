@@ -6,6 +6,7 @@ use crate::access::snapshots::SnapshotHistory;
 use crate::runtime::context::{Context, OpenedSource};
 use crate::runtime::error::{Failure, FailureKind, suggest};
 use crate::runtime::options::{PointOptions, ReadKeyOptions, StorageOptions};
+use crate::runtime::text::count;
 use crate::runtime::time::{format_time, now};
 use crate::runtime::ui::STANDARD_STREAM;
 use alternatives::{remedy_before_corruption, suggest_intact_point};
@@ -509,7 +510,7 @@ impl Source {
     /// Describes the source for display.
     pub fn describe(&self) -> String {
         if let Some(LengthFault::ExtraBytes { extra, .. }) = self.length_fault() {
-            return format!("snapshot followed by {extra} extra bytes");
+            return format!("snapshot followed by {}", count(extra, "extra byte"));
         }
         let taken = self.taken_at.map(|time| format!(" from {}", format_time(time)));
         let taken = taken.unwrap_or_default();
@@ -676,7 +677,8 @@ fn refuse_archive_flags(path: &Path, options: &SourceOptions<'_>) -> Result<(), 
 fn digest_failure(error: &DigestFault) -> Failure {
     Failure::new(Code::BadData, error.to_string())
         .of_kind(FailureKind::CorruptDatabase)
-        .remedy("use another copy of the snapshot, or use another backup; this file differs from the one that was saved")
+        .remedy("use another copy of the snapshot, or use another backup. This file differs from \
+            the one that was saved")
 }
 
 impl ReadAt for Source {

@@ -3,7 +3,7 @@
 use super::point::{explain_time, point_text, source_argument};
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
-use crate::runtime::text::group_digits;
+use crate::runtime::text;
 use crate::runtime::time::{format_time, now};
 use rekindle_archive::points::{
     Ambiguity, AmbiguityCause, Catalog, Choice, ClusterSpan, Fork, Note, Outcome, Position, Reason,
@@ -62,13 +62,15 @@ fn report_note(context: &Context, location: &str, note: Note) {
             ));
         }
         Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
-            "using revision {revision}, from which a recovery restored cluster {cluster}. That \
-             cluster had no backup yet. For the later revisions, which the recovery gave up, use {}",
+            "using revision {revision}, because a recovery restored cluster {cluster} from it, \
+             and that cluster had no backup yet. For the later revisions, which the recovery \
+             discarded, use {}",
             source_argument(location, &given_up)
         )),
         Note::Discarded(selector) => context.warn(format!(
-            "a cluster that was started empty or rolled back ran at the requested time, so the \
-             last state before it is used. For the data of that cluster, use {}",
+            "at the requested time, the cluster had been started empty or rolled back. Using the \
+             last state before that happened. For the data that the cluster had at the requested \
+             time, use {}",
             source_argument(location, &selector)
         )),
         Note::RecordIgnored(reason) => context.warn(format!("ignoring a history record: {reason}")),
@@ -118,14 +120,14 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
         Reason::OutsideBase { first, last } => {
             let message = format!(
                 "restore point not found: the selected base backup and its change log cover only \
-                 revisions {first} to {last}"
+                 {}", text::revision_range(first, last)
             );
             not_found(message).remedy(advice!("run ", list, " to see the restore points"))
         }
         Reason::Unreadable { count, first_error, readable } => {
             let message = format!(
-                "cannot read {count} archive object(s) that may hold the requested restore point; \
-                 first error: {first_error}"
+                "cannot read {} that may hold the requested restore point; first error: \
+                 {first_error}", text::count(count, "archive object")
             );
             let names = ShellCommand::from(&list).flag("-w", "json");
             Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(advice!(
@@ -188,7 +190,7 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         AmbiguityCause::Forked(Fork { earlier, later, shared, .. }) => format!(
             "the cluster's newest history (started {}) lacks writes of an earlier one{}: etcd was \
              started empty or from older data. The earlier history reached revision {}, and the \
-             newest revision {}",
+             newest history reached revision {}",
             format_time(later.first_seen),
             shared.map(|shared| format!(" after revision {shared}")).unwrap_or_default(),
             earlier.last_revision,
@@ -280,17 +282,16 @@ fn refuse_with_choices(
 
 fn describe_choice(choice: &Choice) -> String {
     let ClusterSpan { cluster, first_seen, last_seen, last_revision, .. } = choice.span;
-    let noun = if choice.keys == 1 { "key" } else { "keys" };
     let counted = if choice.counted_at == last_revision {
         String::new()
     } else {
         format!(" at revision {}", choice.counted_at)
     };
     format!(
-        "{}cluster {cluster}, {} to {}, last revision {last_revision}, {} {noun}{counted}",
+        "{}cluster {cluster}, {} to {}, last revision {last_revision}, {}{counted}",
         if choice.is_restored { "restored " } else { "" },
         format_time(first_seen),
         format_time(last_seen),
-        group_digits(choice.keys)
+        text::count(choice.keys, "key")
     )
 }

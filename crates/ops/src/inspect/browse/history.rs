@@ -11,7 +11,7 @@ use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
 use crate::runtime::report::Format;
-use crate::runtime::text::format_bytes;
+use crate::runtime::text::{count, format_bytes, revision_range};
 use crate::runtime::time::format_time;
 use crate::source::ArchivePoint;
 use rekindle_archive::format::TimelineId;
@@ -373,7 +373,7 @@ impl HistoryReport {
         missing: Option<Failure>,
     ) -> Result<(), Failure> {
         for error in &self.errors {
-            context.warn(format!("the history may be incomplete or incorrect: {error}"));
+            context.warn(format!("the list of changes may be incomplete or incorrect: {error}"));
         }
         for revision in &self.unconfirmed_after {
             context.info(format!(
@@ -414,7 +414,7 @@ impl HistoryReport {
 }
 
 pub(crate) fn format_gap(gap: &LogRange) -> String {
-    format!("revisions {} to {} were not captured, or were pruned", gap.first, gap.last)
+    format!("the archive lacks {} (never backed up, or pruned)", revision_range(gap.first, gap.last))
 }
 
 /// Returns the fields that changed since the previous version.
@@ -527,8 +527,9 @@ fn print_version_rows(
     match changes.len().saturating_sub(MAX_FIELDS_SHOWN) {
         0 => Ok(()),
         more => lines.write_line(&format!(
-            "{:>14}and {more} more changed field(s); use -w json to see all of them",
-            ""
+            "{:>14}and {}; use -w json to see all of them",
+            "",
+            count(more, "more changed field")
         )),
     }
 }

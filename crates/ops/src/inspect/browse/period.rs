@@ -54,7 +54,7 @@ impl ClusterPoints<'_> {
         {
             if Duration::from_millis(now().0.abs_diff(time.0)) >= FLUSH_TIMEOUT {
                 self.context.warn(format!(
-                    "the archive's last change is from {}. Later ones are left out",
+                    "the archive's last change is from {}. Later changes are left out",
                     format_time(newest.time())
                 ));
                 break;

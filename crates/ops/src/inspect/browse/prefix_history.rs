@@ -13,7 +13,7 @@ use super::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::report::Format;
-use crate::runtime::text::group_digits;
+use crate::runtime::text::{count, group_digits};
 use crate::runtime::time::format_time;
 use rekindle_archive::LogRange;
 use rekindle_archive::format::header::Moment;
@@ -163,8 +163,8 @@ impl PrefixHistory<'_> {
 
     fn describe_deletion(&self, title: &str, burst: &Burst) -> String {
         let mut text = format!(
-            "\n{title} deletion: {} key(s), starting at revision {}",
-            group_digits(burst.deleted),
+            "\n{title} deletion: {}, starting at revision {}",
+            count(burst.deleted, "key"),
             burst.first.revision
         );
         if burst.first.time.is_some() {

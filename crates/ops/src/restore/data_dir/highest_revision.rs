@@ -88,7 +88,7 @@ pub(super) fn ensure_consistent_bump(
             let message = format!(
                 "the default revision bump is too small: clients could miss changes. The archive \
                  or a data directory on this host already reached revision {highest}. Adding {} \
-                 to revision {} is not safely above that",
+                 to revision {} does not exceed it by a safe margin",
                 group_digits(DEFAULT_BUMP),
                 plan.revision
             );

@@ -1,7 +1,7 @@
 //! Describes the changes after a restore point, which a restore discards.
 
 use crate::runtime::context::Context;
-use crate::runtime::text::{format_bytes, group_digits};
+use crate::runtime::text::{count, format_bytes};
 use crate::runtime::time::format_time;
 use crate::source::{ArchivePoint, MAX_CHANGE_SCAN_BYTES};
 use rekindle_browse::{LaterChange, describe_consequences, is_mostly_deleted};
@@ -33,23 +33,23 @@ pub fn describe(context: &Context, point: &ArchivePoint) -> Vec<String> {
     [heading].into_iter().chain(lines.into_iter().map(|line| format!("  {line}"))).collect()
 }
 
+fn keys_were(number: usize) -> String {
+    format!("{} {}", count(number, "key"), if number == 1 { "was" } else { "were" })
+}
+
 fn describe_keys(changed: &Changed) -> Vec<String> {
     let groups = [
-        ("were created later and will be missing", &changed.created),
-        ("were deleted later and will be restored", &changed.deleted),
+        ("created later and will be missing", &changed.created),
+        ("deleted later and will be restored", &changed.deleted),
     ];
     let line = |(action, keys): (&str, &Vec<Vec<u8>>)| {
-        format!(
-            "{} keys {action}: {}",
-            group_digits(keys.len()),
-            super::report::format_key_sample(keys)
-        )
+        format!("{} {action}: {}", keys_were(keys.len()), super::report::format_key_sample(keys))
     };
     let mut lines: Vec<_> = groups.into_iter().filter(|it| !it.1.is_empty()).map(line).collect();
     if !changed.modified.is_empty() {
         lines.push(format!(
-            "{} keys were modified later and will revert to their earlier values",
-            group_digits(changed.modified.len())
+            "{} modified later and will be reverted",
+            keys_were(changed.modified.len())
         ));
     }
     lines

@@ -80,7 +80,7 @@ pub(super) fn warnings(
     if local.distribution.owns_membership {
         warnings.push(format!(
             "{} manages etcd's membership and may reject or overwrite the restored data. Run \
-             rekindle runbook for its own restore procedure",
+             rekindle runbook to see how to restore such a cluster",
             local.distribution.name
         ));
     }
@@ -147,7 +147,7 @@ pub(super) fn chown_to_unit_user(
     };
     let failure = |reason: String| {
         let message = format!(
-            "the data was restored, but cannot be given to the user of unit {unit}: {reason}"
+            "the data was restored, but its owner cannot be changed to the user of unit {unit}: {reason}"
         );
         Failure::new(Code::Failed, message)
     };

@@ -44,8 +44,8 @@ pub fn leave(context: &Context, spool: Option<&Path>, note: &RestoreNote) {
     results.sort_by_key(Result::is_err);
     if let (Some(Err(error)), Some(_)) = (results.first(), &note.copy_of) {
         context.warn(format!(
-            "cannot store in the spool that this cluster is a copy: {error}. Do not back it up to \
-             the archive of its original"
+            "cannot record in the staging directory that this cluster is a copy: {error}. Do not \
+             back up the copy to the archive of the original cluster"
         ));
     }
 }

@@ -30,7 +30,7 @@ pub struct RestoreOptions {
     /// which has none.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// The revision of the restored data, and how much history it keeps.
+    /// The revision of the restored data, and how many old revisions it keeps.
     #[command(flatten)]
     pub revisions: RevisionOptions,
     /// The checks that can refuse a restore.
@@ -122,7 +122,7 @@ pub struct TargetOptions {
     pub unit: Option<String>,
 }
 
-/// The revision of the restored data, and how much history it keeps.
+/// The revision of the restored data, and how many old revisions it keeps.
 #[derive(Clone, Debug, Default, Args)]
 pub struct RevisionOptions {
     /// Increase the revision by this amount; use with --mark-compacted [default: 0; for Kubernetes
@@ -138,12 +138,12 @@ pub struct RevisionOptions {
     /// and the data directory]. `rekindle recover` passes the same value to every host.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub highest_revision: Option<i64>,
-    /// Restore only the current version of each key, and mark all history as compacted. A restore that bumps the
+    /// Restore only the current version of each key, and mark all old revisions as compacted. A restore that bumps the
     /// revision always does this. Use it for a backup of a cluster that exceeded its quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
-    /// Compact the restored history at this revision instead of the compact revision recorded in
-    /// the change log; 0 keeps all history. `rekindle recover` passes the same value to every host.
+    /// Compact the restored data at this revision instead of the compact revision recorded in
+    /// the change log; 0 keeps all key versions. `rekindle recover` passes the same value to every host.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub compact_revision: Option<i64>,
 }

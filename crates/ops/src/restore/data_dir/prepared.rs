@@ -453,7 +453,7 @@ fn check_space(
             );
             return Err(Failure::refused(message).of_kind(FailureKind::NoSpace).remedy(
                 "free some space, or use a larger disk. The estimate is an upper bound, so you \
-                 can also try --skip-space-check; if the data does not fit, nothing is changed",
+                 can also try --skip-space-check. If the data does not fit, nothing is changed",
             ));
         }
     }

@@ -95,8 +95,8 @@ impl Quota {
         } else {
             failure
                 .remedy(format!(
-                    "add --compact to restore only the current version of each key. To keep the \
-                     history, {raise}"
+                    "add --compact to restore only the current version of each key. To keep old \
+                     key versions, {raise}"
                 ))
                 .or_again_with(["--compact"], "restore only the current version of each key")
         };
@@ -120,7 +120,7 @@ impl Quota {
             ),
             Self::Assumed if has_long_history(history) => Some(
                 "the change log records no compaction, so every key version since the base backup \
-                 will be restored. If the cluster compacted its history, add --compact. Add \
+                 will be restored. If the cluster compacted old revisions, add --compact. Add \
                  --quota-backend-bytes to check that the restored database fits"
                     .to_owned(),
             ),

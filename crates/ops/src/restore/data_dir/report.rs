@@ -80,12 +80,12 @@ impl PlanFormatter<'_> {
         }
         if let Some(revision) = self.history.compact_revision {
             rows.push((
-                "history",
+                "versions",
                 match self.history.is_live_only() {
                     true => "only the current version of each key will be restored".to_owned(),
                     false => format!(
-                        "will start at revision {revision}, because the cluster had compacted \
-                         older revisions"
+                        "old key versions will start at revision {revision}, because the cluster \
+                         had compacted older revisions"
                     ),
                 },
             ));
@@ -130,13 +130,13 @@ impl PlanFormatter<'_> {
         let uncommitted = match outcome.uncommitted {
             0 => String::new(),
             entries => format!(
-                ",\nincluding {} that the member had not yet seen committed",
+                ",\nincluding {} that the member did not yet know to be committed",
                 group_digits(entries)
             ),
         };
-        let applied = group_digits(outcome.applied);
+        let applied = text::count(outcome.applied, "entry");
         (outcome.applied > 0).then(|| {
-            format!("{applied} entries that the database lacks will be applied{uncommitted}")
+            format!("{applied} that the database lacks will be applied{uncommitted}")
         })
     }
 
@@ -325,12 +325,12 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
         if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome {
             let start = match fault {
                 Some(_) => "",
-                None => ". To keep them, start etcd on that directory once, then stop it",
+                None => ". To keep these writes, start etcd on the source directory once, then stop it",
             };
             warnings.push(format!(
-                "{} entries of the member's WAL cannot be applied: {stop}. They will be lost, \
-                     and may include acknowledged writes{start}",
-                group_digits(not_applied)
+                "{} of the member's WAL cannot be applied: {stop}. This part of the WAL will be \
+                 lost, and may include acknowledged writes{start}",
+                text::count(not_applied, "entry")
             ));
         }
     }
@@ -364,8 +364,8 @@ pub(crate) fn result_text(
     restored: &Restored,
 ) -> String {
     let mut lines = vec![format!(
-        "restored {} key versions up to revision {}; database size is {} per member",
-        group_digits(restored.records),
+        "restored {} up to revision {}; database size is {} per member",
+        text::count(restored.records, "key version"),
         plan.final_revision(),
         text::format_bytes(restored.size)
     )];
@@ -385,22 +385,21 @@ pub(crate) fn result_text(
     }
     if restored.unknown_leases > 0 {
         lines.push(format!(
-            "{} lease(s) have no recorded TTL. Unless they are renewed, they will expire \
-             {UNKNOWN_LEASE_S} s after etcd starts, and their keys will be deleted",
-            group_digits(restored.unknown_leases)
+            "the backup has no recorded TTL for {}. Unless a client renews it, such a lease will \
+             expire {UNKNOWN_LEASE_S} s after etcd starts, and its keys will be deleted",
+            text::count(restored.unknown_leases, "lease")
         ));
     }
     if !restored.repaired.is_empty() {
         lines.push(format!(
-            "the source database had {} errors in its page metadata; the restored database does \
-             not have them",
-            restored.repaired.len()
+            "the source database had {} in its page metadata. The restored database has none",
+            text::count(restored.repaired.len(), "error")
         ));
         lines.push(match restored.repaired.iter().any(|damage| damage.page.0 < 2) {
             true => "one error was in a database header (meta page), so the newest transaction \
                      may be missing"
                 .to_owned(),
-            false => "these errors caused no data loss".to_owned(),
+            false => "this caused no data loss".to_owned(),
         });
     }
     let others = plan.cluster.members.len() - targets.len();

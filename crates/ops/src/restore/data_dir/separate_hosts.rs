@@ -6,6 +6,7 @@ use super::rosters::{distinct_voters, rosters};
 use super::target::{RestoreSettings, TargetDirectories};
 use crate::local_etcd::LocalEtcd;
 use crate::runtime::error::Failure;
+use crate::runtime::text;
 use crate::source::point::parse_selector;
 use crate::source::{Source, SourceKind};
 use rekindle_archive::format::header::Moment;
@@ -85,12 +86,11 @@ fn ensure_lists_all_members(
     }
     members.sort();
     let mut failure = Failure::refused(format!(
-        "the hosts would restore different clusters: {} lists {shared} of the backup's {} voting \
-         members{}",
+        "the hosts would restore different clusters: {} lists {shared} of the backup's {}{}",
         local.member_list_source(),
-        voters.len(),
+        text::count(voters.len(), "voting member"),
         if count > shared {
-            format!(" and {} members that are not in the backup", count - shared)
+            format!(" and {} that the backup does not have", text::count(count - shared, "member"))
         } else {
             String::new()
         }

@@ -40,7 +40,7 @@ pub(super) fn check(source: &Source, data_dir: &Path) -> Result<Vec<AtRestKey>, 
 pub(super) fn describe(key: &AtRestKey) -> String {
     let result = match key.decrypts {
         Some(true) => "decrypted a value with the archived host files",
-        Some(false) => "the archived host files do not decrypt its values",
+        Some(false) => "the archived host files do not decrypt the values that use this key",
         None if is_kms(&key.name) => "not checked, because the key is in a KMS",
         None => "not checked, because the backup has no host files with an EncryptionConfiguration",
     };

@@ -22,6 +22,7 @@ use crate::runtime::error::suggest;
 use crate::runtime::options::{ConnectOptions, ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::Output;
+use crate::runtime::text::count;
 use crate::runtime::time::now;
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use clap::Args;
@@ -212,7 +213,7 @@ fn prepare_etcd(
         binary.ensure_runs_probes()?;
     }
     context.warn(format!(
-        "{}, so the drill only checks the restored files; use --etcd to name the etcd binary",
+        "{}, so the drill only checks the restored files. Use --etcd to name the etcd binary",
         binary.missing_reason().unwrap_or_default()
     ));
     Ok(None)
@@ -289,9 +290,9 @@ fn accept_denial(
     fault: EtcdFault,
 ) -> Result<(), Failure> {
     let reason = match fault {
-        EtcdFault::UserEmpty => "it requires a login, and a drill can log in only with a password",
+        EtcdFault::UserEmpty => "etcd requires a login, and a drill can log in only with a password",
         EtcdFault::PermissionDenied => "the user lacks the root role",
-        _ => "it rejected the login, and a backup has the users and passwords of its own time",
+        _ => "etcd rejected the login. It has the users and passwords from the time of the backup",
     };
     let message = format!("the drill cannot query the restored etcd: {reason}");
     if options.user.is_some() {
@@ -405,8 +406,9 @@ fn ensure_passed(
         probes.iter().zip(&results.probe_counts).find(|(probe, found)| **found < probe.min_count);
     if let Some((probe, found)) = missing {
         let (prefix, least) = (&probe.prefix, probe.min_count);
+        let found = count(found, "key");
         let message = format!(
-            "probe failed: found {found} keys with prefix {prefix}, expected at least {least}"
+            "probe failed: found {found} with prefix {prefix}, expected at least {least}"
         );
         return Err(Failure::new(Code::BadData, message).remedy(advice!(
             "check that the cluster has these keys, and inspect the backup with ",

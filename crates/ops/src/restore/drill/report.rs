@@ -103,7 +103,7 @@ impl Report for DrillReport<'_> {
         );
         rows.push(("duration", took));
         for (probe, found) in self.probes.iter().zip(&results.probe_counts) {
-            rows.push(("probe", format!("{}: {} keys", probe.prefix, group_digits(found))));
+            rows.push(("probe", format!("{}: {}", probe.prefix, text::count(found, "key"))));
         }
         text::key_value_lines(&rows)
     }
@@ -127,17 +127,17 @@ impl DrillReport<'_> {
         let hash = self.expected_hash.hash;
         let revision = group_digits(self.expected_hash.revision.get());
         let compared = format!(
-            "expected and actual HashKV were compared (backup: {hash} at revision {revision})"
+            "the restored data matches the backup (HashKV {hash} at revision {revision})"
         );
         if self.results.has_started_etcd {
-            return format!("{verdict}: etcd started; {compared}");
+            return format!("{verdict}: etcd started, and {compared}");
         }
         let limit = if self.results.was_denied {
             "etcd started, but the drill could not log in to query it"
         } else {
             "etcd was not started"
         };
-        format!("{verdict}: the restored files are valid; {compared}; {limit}")
+        format!("{verdict}: the restored files are valid, and {compared}. {limit}")
     }
 }
 

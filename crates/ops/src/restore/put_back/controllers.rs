@@ -17,7 +17,7 @@ pub(super) fn find(
     let mut controllers = Controllers::default();
     match learn(&mut controllers, api, current) {
         Err(failure) if failure.code == Code::Failed => context.warn(format!(
-            "the plan may take the change of an autoscaler or a controller for that of a user: {}",
+            "the plan may mistake a change by an autoscaler or a controller for a change by a user: {}",
             failure.message
         )),
         result => result?,

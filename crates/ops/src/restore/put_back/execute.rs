@@ -4,6 +4,7 @@ use super::api::{KubeClient, WriteOutcome};
 use super::format_object_key;
 use super::report::{Outcome, Report};
 use crate::runtime::error::Failure;
+use crate::runtime::text::count;
 use rekindle_browse::{ObjectAction, ObjectRestore, ObjectStep, managers_patch};
 use rekindle_k8s::{Object, ObjectKey};
 use rekindle_protocol::exit::Code;
@@ -37,10 +38,11 @@ impl<'a> PlanExecutor<'a> {
         steps: &[ObjectStep],
         todo: usize,
     ) -> Result<(), Failure> {
+        let todo = count(todo, "object");
         for (index, step) in steps.iter().enumerate() {
             let written = self.write(step).map_err(|failure| {
                 let progress_note = format!(
-                    "restored {} of {todo} objects; run the command again to restore the rest",
+                    "restored {} of {todo}; run the command again to restore the rest",
                     self.written
                 );
                 match failure.code {
@@ -70,7 +72,7 @@ impl<'a> PlanExecutor<'a> {
                 }
             }
         }
-        report.context.info(format!("restored {} of {todo} objects", self.written));
+        report.context.info(format!("restored {} of {todo}", self.written));
         if self.skipped.is_empty() {
             return Ok(());
         }

@@ -59,7 +59,7 @@ pub struct PutBackOptions {
     #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
     pub way: PutBackMethod,
     /// Revert only what changed between the restore point and this time, such as 5m. A field or key
-    /// returns only if it has not changed again. With --as api, the default selection is all objects.
+    /// is reverted only if it has not changed again. With --as api, the default selection is all objects.
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
     /// With --until, revert only the fields that this field manager set, such as kubectl-patch.
@@ -551,7 +551,8 @@ fn ensure_none_skipped(items: &[Item]) -> Result<(), Failure> {
         let message =
             "some objects were not reverted, because their stored API version has changed";
         return Err(Failure::new(Code::BadData, message).remedy(format!(
-            "remove --until, and select each, such as `{}`. That also reverts its later changes",
+            "remove --until, and select each object by name, such as `{}`. This also reverts all \
+             later changes to the object",
             item.name
         )));
     }
@@ -560,7 +561,7 @@ fn ensure_none_skipped(items: &[Item]) -> Result<(), Failure> {
     match unread.count() {
         0 => Ok(()),
         count => {
-            let what = format!("{count} of the objects cannot be decoded and were not restored");
+            let what = format!("{count} of the objects cannot be decoded and could not be restored");
             Err(Failure::new(Code::BadData, what).remedy(
                 "pass --encryption-config if the objects are encrypted at rest, or use --as raw \
                  to write their original bytes",

@@ -19,16 +19,16 @@ const fn omission(id: &'static str, name: &'static str, effect: &'static str) ->
     Omission { id, name, effect }
 }
 
-const STATUS: Omission = omission("status", "status", "controllers report it again");
+const STATUS: Omission = omission("status", "status", "controllers will report the status again");
 const CUSTOM_STATUS: Omission = omission(
     "customResourceStatus",
     "status of custom resources",
-    "their operator must rebuild it; it is sent only for a missing object, and the API server \
-     drops it if the type has a status subresource",
+    "their operator must rebuild it. put-back writes the status only when it creates an object, \
+     and the API server ignores it if the type has a status subresource",
 );
 const UID: Omission = omission("uid", "UIDs", "references to an old UID no longer match");
 const CREATION_TIME: Omission =
-    omission("creationTimestamp", "creation times", "the age counts from the re-creation");
+    omission("creationTimestamp", "creation times", "an object's age starts again at zero");
 const VERSION: Omission = omission(
     "resourceVersion",
     "resource versions and generations",
@@ -37,17 +37,17 @@ const VERSION: Omission = omission(
 const OWNERS: Omission = omission(
     "ownerReferences",
     "owner references",
-    "a reference is removed if its owner is missing, and always in a manifest",
+    "a reference to a missing owner is removed. --as manifest removes all references",
 );
 const OWNER_UIDS: Omission =
     omission("ownerUids", "UIDs in owner references", "they point to the current owners");
 const MANAGERS: Omission = omission(
     "managedFields",
     "managed fields",
-    "those of subresources and ControllerRevisions are lost, and all in a manifest",
+    "the entries for subresources and ControllerRevisions are lost. --as manifest removes all entries",
 );
 const VOLUME_DATA: Omission =
-    omission("volumeData", "data on volumes", "an etcd backup has only the objects");
+    omission("volumeData", "data on volumes", "an etcd backup has only the Kubernetes objects, not the files on volumes");
 const BINDING: Omission =
     omission("volumeBinding", "volume bindings", "volumes and claims are bound again by name");
 pub(super) const LEASE: Omission = omission("lease", "leases", "the keys will not expire");
@@ -63,7 +63,7 @@ const REPLACED_FIELDS: [(&str, Omission); 6] = [
     ("/metadata/annotations/pv.kubernetes.io~1bind-completed", BINDING),
     ("/data/token", omission("token", "service account tokens", "Kubernetes issues new ones")),
     ("/spec/selector", omission("jobSelector", "selectors of Jobs", "they are generated again")),
-    ("/spec/replicas", omission("replicas", "autoscaled replica counts", "the current ones stay")),
+    ("/spec/replicas", omission("replicas", "autoscaled replica counts", "the current counts are kept")),
     (
         "/metadata/deletionTimestamp",
         omission("deletionTimestamp", "pending deletions", "the namespace is not terminating"),

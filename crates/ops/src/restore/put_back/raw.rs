@@ -16,7 +16,7 @@ use crate::inspect::browse::open::{BrowseSource, RecordVisitor};
 use crate::inspect::browse::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::text::name_some;
+use crate::runtime::text::{count, name_some};
 use rekindle_browse::undo::{ClusterState, KeyState, UndoSkip, containers_of, is_container};
 use rekindle_browse::{
     Entry, KeyFilter, Keyspace, Namespaces, ObjectAction, RestoreScope, Selection, SkipReason,
@@ -151,8 +151,8 @@ fn warn_of_encryption_keys(
     let names: Vec<_> = doubtful.map(|state| printable(&state.key)).collect();
     if !names.is_empty() {
         context.warn(format!(
-            "no existing object uses the encryption key of {}. If the API server has lost that key, \
-             every list of that resource will fail",
+            "no existing object uses the encryption key of {}. If the API server has lost that \
+             key, every request that lists this resource type will fail",
             name_some(&names)
         ));
     }
@@ -338,7 +338,7 @@ fn apply_writes(
         }
     })?;
     let done = steps.len() - changed.len() - taken.len();
-    context.info(format!("restored {done} of {} keys", steps.len()));
+    context.info(format!("restored {done} of {}", count(steps.len(), "key")));
     if let Some(unchecked) = ensure_reserved(context, cluster, &services)? {
         context.warn(unchecked);
     }

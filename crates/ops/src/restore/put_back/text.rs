@@ -59,7 +59,8 @@ pub(super) fn plan_text(
     text += &skipped_text(&skipped);
     text += &kept_text(steps);
     if !conflict_lines.is_empty() {
-        text += "  conflicts: these fields stay, because they were changed again, or their manager is unknown:\n";
+        text += "  conflicts: these fields will not be reverted, because they were changed again, \
+            or their field manager is unknown:\n";
         text += &conflict_lines;
     }
     if todo == 0 {
@@ -79,7 +80,8 @@ fn kept_text(steps: &[ObjectStep]) -> String {
     if fields.is_empty() {
         return String::new();
     }
-    let mut text = "  these fields stay, because they belong to a controller or another manager; select it with --manager:\n".to_owned();
+    let mut text = "  these fields will not be reverted, because they belong to a controller or \
+        another field manager. To revert them, name that manager with --manager:\n".to_owned();
     for (KeptField { path, managers }, names) in fields.iter().take(KEPT_SHOWN_MAX) {
         let managers = Vec::from_iter(managers.iter().map(String::as_str)).join(", ");
         let field = if managers.is_empty() { path.clone() } else { format!("{path} ({managers})") };
@@ -119,16 +121,16 @@ fn describe_reason(reason: SkipReason) -> &'static str {
             "these objects are being deleted now; run the command again afterwards"
         }
         SkipReason::Unreadable => "these objects cannot be fully decoded",
-        SkipReason::HelmRelease => "Helm changed these releases; revert that with `helm rollback`",
+        SkipReason::HelmRelease => "Helm changed these releases; revert them with `helm rollback`",
         SkipReason::ApiVersion => {
             "their stored API version has changed, so their fields cannot be compared"
         }
         SkipReason::MayHaveFinished => {
             "these pods or jobs may have finished during a gap in the change log; to run them again, select them by name, without --until"
         }
-        SkipReason::Created => "these were created in the period, and put-back deletes nothing",
+        SkipReason::Created => "these were created after the restore point, and put-back deletes nothing",
         SkipReason::Deleted => {
-            "a deletion has no field manager; restore these with `rekindle undo`"
+            "these were deleted, and --manager cannot select a deletion; restore them with `rekindle undo`"
         }
         SkipReason::ChangedLater => "conflict: these were changed again or deleted later",
     }

@@ -3,6 +3,7 @@
 use super::addresses::reserve;
 use crate::inspect::browse::live::LiveCluster;
 use crate::runtime::error::Failure;
+use crate::runtime::text::count;
 use rekindle_browse::undo::{KeyState, transactions};
 use rekindle_client::{Compare, CompareIs, Op, Put, Txn};
 use rekindle_k8s::Decoder;
@@ -42,8 +43,8 @@ pub(crate) fn write_keys(
     });
     result.map_err(|failure| {
         let progress = format!(
-            "restored {done} of {} keys; run the command again to restore the rest",
-            writes.len()
+            "restored {done} of {}; run the command again to restore the rest",
+            count(writes.len(), "key")
         );
         match failure.code {
             Code::Interrupted => {

@@ -114,11 +114,11 @@ impl Run<'_> {
         let readers: Vec<_> = self.inputs.fills.iter().map(reader).collect();
         let mut fills = Vec::new();
         for reader in &readers {
-            let checksum = self.step("checking a fill source", || reader.checksum());
+            let checksum = self.step("checking a --fill-from copy", || reader.checksum());
             if checksum == Checksum::Invalid && !self.is_stopped() {
                 self.context.warn(format!(
-                    "checksum mismatch in {}: the fill source is corrupt too, and its values may \
-                     be wrong",
+                    "checksum mismatch in {}: this --fill-from copy is corrupt too, and its \
+                     values may be wrong",
                     reader.source.path.display()
                 ));
             }
@@ -201,7 +201,7 @@ impl Run<'_> {
                 let failure = Failure::new(Code::BadData, message).remedy(advice!(
                     "run ",
                     suggest::replace_member(),
-                    " if the other members are healthy; otherwise salvage another member's data \
+                    " if the other members are healthy. Otherwise salvage another member's data \
                      directory, or restore a backup"
                 ));
                 input::suggest_snap_db(self.options, failure.with_path(&self.options.source))
@@ -247,7 +247,7 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
     };
     let fill = match options.fill_from.is_empty() {
         true => "add --fill-from with a backup or another member's data directory",
-        false => "look for one more copy with what the fill sources lack",
+        false => "add another --fill-from copy that has the missing data",
     };
     Failure::refused("data is lost or uncertain, so the snapshot was not written").remedy(advice!(
         "if the other members are healthy, run ",

@@ -3,7 +3,7 @@
 use super::json::auth_name;
 use super::summary::{Object, Summary};
 use crate::runtime::report::{Report, Tone};
-use crate::runtime::text::{group_digits, key_value_lines};
+use crate::runtime::text::{count, group_digits, key_value_lines, revision_range};
 use rekindle_browse::printable;
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::salvage::{
@@ -96,7 +96,7 @@ impl Summary {
         let keys = count(report.keys, "key");
         let loss = match report.missing_keys {
             0 => "data is lost or uncertain".to_owned(),
-            keys => format!("data is lost, and the WAL names {} as missing", count(keys, "key")),
+            keys => format!("data is lost, including {} that the WAL names", count(keys, "key")),
         };
         match (&self.output, report.has_loss()) {
             (Some(_), false) => format!("Salvaged {keys}. No loss was found.\n"),
@@ -161,7 +161,7 @@ impl Summary {
             (
                 replaced > 0,
                 format!(
-                    "{} replaced from a fill source or the WAL",
+                    "{} replaced from a --fill-from copy or the WAL",
                     count(replaced, "corrupt value")
                 ),
             ),
@@ -258,7 +258,7 @@ impl Summary {
         if self.is_restore_equivalent() {
             let unchecked = match self.fills.is_empty() {
                 true => "only a second copy (--fill-from) can reveal corruption in them",
-                false => "those that no fill source has may still be corrupt",
+                false => "a value that is in no --fill-from copy may still be corrupt",
             };
             let wal_dir = self.wal_dir.as_ref().filter(|_| self.is_data_dir);
             let command = ShellCommand::rekindle("restore")
@@ -292,7 +292,7 @@ impl Summary {
                 .flag("--data-dir", &self.source)
                 .optional_flag("--wal-dir", self.wal_dir.as_ref());
             text +=
-                &format!("For the command that recovers the whole cluster in place:\n  {doctor}\n");
+                &format!("To get the command that recovers the whole cluster in place, run:\n  {doctor}\n");
         }
         text
     }
@@ -375,9 +375,5 @@ fn present<const N: usize>(lines: [(bool, String); N]) -> String {
 }
 
 fn revisions(Revisions { first, last }: &Revisions) -> String {
-    if first == last { format!("revision {first}") } else { format!("revisions {first} to {last}") }
-}
-
-fn count(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", group_digits(number), if number == 1 { "" } else { "s" })
+    revision_range(first, last)
 }

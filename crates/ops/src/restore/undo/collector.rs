@@ -38,7 +38,8 @@ pub(super) struct Collector<'a> {
 impl Collector<'_> {
     /// Clears the cache. Fails if a controller manager runs and may still have the old entries.
     pub(super) fn reset(&self) -> Result<(), Failure> {
-        self.context.info("waiting until the garbage collector has forgotten the deleted owners");
+        self.context.info("waiting until the Kubernetes garbage collector has dropped the deleted \
+            owners from its cache");
         let renewal =
             || Ok::<_, Failure>(self.get(&self.key_of(LEADER))?.map(|it| it.entry.mod_revision));
         let (renewed_at, began) = (renewal()?, Instant::now());
@@ -58,8 +59,9 @@ impl Collector<'_> {
             return Err(refusal(&message, ""));
         }
         self.context.warn(format!(
-            "{message}, and no controller manager renews its lease. If one is running, it may delete \
-             owned objects again. A restart of the controller manager prevents that"
+            "{message}, and no controller manager renews its lease. If a controller manager is \
+             running, it may delete restored objects that have an owner. Restart \
+             kube-controller-manager to prevent this"
         ));
         Ok(())
     }
@@ -135,7 +137,7 @@ impl Collector<'_> {
 }
 
 fn refusal(why: &str, first_choice: &str) -> Failure {
-    Failure::refused(format!("{why}. The collector could delete the restored objects again"))
+    Failure::refused(format!("{why}. The garbage collector could delete the restored objects again"))
         .remedy(format!(
             "{first_choice}restart the controller manager (kube-controller-manager) on every control-plane node, which \
              also clears the collector's cache. Then run the command again with --skip-gc-reset"))

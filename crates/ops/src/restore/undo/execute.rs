@@ -179,8 +179,9 @@ impl<'a> Undo<'a> {
             return Ok(());
         };
         Err(Failure::new(Code::Failed, unchecked).remedy(
-            "the Services exist. Run the command again with --encryption-config to check them. With \
-             KMS, check that `kubectl get services -A` shows no address or node port twice",
+            "run the command again with --encryption-config to check the Services, which already \
+             exist. With KMS, check that `kubectl get services -A` shows no address or node port \
+             twice",
         ))
     }
 }

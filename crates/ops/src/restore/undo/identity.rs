@@ -82,8 +82,9 @@ fn compare_history(
         && keys_agree(source, cluster, prefix)?
         && had_deleted_version(cluster, prefix, found)?;
     Ok((!is_same).then(|| {
-        "this history of the archive, because its keys or its revision contradict that. After a restore, \
-         wait for continuous backup, or give the restored point as ARCHIVE@POINT".to_owned()
+        "this history of the archive: the cluster's keys or revision do not match the backup. If \
+         the cluster was restored, wait until continuous backup has saved it, or give the \
+         restored point as ARCHIVE@POINT".to_owned()
     }))
 }
 

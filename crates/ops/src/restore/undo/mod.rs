@@ -42,7 +42,7 @@ pub struct UndoOptions {
     /// Deleted Kubernetes objects as RESOURCE/NAME..., RESOURCE NAME... or RESOURCE[,RESOURCE...]
     #[arg(value_name = "OBJECT")]
     pub what: Vec<OsString>,
-    /// Select the deletions in this namespace, and that of the namespace itself [default: all
+    /// Select the deletions in this namespace, including the namespace itself [default: all
     /// namespaces]
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
@@ -56,14 +56,14 @@ pub struct UndoOptions {
     /// Ignore the deletions that began after this time.
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Undo all deletions of an incident, also if it began before --since or ended after --until.
+    /// Undo all deletions of an incident, even if it began before --since or ended after --until.
     #[arg(long)]
     pub whole_burst: bool,
     /// Do not clear the cache of the Kubernetes garbage collector. Use this if you have restarted
     /// kube-controller-manager since the deletion.
     #[arg(long)]
     pub skip_gc_reset: bool,
-    /// Also replace terminating objects, except pods, by their versions from before the deletion.
+    /// Also replace terminating objects, except pods, with their versions from before the deletion.
     #[arg(long)]
     pub include_terminating: bool,
     /// Print the plan without changing anything.
@@ -216,7 +216,7 @@ fn find(
             identity::ensure_same_cluster(options, &source, (&live, &decoder), &found)?;
             return Ok((found, live, decoder));
         }
-        context.info("the last deletion was only seconds ago; waiting for the incident to end");
+        context.info("the last deletion was only seconds ago; waiting until the deletions stop");
         context.calls()?.sleep(Duration::from_millis(PAUSE_MS.unsigned_abs()))?;
     }
 }

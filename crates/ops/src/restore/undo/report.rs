@@ -276,7 +276,7 @@ impl<'a> Report<'a> {
         let failed =
             |outcome| sample(self.with_share(Share::Failed).filter(|it| it.outcome == outcome));
         if let Some(names) = failed(Some(Outcome::Removed)) {
-            let message = format!("these were deleted again after they were restored: {names}");
+            let message = format!("these objects or keys were deleted again after they were restored: {names}");
             return Err(Failure::new(Code::Failed, message).remedy(
                 "stop what deletes them, such as a GitOps tool or an operator, and run the command again",
             ));
@@ -303,9 +303,10 @@ impl<'a> Report<'a> {
         if self.found.is_under_way {
             return Err(Failure::new(
                 Code::Failed,
-                "the deletions have not ended, so later ones were not undone",
+                "the deletions have not ended, and the newest ones were not undone",
             )
-            .remedy("if those belong to this incident, stop what deletes the objects, and run the command again"));
+            .remedy("to undo the newest deletions too, stop the tool that deletes the objects, \
+                and run the command again"));
         }
         Ok(())
     }

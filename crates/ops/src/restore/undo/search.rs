@@ -216,8 +216,9 @@ impl<'a> Search<'a> {
         );
         self.history.gaps.iter().for_each(|gap| message += &format!("; {}", format_gap(gap)));
         Err(Failure::new(Code::NotFound, message).remedy(
-            "check the selection and the times. Pods, Jobs and other keys that are deleted routinely must be selected. If continuous backup was \
-             not running, use `rekindle put-back` with an earlier restore point",
+            "check the selection and the times. To find Pods, Jobs and other keys that are \
+             deleted routinely, give their resource type or prefix. If continuous backup was not \
+             running, use `rekindle put-back` with an earlier restore point",
         ))
     }
 

@@ -1,11 +1,11 @@
 //! The plan and the result of `undo` as text. Both count against the whole incident.
 
 use super::report::{Item, Report, Share, display_name, sample};
-use crate::runtime::text::{group_digits, name_some};
+use crate::runtime::text::{count, group_digits, name_some};
 use crate::runtime::time::format_time;
 use rekindle_archive::format::header::Moment;
-use rekindle_browse::printable;
 use rekindle_browse::undo::{BurstRole, UndoAction, UndoNote, UndoSkip, is_container};
+use rekindle_browse::{printable, resource_noun};
 use rekindle_etcd::Revision;
 use rekindle_k8s::Decoder;
 use rekindle_os::command::ShellCommand;
@@ -28,8 +28,9 @@ fn describe_skip(reason: UndoSkip) -> &'static str {
             "they, or their namespace, CRD or owner, are still terminating or uninstalled"
         }
         UndoSkip::EncryptionKey => {
-            "the API server may be unable to decrypt them. Pass its present file with \
-             --encryption-config, or restore them with put-back. With KMS, no existing object uses their key"
+            "the API server may be unable to decrypt them. Pass its current \
+             EncryptionConfiguration with --encryption-config, or restore them with put-back. \
+             With KMS, the cause is that no existing object uses their key"
         }
         UndoSkip::StorageVersion => "the cluster no longer uses their API version",
         UndoSkip::AddressInUse => "another object has their IP address, node port or pod CIDR",
@@ -38,7 +39,7 @@ fn describe_skip(reason: UndoSkip) -> &'static str {
             "their namespace, CRD or owner is missing or was replaced, so Kubernetes would delete them"
         }
         UndoSkip::NameReused => "Kubernetes has created them again",
-        UndoSkip::Lease => "they had a lease, and would never expire",
+        UndoSkip::Lease => "they had a lease, and would never expire if they were restored",
         UndoSkip::Pod => "controllers start these pods again",
         UndoSkip::Controller => "controllers create them again from the present state",
     }
@@ -69,12 +70,13 @@ fn count_kinds<'i, 'a: 'i>(items: impl Iterator<Item = &'i Item<'a>>) -> BTreeMa
 impl Report<'_> {
     pub(super) fn plan_text(&self) -> String {
         let reused =
-            self.reused_lines("These will NOT be restored, because their names are in use again:");
+            self.reused_lines("These objects or keys will NOT be restored, because their names \
+                are in use again:");
         reused + &self.burst_lines() + &self.step_lines() + &self.total_lines(false)
     }
 
     pub(super) fn result_text(&self) -> String {
-        self.reused_lines("These are NOT back, because their names are in use again:")
+        self.reused_lines("These objects or keys were NOT restored, because their names are in use again:")
             + &self.total_lines(true)
     }
 
@@ -99,7 +101,7 @@ impl Report<'_> {
         text.extend(sample(others.iter().copied()).map(|names| format!("  {names}\n")));
         let command = reused.iter().find_map(|item| self.put_back_command(item));
         text.extend(command.map(|it| self.context.shorten(&it)).map(|it| {
-            format!("To give one its old contents, use put-back, for example:\n  {it}\n")
+            format!("To overwrite a new object with its old contents, use put-back, for example:\n  {it}\n")
         }));
         text
     }
@@ -142,18 +144,19 @@ impl Report<'_> {
                 (earlier.first, " --whole-burst")
             };
             text += &format!(
-                "To undo an earlier one, select its objects, or add its time: --until {}{whole}\n",
+                "To undo an earlier deletion, select its objects, or add its time: --until {}{whole}\n",
                 format_time(Moment(until))
             );
         }
         if bursts.iter().any(|burst| burst.role == BurstRole::Later) {
-            text += "To undo the later ones too, remove --until.\n";
+            text += "To undo the later deletions too, remove --until.\n";
         }
         let unrelated = &self.found.incident.unrelated;
         if !unrelated.is_empty() {
             text += &format!(
-                "Left out as routine: {} deleted ({}). To undo those, give their resource type or prefix, and --since.\n",
-                group_digits(unrelated.values().sum::<usize>()),
+                "Left out as routine: {} ({}). To undo routine deletions, give their resource \
+                 type or prefix, and --since.\n",
+                count(unrelated.values().sum::<usize>(), "deletion"),
                 name_some(&Vec::from_iter(unrelated.keys()))
             );
         }
@@ -184,9 +187,10 @@ impl Report<'_> {
         let lines: String = items.iter().map(line).collect();
         match total - items.len() {
             0 if total == 0 => lines,
-            0 => format!("  they were deleted at these times:\n{lines}"),
+            0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  the oldest deletions, and those of objects that can grant access:\n{lines}    and {} more; --dry-run -w json lists all\n",
+                "  the oldest deletions, and the deleted objects that can grant \
+                 access:\n{lines}    and {} more; --dry-run -w json lists all\n",
                 group_digits(more)
             ),
         }
@@ -195,8 +199,8 @@ impl Report<'_> {
     fn step_lines(&self) -> String {
         let mut text = format!("Plan for {}:\n", self.target);
         if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
-            text += "  first make the garbage collector forget the deleted owners, with a temporary Lease \
-                     in kube-system (10 to 40 s)\n";
+            text += "  first clear the deleted owners from the garbage collector's cache, with a \
+                temporary Lease in kube-system (10 to 40 s)\n";
         }
         let with =
             |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));
@@ -207,7 +211,8 @@ impl Report<'_> {
         let kinds = count_kinds(with(|action| *action == UndoAction::Create));
         let width = kinds.values().map(|count| group_digits(count).len()).max().unwrap_or_default();
         for (kind, count) in kinds {
-            text += &format!("  create  {:>width$} {kind}\n", group_digits(count));
+            let noun = resource_noun(count, &kind);
+            text += &format!("  create  {:>width$} {noun}\n", group_digits(count));
         }
         text += &self.name_lines();
         if let Some(names) = sample(with(|action| matches!(action, UndoAction::Revive(_)))) {
@@ -246,19 +251,18 @@ impl Report<'_> {
     }
 
     fn total_lines(&self, is_result: bool) -> String {
+        let total = count(self.total(), if self.has_objects() { "object" } else { "key" });
         let count = |share| self.with_share(share).count();
         let (verb, failed) = if is_result {
             ("Restored", "not restored")
         } else {
             ("Will restore", "cannot be restored")
         };
-        let unit = if self.has_objects() { "objects" } else { "keys" };
-        let (returning, total) =
-            (group_digits(count(Share::Returning)), group_digits(self.total()));
-        let mut text = format!("{verb} {returning} of {total} {unit}.\n");
+        let returning = group_digits(count(Share::Returning));
+        let mut text = format!("{verb} {returning} of {total}.\n");
         for (count, label) in [
             (count(Share::Existing), "already present"),
-            (count(Share::LeftToController), "left to controllers or clients"),
+            (count(Share::LeftToController), "left for controllers or clients to create again"),
             (self.not_restored(), failed),
         ] {
             text.extend((count > 0).then(|| format!("  {} {label}\n", group_digits(count))));
@@ -266,8 +270,11 @@ impl Report<'_> {
         if let Some(command) = self.command_for_rest().map(|it| self.context.shorten(&it)) {
             let outside = || self.with_share(Share::Outside);
             let kinds = count_kinds(outside()).into_iter();
-            let kinds: Vec<_> =
-                kinds.map(|(kind, count)| format!("{} {kind}", group_digits(count))).collect();
+            let kinds: Vec<_> = kinds
+                .map(|(kind, count)| {
+                    format!("{} {}", group_digits(count), resource_noun(count, &kind))
+                })
+                .collect();
             text += &format!(
                 "  {} outside the selection, deleted in the same incident and still missing ({}):\n    {}\n\
                  To restore those too, run:\n  {command}\n",

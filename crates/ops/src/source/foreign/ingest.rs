@@ -5,7 +5,7 @@ use crate::access::spool::Spool;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::error::suggest;
-use crate::runtime::text::group_digits;
+use crate::runtime::text::revision_range;
 use crate::runtime::time::now;
 use crate::source::{Source, SourceKind};
 use rekindle_archive::format::ObjectId;
@@ -125,7 +125,8 @@ impl Importer<'_> {
         if self.cluster.is_none() && self.archive.history_records()?.valid.iter().any(has_replaced)
         {
             return Err(Failure::refused(format!(
-                "cannot tell the cluster of {}: its members are those of cluster {cluster}, which a restore had replaced by then",
+                "cannot tell the cluster of {}: it has the members of cluster {cluster}, but a \
+                 restore had replaced that cluster before this backup was taken",
                 source.path.display()
             ))
             .remedy("add --cluster-id with the ID that `rekindle archive list` shows for the cluster of that time"));
@@ -238,9 +239,8 @@ impl LogImporter {
         }
         if change.revision != self.builder.next().get() {
             let message = format!(
-                "revisions {} to {} are missing from the delta snapshots",
-                group_digits(self.builder.next().get()),
-                group_digits(change.revision - 1)
+                "the delta snapshots lack {}",
+                revision_range(self.builder.next(), change.revision - 1)
             );
             return Err(Failure::new(Code::BadData, message)
                 .remedy("set --to-revision to a revision before the gap"));

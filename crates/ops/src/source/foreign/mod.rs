@@ -7,7 +7,7 @@ use super::point::explain_time;
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::text::group_digits;
+use crate::runtime::text;
 use crate::runtime::time::{format_time, now};
 use ingest::{ImportedSet, Importer};
 use objects::BrctlBackups;
@@ -98,8 +98,8 @@ pub(crate) fn import_sets(
 /// Describes the TTL that `count` imported leases get.
 pub(crate) fn leases_line(count: usize) -> String {
     format!(
-        "the backups do not record the TTL of {} lease(s), so a TTL of {UNKNOWN_LEASE_S} s is used",
-        group_digits(count)
+        "the backups do not record the TTL of {}, so a TTL of {UNKNOWN_LEASE_S} s is used",
+        text::count(count, "lease")
     )
 }
 
