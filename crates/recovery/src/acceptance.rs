@@ -44,7 +44,7 @@ pub(crate) fn accept(
             Err(error) if error.is_transient() && Instant::now() < deadline => {
                 calls.sleep(POLL_INTERVAL)?;
             }
-            Err(error) => break format!("accepted no write: {error}"),
+            Err(error) => break format!("did not accept a test write: {error}"),
         }
     };
     Err(Failure::new(Code::Failed, format!("the cluster is running, but {why}")))

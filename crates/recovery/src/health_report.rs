@@ -4,6 +4,7 @@ use crate::health::{
     DebouncedState, FindingKind, HashSource, Health, HealthHistory, ObservedCluster,
     ObservedMember, Severity, Verdict,
 };
+use crate::share::{IS, share, share_with_verb};
 use rekindle_ops::runtime::report::Tone;
 use rekindle_ops::runtime::text;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
@@ -108,12 +109,14 @@ pub(crate) fn health_text(
     out += &coverage_text(observed).unwrap_or_default();
     let unchecked =
         observed.members.iter().filter(|it| it.is_state_unknown() && it.is_voter).count();
+    let available = share_with_verb(*serving, *voters, "voting member", IS);
     out += &match health.verdict {
         Verdict::Unreached => {
             "unreachable: cannot get the member list from any endpoint\n".to_owned()
         }
         Verdict::NoQuorum if observed.describe_silence().is_some() => format!(
-            "{UNKNOWN}: no member that answers has a quorum, and the others may have one (quorum: {quorum})\n"
+            "{UNKNOWN}: the members that answer have no quorum, but the other members may have \
+             one (quorum: {quorum})\n"
         ),
         _ if observed.split.is_some() => {
             format!("{verdict}: the endpoints belong to separate clusters\n")
@@ -121,10 +124,10 @@ pub(crate) fn health_text(
         _ if observed.is_behind_proxy() => format!("{verdict}: only a gRPC proxy was asked\n"),
         _ if observed.has_only_learners() => format!("{verdict}: only a learner was checked\n"),
         _ if unchecked > 0 => format!(
-            "{verdict}: {serving} of {voters} voting members are available, and {unchecked} were not checked (quorum: {quorum})\n"
+            "{verdict}: {available} available, and {unchecked} could not be checked (quorum: {quorum})\n"
         ),
         _ => format!(
-            "{verdict}: {serving} of {voters} voting members are available (quorum: {quorum})\n"
+            "{verdict}: {available} available (quorum: {quorum})\n"
         ),
     };
     out
@@ -146,13 +149,13 @@ fn coverage_text(observed: &ObservedCluster) -> Option<String> {
     let json::HashCoverage { revision, members, .. } = hash_coverage(observed)?;
     let scope = match observed.hash_source? {
         HashSource::Compaction => {
-            "as remembered from that compaction. Later writes and later corruption are not \
-             covered; to check them, add --force-hash-scan, which blocks writes"
+            "during a compaction. Later writes and later corruption are not covered. To check \
+             them, add --force-hash-scan, which blocks writes"
         }
         HashSource::Scan => "from a scan of all keys",
     };
-    let total = observed.members.len();
-    Some(format!("HashKV: {members} of {total} members hashed at revision {revision}, {scope}\n"))
+    let members = share(members, observed.members.len(), "member");
+    Some(format!("HashKV: {members} hashed at revision {revision}, {scope}\n"))
 }
 
 fn member_row(

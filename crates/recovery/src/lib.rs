@@ -29,6 +29,7 @@ pub mod reconfigure;
 pub mod recover;
 pub mod replace;
 pub mod runbook;
+pub(crate) mod share;
 #[cfg(test)]
 mod test_history;
 #[cfg(test)]

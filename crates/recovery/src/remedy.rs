@@ -42,14 +42,14 @@ pub(crate) mod input {
     pub(crate) const NEW_KEY_FILE: Input =
         Input::new("NEW-KEY-FILE", "the path for the archive's new private key");
     pub(crate) const OTHER_MEMBERS: Input =
-        Input::new("NAME=PEER-URL,...", "the name and peer URL of each further member");
+        Input::new("NAME=PEER-URL,...", "the name and peer URL of each additional member");
     pub(crate) const PEER_URL: Input = Input::new("PEER-URL", "the member's peer URL");
     pub(crate) const POD: Input = Input::new("POD", "the name of the member's pod");
     pub(crate) const POINT: Input =
         Input::new("POINT", "the restore point: latest, a revision or a time");
     pub(crate) const PUBLIC_KEY: Input =
         Input::new("PUBLIC-KEY", "a public key whose private key is stored on another host");
-    pub(crate) const REASON: Input = Input::new("TEXT", "the reason, for the recovery's record");
+    pub(crate) const REASON: Input = Input::new("TEXT", "the reason, which is stored for other administrators");
     pub(crate) const RECOVERY_ID: Input = Input::new("ID", "the ID of the unfinished recovery");
     pub(crate) const SAVED_HOST: Input =
         Input::new("HOST", "the name under which the host saved its files");
@@ -98,9 +98,9 @@ actions! {
     DoctorWithKey: "diagnose the contents of the encrypted archive",
     Runbook: "print the recovery procedure",
     RunbookSalvaged: "print the procedure that restores the salvaged keys",
-    Defragment: "defragment the members with much unused space",
+    Defragment: "defragment the members that have a lot of unused space",
     DefragmentAll: "defragment all members",
-    ClearNoSpace: "discard the history of all keys, free its space, and clear the NOSPACE alarm",
+    ClearNoSpace: "discard the old versions of all keys, free their space, and clear the NOSPACE alarm",
     LargestPrefixes: "show the space that the keys under each prefix use",
     AlarmDisarm: "clear etcd's alarms",
     MemberPromote: "make the learner a voting member",
@@ -118,10 +118,10 @@ actions! {
     ReplaceSeparated: "return the separated member to the original cluster",
     Recover: "recover the cluster from the source that loses the least data",
     RecoverDryRun: "show what a recovery of the cluster would lose",
-    RecoverNewest: "replace the running cluster by the newest data on any host or in the backup",
+    RecoverNewest: "replace the running cluster's data with the newest data on any host or in the backup",
     RecoverMember: "restore the cluster from one member's data",
-    RecoverDiverged: "replace the running cluster by the data of the member that the archive confirms",
-    RecoverSplit: "replace the separate clusters by one, with the data of one member",
+    RecoverDiverged: "replace the running cluster's data with that of the member that matches the archive",
+    RecoverSplit: "form one cluster again from the data of one member",
     RecoverPoint: "restore the cluster to a restore point",
     RecoverFarthest: "restore the writes that the cluster has lost",
     RecoverResume: "resume the unfinished recovery",
@@ -144,7 +144,7 @@ actions! {
     ArchiveRekey: "add a public key to the archive",
     ArchiveVerify: "verify the archive",
     Diff: "compare the member's snapshot with the archive",
-    Records: "show the job history",
+    Records: "show the job runs",
 
     // The member's files.
     Status: "show the state of the member's data",
@@ -220,7 +220,7 @@ pub(crate) fn recover_cluster() -> Remedy {
     remedy![
         "run ",
         Action::Recover,
-        ". It inspects every member, and asks before it runs the plan that loses the least data"
+        ". It inspects every member, finds the plan that loses the least data, and asks for confirmation"
     ]
 }
 
@@ -246,8 +246,8 @@ pub(crate) fn regain_quorum() -> Remedy {
 /// The remedy for a cluster whose state is unknown, because members do not answer.
 pub(crate) fn check_silent_members() -> Remedy {
     remedy![
-        "check whether the members' hosts are running, and whether the cluster answers from there. \
-         If it does, repair the network, and if etcd is only slow, wait. Otherwise ",
+        "check whether the members' hosts are running, and whether the cluster answers on those \
+         hosts. If it answers there, repair the network. If etcd is only slow, wait. Otherwise ",
         recover_cluster()
     ]
 }

@@ -39,7 +39,7 @@ pub(super) fn add_commands(context: &Context, failure: Failure) -> Failure {
         ],
         FailureKind::InvalidLedger => remedy![
             failure.remedy.clone().unwrap_or_default(),
-            "; use ",
+            ". Use ",
             Action::Recover,
             " until then"
         ],

@@ -156,12 +156,12 @@ impl Ledger {
     fn verify(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Failure> {
         let bad = |why: &str| invalid_object(&self.store.full_name(name), why);
         let (signer, payload) = verify_statement(name, object)
-            .ok_or_else(|| bad("the stored recovery record has no valid signature"))?;
+            .ok_or_else(|| bad("the object has no valid signature"))?;
         let mut keys =
             self.roster.iter().chain(self.former_keys.iter().map(|(host, key)| (host, key)));
         let host = keys.find(|(_, known)| **known == signer).map(|(host, _)| &**host);
         let host = host.ok_or_else(|| {
-            bad("the stored recovery record is not signed by any configured host")
+            bad("the object is not signed by any configured host")
         })?;
         // Only a host itself may sign objects about its own state.
         let subject = match *self.name_parts(name) {
@@ -172,7 +172,7 @@ impl Ledger {
         };
         match subject.filter(|of| *of != host) {
             Some(_) => Err(bad(&format!(
-                "the stored recovery record belongs to another host, but is signed by {host}"
+                "the object belongs to another host, but is signed by {host}"
             ))),
             None => Ok(payload.to_vec()),
         }

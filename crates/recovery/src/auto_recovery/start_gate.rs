@@ -81,7 +81,7 @@ pub(crate) fn ensure_may_start(context: &Context, local: &LocalMember) -> Result
     // Without this record the check is only repeated, so a full or read-only disk blocks nothing.
     if let Err(failure) = local_state::write_state(context, BOOT_CHECK_FILE, boot.as_bytes()) {
         context.warn(format!(
-            "{}; the archive's storage must also be reachable when etcd starts the next time",
+            "{}. The archive's storage must also be reachable when etcd starts the next time",
             failure.message
         ));
     }

@@ -302,12 +302,12 @@ impl AutoRecoveryHost<'_> {
         };
         let message = match &vote.data {
             Some(DiskSummary { revision, conflicts_with_archive: true, .. }) => format!(
-                "this member's data is intact up to revision {revision}, but it and an archive \
-                 each have writes that the other lacks"
+                "this member's data is intact up to revision {revision}, but this data and an \
+                 archive each have writes that the other lacks"
             ),
             Some(DiskSummary { revision, continued_to: Some(archived), .. }) => format!(
-                "this member's data is intact up to revision {revision}, and an archive continues \
-                 it up to revision {archived}"
+                "this member's data is intact up to revision {revision}, and an archive has the \
+                 later writes up to revision {archived}"
             ),
             Some(disk) => format!("this member's data is intact up to revision {}", disk.revision),
             None => {
@@ -358,7 +358,7 @@ impl AutoRecoveryHost<'_> {
                     disk.continued_to = disk.continued_to.max(Some(archived));
                 }
                 Ok(Some((Relation::Unknown, archived))) if archived > disk.revision => {
-                    warn("the archive has later revisions, but none of the member's");
+                    warn("the archive has later revisions, but no revision in common with the member");
                 }
                 Ok(_) => {}
                 Err(failure) if failure.code == Code::Interrupted => return Err(failure),

@@ -94,8 +94,8 @@ pub(crate) fn recommend(
         RepairDecision::NeedsApproval(_, RepairStep::Recover)
             if observed.describe_silence().is_some() =>
         {
-            let why = "members do not answer, and may still have a quorum. Check first whether they \
-                       are stalled, switched off, or cut off from this host";
+            let why = "some members do not answer, but may still have a quorum. Check first \
+                 whether they are stalled, switched off, or cut off from this host";
             RepairDecision::NeedsApproval(why, RepairStep::Recover)
         }
         decision => decision,

@@ -39,7 +39,7 @@ impl Examination {
             };
             for why in reasons {
                 let why = escape_controls(&why);
-                self.notes.push(format!("not checked in the host files of {place}: {why}"));
+                self.notes.push(format!("the host files in {place} were not fully checked: {why}"));
             }
         }
     }

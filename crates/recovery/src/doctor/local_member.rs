@@ -58,7 +58,7 @@ pub(super) fn check_host(
 
 /// Reports the directories that were changed in etcd's settings after it had started.
 fn check_changed_directories(mismatches: &[Mismatch]) -> Vec<Finding> {
-    let remedy = "change the setting back before etcd restarts or, if the change is intended, stop \
+    let remedy = "change the setting back before etcd restarts. If the change is intended, stop \
          etcd and move its files to the new directory";
     let report = |mismatch: &Mismatch| Finding {
         severity: Severity::Urgent,

@@ -36,14 +36,14 @@ pub(super) fn check_other_hosts(
     let Ok(hosts) = receiver.recv_timeout(TIMEOUT) else {
         let seconds = TIMEOUT.as_secs();
         return vec![warning(format!(
-            "a recovery may be unable to use the other hosts: one did not answer within {seconds} s"
+            "another member's host did not answer within {seconds} s, so a recovery may be unable to use it"
         ))];
     };
     let findings = hosts.into_iter().filter_map(|(name, report)| {
         let finding = match report {
             Ok(report) => check_version(report.version())?,
             Err(failure) => {
-                warning(format!("a recovery could not use the member's host: {}", failure.message))
+                warning(format!("a recovery would be unable to use the member's host: {}", failure.message))
             }
         };
         Some(Finding { member: Some(name), ..finding })

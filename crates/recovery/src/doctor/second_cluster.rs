@@ -51,7 +51,7 @@ pub(super) async fn check_second_cluster(
             remedy![
                 "stop etcd on that host, because clients may write to it, and run ",
                 Action::ReplaceOther.on(Host::OfMember),
-                " there. If its data is the data to keep, stop the other members instead"
+                " there. To keep that member's data, stop the other members instead"
             ],
         ),
         Side::Both => {
@@ -70,7 +70,7 @@ pub(super) async fn check_second_cluster(
                 remedy![
                     "stop etcd on the separated member, because clients may write to it, and run ",
                     Action::ReplaceSeparated.on(Host::Each),
-                    " on its host. If its data is the data to keep, stop the other members instead"
+                    " on its host. To keep that member's data, stop the other members instead"
                 ],
             )
         }

@@ -42,7 +42,7 @@ pub struct RecoverOptions {
     /// hosts that you name are changed, and none of them may belong to the original
     #[arg(long, conflicts_with_all = ["all_members", "unless_newer", "declare_dead"])]
     pub copy: bool,
-    /// Restore only the current version of each key, and mark all history as compacted. Kubernetes data is always
+    /// Restore only the current version of each key, and mark all old revisions as compacted. Kubernetes data is always
     /// restored this way. Use it if the database would exceed the quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
@@ -116,8 +116,8 @@ pub struct HostOptions {
         help_heading = "Hosts"
     )]
     pub ssh: String,
-    /// Rekindle command to run on the other hosts. By default, a host without that configuration
-    /// finds its etcd by itself
+    /// Rekindle command to run on the other hosts. With the default, a host that lacks this
+    /// configuration file detects its etcd automatically
     #[arg(
         long,
         value_name = "COMMAND",
@@ -148,7 +148,7 @@ pub struct DataOptions {
     #[arg(long, value_name = "SOURCE")]
     pub from: Option<String>,
     /// Restore the given restore point or snapshot only if no host has newer data. If a host has
-    /// continued another history past that revision, refuse and list the choices
+    /// a different history that goes past that revision, refuse and list the choices
     #[arg(long)]
     pub unless_newer: bool,
     /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
@@ -234,7 +234,7 @@ impl RecoverOptions {
             names = "recover.markCompacted and a recover.bumpRevision";
         }
         if self.bump_revision.is_some_and(|amount| amount > 0) != self.mark_compacted {
-            return Err(Failure::usage(format!("{names} above 0 require each other")));
+            return Err(Failure::usage(format!("{names} above 0 must be used together")));
         }
         Ok(self)
     }

@@ -7,6 +7,7 @@ use super::split::Split;
 use crate::remedy::{
     Action, Host, Remedy, check_silent_members, make_room_for_keys, recover_cluster, regain_quorum,
 };
+use crate::share::{IS, share_with_verb};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
@@ -101,8 +102,8 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
 /// majority that was emptied agrees with itself.
 pub(crate) fn inconsistency_remedy() -> Remedy {
     remedy![
-        "do not replace any member yet, because it may have the only complete copy. Save each \
-         member first, as in ",
+        "do not replace any member yet, because any of them may have the only complete copy. \
+         Save each member first, as in ",
         Action::SaveMember,
         ". Then compare with the archive: ",
         Action::ArchiveVerify,
@@ -119,7 +120,7 @@ fn split_finding(split: &Split) -> Finding {
     });
     let message = format!(
         "the cluster is split: separate clusters answer at {}, for example copies of one data \
-         directory. No single cluster gives these answers: {}",
+         directory. Their answers contradict each other: {}",
         sides.collect::<Vec<_>>().join(", "),
         split.evidence
     );
@@ -133,7 +134,7 @@ fn split_finding(split: &Split) -> Finding {
             rename,
             ". Then form one cluster from the data of the member to keep with ",
             Action::RecoverSplit,
-            ". Writes to the others will be lost"
+            ". Writes to the other members will be lost"
         ]
     } else {
         remedy![
@@ -162,17 +163,19 @@ fn no_quorum_finding(observed: &ObservedCluster, answering: usize) -> Finding {
     let is_hidden = |it: &&ObservedMember| it.is_state_unknown() && observed.proof(it).is_none();
     let unchecked = voters.clone().filter(is_hidden).count();
     let voters = voters.count();
+    let responding = share_with_verb(answering, voters, "voting member", ("responds", "respond"));
     let message = if answering > voters / 2 {
         format!(
-            "{answering} of {voters} voting members respond, but none can serve a linearizable read"
+            "{responding}, but no member can serve a linearizable read"
         )
     } else if answering + unchecked > voters / 2 {
         format!(
-            "no member that this host can reach has a quorum; {unchecked} of {voters} voting members \
-             are not reachable from here, and may still have one"
+            "no member that this host can reach has a quorum. {} not reachable from here, so the \
+             cluster may still have a quorum",
+            share_with_verb(unchecked, voters, "voting member", IS)
         )
     } else {
-        format!("the quorum is lost: only {answering} of {voters} voting members respond")
+        format!("the quorum is lost: only {responding}")
     };
     Finding::new(FindingKind::NoQuorum, message, regain_quorum())
 }
@@ -188,7 +191,7 @@ fn corruption_remedy(observed: &ObservedCluster, member: Option<u64>) -> Remedy 
     match member {
         Some(id) if observed.corrupt_minority().contains(&id) => recover_cluster(),
         Some(id) if id != 0 && has_left(id) => remedy![
-            "the alarm names a member that has left the cluster. Clear it with ",
+            "the alarm is for a member that has left the cluster. Clear the alarm with ",
             Action::AlarmDisarm,
             ". If the cluster was restored from that member's data, the data may be wrong: compare \
              it with a backup first"
@@ -420,7 +423,7 @@ impl Evaluator {
         let remedy = remedy![
             "stop etcd on the separated member, and run ",
             Action::ReplaceSeparated.on(Host::Each),
-            " on its host. If its data is the data to keep, stop the original members instead"
+            " on its host. To keep that member's data, stop the original members instead"
         ];
         self.add_finding(FindingKind::Split, None, message, remedy);
     }
@@ -464,7 +467,7 @@ impl Evaluator {
                     remedy![
                         "run ",
                         Action::ClearNoSpace,
-                        ", which discards the history of all keys. etcd rejects writes until then"
+                        ", which discards the old versions of all keys. etcd rejects writes until then"
                     ],
                 ),
                 "CORRUPT" => (FindingKind::Corrupt, corruption_remedy(observed, member)),

@@ -86,7 +86,8 @@ pub(super) fn stop(manifest: &Path) -> Result<(), HostError> {
 fn end_processes(manifest: &Path) -> Result<(), HostError> {
     let restart = || {
         tracing::warn!(
-            "the kubelet has not stopped the control plane: restarting it, and ending those processes"
+            "the kubelet has not stopped the control plane. Restarting the kubelet, and stopping \
+             the control plane's processes"
         );
         // The processes show whether this has helped.
         let _ = restart_kubelet();

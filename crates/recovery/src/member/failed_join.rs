@@ -97,8 +97,8 @@ fn restore_advice() -> Advice {
     let save = ShellCommand::rekindle("save").input(input::SNAPSHOT_FILE);
     let recover = ShellCommand::rekindle("recover --all-members").input(input::SNAPSHOT_FILE);
     advice!(
-        ". If etcd's settings cannot be changed, stop the clients and restore all members: with the \
-         same configuration, run ",
+        ". If etcd's settings cannot be changed, stop the clients and restore all members. To do \
+         so, use the same configuration, and run ",
         save.purpose("save a snapshot of the cluster"),
         " and ",
         recover.arg("--allow-healthy-cluster").purpose(Action::RecoverSnapshot.purpose())

@@ -64,7 +64,7 @@ impl Obstacle {
 
     /// The obstacle as a line of a plan.
     pub(crate) fn warning(&self) -> String {
-        let separator = if self.remedy.is_empty() { "" } else { "; " };
+        let separator = if self.remedy.is_empty() { "" } else { "\n    " };
         format!("  warning: {}{separator}{}\n", self.message, self.remedy)
     }
 

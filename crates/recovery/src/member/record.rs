@@ -117,11 +117,11 @@ fn read_text(path: &Path) -> Result<Option<String>, Failure> {
 
 fn unreadable(path: &Path, why: impl Display) -> Failure {
     let message = format!(
-        "cannot read the recovery record {}: {why}. What that recovery did on this host is unknown",
+        "cannot read the recovery state in {}: {why}. Rekindle cannot tell what that recovery did on this host",
         path.display()
     );
     Failure::new(Code::BadData, message).remedy(
-        "make the file readable, or replace it with that recovery's record from another member's host",
+        "make the file readable, or replace it with the same file from another member's host",
     )
 }
 

@@ -45,5 +45,5 @@ pub(super) fn acquire_named(
     }
     let message = format!("an earlier recovery step is still running for {subject}");
     Err(Failure::new(Code::Transient, message)
-        .remedy("wait for the `rekindle on-host` process on that host, or end it. Then try again"))
+        .remedy("wait for the `rekindle on-host` process on that host, or stop that process. Then try again"))
 }

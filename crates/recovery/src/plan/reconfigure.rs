@@ -168,7 +168,7 @@ pub(crate) fn decide_start(
             replace_remedy(),
         ),
         (LocalData::Unreadable, ClusterAnswer::Unavailable) => StartDecision::Refuse(
-            "the data directory is unreadable, and no available member has answered".to_owned(),
+            "the data directory is unreadable, and no healthy member has answered".to_owned(),
             remedy!["run ", Action::Recover, " to recover the cluster"],
         ),
         (LocalData::Empty, ClusterAnswer::Serving { members, .. }) => {
@@ -243,8 +243,8 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
         )),
         ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
         ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
-            "this host's data is lost, and {gone} of {all} hosts have reported lost data. Waiting \
-             until the other members are available, or until all hosts report lost data"
+            "this host's data is lost, and lost data is reported by {gone} of {all} hosts. \
+             Waiting until the other members are available, or until all hosts report lost data"
         )),
     }
 }

@@ -62,7 +62,7 @@ pub struct ReconfigureOptions {
     /// existed before
     #[arg(long = "allow-new-cluster", alias = "allow-fresh")]
     pub allow_fresh: bool,
-    /// In a restore, write only the current version of each key, and mark all history as compacted.
+    /// In a restore, write only the current version of each key, and mark all old revisions as compacted.
     #[arg(long)]
     pub compact: bool,
     /// Database size limit that etcd will run with, in bytes. The restore is refused if the
@@ -279,7 +279,7 @@ fn compare_with_cluster(
         }
         ClusterAnswer::Serving { .. } => {}
         ClusterAnswer::Unavailable => context.info(format!(
-            "{}: no available member has answered, so the data was not compared with the cluster",
+            "{}: no healthy member has answered, so the data was not compared with the cluster",
             local.name
         )),
     }

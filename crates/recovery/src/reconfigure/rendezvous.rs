@@ -274,8 +274,8 @@ impl CandidateArchives {
         });
         if wait.recv_timeout(NOTE_TIMEOUT).is_err() {
             self.context.warn(
-                "an archive did not respond in time. Its record of whether this \
-                       host has etcd data may be out of date",
+                "an archive did not respond in time. That archive may not show yet that this \
+                 host has etcd data",
             );
         }
     }

@@ -54,7 +54,8 @@ fn with_choices(failure: Failure) -> Failure {
     for (listed, candidate) in candidates.iter().enumerate() {
         let choice = describe_choice(candidate);
         if remedy.len() + choice.len() > CHOICES_BYTES_MAX {
-            remedy += &format!(" or one of {} older ones", candidates.len() - listed);
+            let omitted = rekindle_os::text::count(candidates.len() - listed, "older choice");
+            remedy += &format!(" (not listed: {omitted})");
             break;
         }
         remedy += &choice;
@@ -121,6 +122,6 @@ mod tests {
             text.starts_with(&start) && text.contains("spec.point.at: \"98:latest\""),
             "{text}"
         );
-        assert!(text.ends_with("older ones") && text.len() < OUTCOME_BYTES_MAX - 500, "{text}");
+        assert!(text.ends_with("older choices)") && text.len() < OUTCOME_BYTES_MAX - 500, "{text}");
     }
 }

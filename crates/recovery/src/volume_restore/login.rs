@@ -75,7 +75,7 @@ pub(super) fn ensure_can_verify(
         return Err(refuse(&format!("the backup has no user {name}")));
     };
     if !user.has_root_role {
-        return Err(refuse(&format!("user {name} lacks the root role there")));
+        return Err(refuse(&format!("user {name} lacks the root role in that backup")));
     }
     // Only etcd can judge a hash in an unknown form.
     let is_valid = || {
@@ -86,11 +86,11 @@ pub(super) fn ensure_can_verify(
     if is_replaced || is_valid() {
         return Ok(());
     }
-    let failure = refuse(&format!("user {name} has another password there"));
+    let failure = refuse(&format!("user {name} has another password in that backup"));
     Err(if name == ROOT {
         failure.remedy(
-            "set spec.resetRootPassword to true, which gives root the present password in the \
-             restored data. Or put the backup's password back into the Secret",
+            "set spec.resetRootPassword to true, so that root has its current password after the \
+             restore. Or put the backup's password back into the Secret",
         )
     } else {
         failure

@@ -13,7 +13,7 @@ use rekindle_ops::access::snapshots::newest_snapshot;
 use rekindle_ops::restore::data_dir::{Preview, preview};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_ops::runtime::text::group_digits;
+use rekindle_ops::runtime::text::count;
 use rekindle_ops::source::point::absolute_point;
 use rekindle_protocol::restore_job::{Backup, ClusterState, EmptyStart, Outcome, Request};
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
     warnings.extend(version_warning(request, &found));
     warnings.extend(empty_start_warning(request));
     if request.resets_root_password && !found.facts.auth.enabled {
-        warnings.push("authentication is disabled in the backup, and will stay so".to_owned());
+        warnings.push("authentication is disabled in the backup, and will stay disabled after the restore".to_owned());
     }
     warnings.extend(source_warnings.iter().map(|warning| without_command_line(warning)));
     warnings.extend(client_warnings(&found, cluster.latest_revision));
@@ -168,10 +168,10 @@ fn has_quorum(answers: &[Answer]) -> Option<bool> {
 /// Restored members with other IDs than the template's do not stop emptied pods from bootstrapping.
 fn empty_start_warning(request: &Request) -> Option<String> {
     (request.empty_start == EmptyStart::Unknown && request.members.len() > 1).then(|| {
-        "the members will get new IDs, because the pod template does not show those that etcd \
-         computes. If a majority loses its volumes afterwards, it forms an empty cluster that \
-         accepts writes. Put ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_TOKEN into the template \
-         as plain values first, or set ETCD_INITIAL_CLUSTER_STATE to existing"
+        "the members will get new IDs, because Rekindle cannot compute their usual IDs from the \
+         pod template. If most members lose their volumes afterwards, they will form an empty \
+         cluster that accepts writes. Put ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_TOKEN \
+         into the template as plain values first, or set ETCD_INITIAL_CLUSTER_STATE to existing"
             .to_owned()
     })
 }
@@ -180,9 +180,10 @@ fn empty_start_warning(request: &Request) -> Option<String> {
 fn certificate_warning(has_auth: bool, has_user: bool) -> Option<String> {
     (has_auth && !has_user).then(|| {
         format!(
-            "authentication is enabled in the backup, and no user is set: the client certificate's \
-             common name must be a user with the root role, and etcd must run with \
-             --client-cert-auth, or the restore will be rolled back. Otherwise, {USER_REMEDY}"
+            "authentication is enabled in the backup, and no user is set. The client \
+             certificate's common name must be a user with the root role, and etcd must run \
+             with --client-cert-auth. If not, the restore will be rolled back. To log in with a \
+             password instead, {USER_REMEDY}"
         )
     })
 }
@@ -199,8 +200,8 @@ fn loss_warnings(found: &Preview, live_revision: Option<i64>) -> Vec<String> {
     let since = time.unwrap_or_else(|| "the backup was taken".to_owned());
     match live_revision {
         Some(live) if live > archived => warnings.push(format!(
-            "the cluster is at revision {live}: the {} revision(s) since {since} will be lost",
-            group_digits(live.saturating_sub(revision))
+            "the cluster is at revision {live}: the {} since {since} will be lost",
+            count(live.saturating_sub(revision), "revision")
         )),
         Some(live) if live >= revision => {}
         _ => warnings.push(format!("any changes since {since} will be lost")),
@@ -230,7 +231,7 @@ fn access_warnings(answers: &[Answer]) -> Vec<String> {
     if let Some(error) = answers.iter().find_map(|answer| answer.denial.as_ref()) {
         warnings.push(format!(
             "etcd rejects the credentials: {error}. Unless they are valid in the backup, \
-             {CONSEQUENCE}. To use others, {USER_REMEDY}"
+             {CONSEQUENCE}. To use other credentials, {USER_REMEDY}"
         ));
     }
     if let Some(error) = answers.iter().find_map(|answer| answer.rejection.as_ref()) {
@@ -268,8 +269,8 @@ fn client_warnings(found: &Preview, latest_revision: Option<i64>) -> Vec<String>
     if found.is_kubernetes {
         warnings.push(
             "after the restore, restart the kube-apiserver, kube-controller-manager and \
-             kube-scheduler that use this etcd, then their cluster's kubelets, then its \
-             controllers, so that none keeps cached objects from before the restore"
+             kube-scheduler that use this etcd. Then restart that cluster's kubelets, and then \
+             its controllers. They all keep cached objects from before the restore"
                 .to_owned(),
         );
     }

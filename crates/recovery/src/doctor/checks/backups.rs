@@ -130,7 +130,7 @@ pub(crate) fn check_archive(
                 Action::Save,
                 " now. Then check that the agent is running (",
                 Action::AgentStatus,
-                "), and check its job history with ",
+                "), and check its job runs with ",
                 Action::Records
             ],
         );
@@ -187,8 +187,8 @@ fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
     } else {
         format!(
             "the cluster has lost writes: its history differs from the one in {place}. The \
-             archived history reached revision {last} ({}). With other writes, the cluster \
-             has reached revision {revision}",
+             archived history reached revision {last} ({}). The cluster is at revision \
+             {revision}, but with different writes",
             format_time(end.time)
         )
     };
@@ -234,7 +234,7 @@ pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Findin
             remedy!["start the agent if it is not running, and run ", Action::BackupNow],
         ),
         None => (
-            "no backup is known, because no configuration of this cluster's backups was found",
+            "no backup is known, because no backup configuration was found for this cluster",
             remedy![
                 "set up backups with ",
                 Action::Setup,

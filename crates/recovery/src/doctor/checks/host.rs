@@ -7,7 +7,7 @@ use crate::plan::auto_recovery;
 use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
 use crate::remedy::{Action, Host, Remedy, do_not_intervene, recover_cluster};
 use rekindle_client::Status;
-use rekindle_os::text::format_bytes;
+use rekindle_os::text::{count, format_bytes};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) 
         |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(own) = &dir.incompatible_etcd {
         let message =
-            format!("the data in {path} was written by {own}, which is too old to start on it");
+            format!("the data in {path} was written by {own}, which is too old for that data");
         add(
             FindingKind::NewerData,
             message,
@@ -89,7 +89,7 @@ pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) 
         );
     }
     if let Some(journal) = &dir.restore_journal {
-        let message = format!("a restore into {path} has not finished (journal: {journal})");
+        let message = format!("a restore into {path} has not finished (its progress is stored in {journal})");
         add(
             FindingKind::Unfinished,
             message,
@@ -224,10 +224,11 @@ fn check_unfinished(dir: &DataDirFacts) -> Option<Finding> {
         );
     }
     let directory = Path::new(dir.held_manifests.first()?).parent()?.display();
+    let verb = if dir.held_manifests.len() == 1 { "was" } else { "were" };
     let message = format!(
-        "{} static pod manifest(s) were moved from the kubelet's manifest directory to {directory}, so \
-         their pods are not running",
-        dir.held_manifests.len()
+        "{} {verb} moved from the kubelet's manifest directory to {directory}. Pods do not run \
+         while their manifests are there",
+        count(dir.held_manifests.len(), "static pod manifest")
     );
     let remedy = format!(
         "run the interrupted replacement or recovery again. Otherwise, when etcd is healthy, move only \
@@ -293,7 +294,8 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
             FindingKind::DiskFull,
             message,
             remedy![
-                "free some space, but never delete a file in etcd's directory `member`. etcd exits if it cannot create its next WAL file"
+                "free some space, but never delete a file in etcd's `member` directory. etcd \
+                 exits if it cannot create its next WAL file"
             ],
         );
     }

@@ -73,7 +73,7 @@ fn state_remedy(etcd: &LocalEtcd) -> String {
         ""
     };
     format!(
-        "set {setting} in {source}. etcd ignores this setting while it has data, and exits if it \
-         has none{restart}"
+        "set {setting} in {source}. The setting has no effect while etcd has data. Without data, \
+         etcd will exit instead of starting a new cluster{restart}"
     )
 }

@@ -2,6 +2,7 @@
 
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
 use crate::remedy::{check_silent_members, recover_cluster};
+use crate::share::{IS, share_with_verb};
 
 /// Findings that come before a repair of the members, most important first. The repair would fail,
 /// or an administrator must decide which data to keep.
@@ -150,8 +151,9 @@ fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String 
     let down = count(ObservedMember::is_down);
     let silence = observed.describe_silence().filter(|_| total > 0 || is_only_member);
     let unknown = observed.describe_unasked().map(|it| format!(", and {it}")).unwrap_or_default();
+    let of_voters = |part, verb| share_with_verb(part, total, "voting member", verb);
     if serving > 0 {
-        format!("{serving} of {total} voting members are available{unknown} (quorum: {quorum})")
+        format!("{} available{unknown} (quorum: {quorum})", of_voters(serving, IS))
     } else if observed.members.iter().any(ObservedMember::is_serving) {
         format!("the cluster is available{unknown}")
     } else if let Some(silence) = silence {
@@ -163,15 +165,16 @@ fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String 
     } else if total - down < quorum {
         let stopped = voters.filter(|it| it.is_down() && observed.proof(it).is_some()).count();
         let cause = if total - stopped < quorum {
-            format!("{stopped} of {total} voting members are down")
+            format!("{} down", of_voters(stopped, IS))
         } else {
             format!(
-                "{down} of {total} voting members do not respond, and the others have no leader"
+                "{} not respond, and the others have no leader",
+                of_voters(down, ("does", "do"))
             )
         };
         format!("the quorum is lost, because {cause}{unknown}")
     } else {
-        format!("no member that responds has a quorum; {down} of {total} are down{unknown}")
+        format!("no member that responds has a quorum. {} down{unknown}", of_voters(down, IS))
     }
 }
 
@@ -203,7 +206,7 @@ mod tests {
     fn a_member_that_could_not_be_asked_is_not_down() {
         for (signs, is_only_member, want) in [
             ("--?", false, "the quorum is lost, because 2 of 3 voting members are down, and m2"),
-            ("-??", false, "1 of 3 are down, and m1, m2 could not be asked"),
+            ("-??", false, "1 of 3 voting members is down, and m1, m2 could not be asked"),
             ("-zz", false, "the state of the cluster is unknown, because m1, m2 do not answer"),
             ("--z", false, "the quorum is lost, because 2 of 3 voting members are down"),
             ("", false, "the state of the cluster is unknown"),

@@ -9,6 +9,7 @@ use crate::etcd_calls::{MemberState, MemberView, Query, Reply};
 use crate::host::log_advice;
 use crate::member::StagedSummary;
 use crate::remedy::Action;
+use crate::share::{IS, share_with_verb};
 use rekindle_ops::restore::data_dir::{RESTART_ADVICE, RESTART_NODES_ADVICE};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::text::{self, group_digits};
@@ -102,9 +103,13 @@ impl Executor<'_> {
         );
         let cluster = &self.survey.cluster;
         let message = format!(
-            "timed out waiting for the cluster: {} of {} members are healthy after {} s: {why}{units}",
-            cluster.voters().filter(|member| member.is_serving()).count(),
-            cluster.voters().count().max(self.survey.hosts.len()),
+            "timed out waiting for the cluster: {} healthy after {} s: {why}{units}",
+            share_with_verb(
+                cluster.voters().filter(|member| member.is_serving()).count(),
+                cluster.voters().count().max(self.survey.hosts.len()),
+                "member",
+                IS
+            ),
             self.goal.options.ready_timeout.as_secs()
         );
         let remedy = remedy![
@@ -209,10 +214,9 @@ impl Executor<'_> {
         let name = &self.survey.hosts[0].name;
         let accepted = match &blindness {
             Some(why) => Ok(format!(
-                "{recovered}: etcd runs on all {} hosts, and the cluster serves requests.\nThis client \
-                 cannot check the members or try a write: {why}\nIf the cluster was restored, it has the users and \
-                 passwords of the backup.\n",
-                expected.serving.len()
+                "{recovered}: etcd runs on every host, and the cluster serves requests.\nThis \
+                 client cannot check the members or try a write: {why}\nIf the cluster was \
+                 restored, it has the users and passwords of the backup.\n"
             )),
             None if matches!(plan.kind, Kind::Replace) => self
                 .test_write()
@@ -221,9 +225,10 @@ impl Executor<'_> {
                 })
                 .map_err(|failure| failure.with_progress(&format!("{name} was replaced"))),
             None => self.test_write().map(|accepted| {
-                let (table, voters) = (self.world.health_text(), cluster.voters().count());
+                let table = self.world.health_text();
+                let available = share_with_verb(serving, cluster.voters().count(), "member", IS);
                 format!(
-                    "{table}{recovered}: {serving} of {voters} members are available.\n{accepted}\n"
+                    "{table}{recovered}: {available} available.\n{accepted}\n"
                 )
             }),
         };
@@ -293,7 +298,7 @@ impl Executor<'_> {
             Err(failure) if failure.code == Code::Interrupted => Err(failure),
             Err(failure) => {
                 let message = format!(
-                    "the members have their previous data, but no member was seen to serve requests: {}",
+                    "the members have their previous data, but no member could be confirmed as available: {}",
                     failure.message
                 );
                 Err(Failure::new(Code::Failed, message)
@@ -336,12 +341,13 @@ impl Executor<'_> {
 /// Describes the restored data and how many members verified it.
 fn format_restored(staged: &StagedSummary, members: usize, unverified: &[String]) -> String {
     let StagedSummary { revision, hash, kinds, .. } = staged;
-    let keys = group_digits(kinds.values().sum::<u64>());
+    let keys = text::count(kinds.values().sum::<u64>(), "key");
     let verified = members.saturating_sub(unverified.len());
-    let mut rows = vec![("restored", format!("{keys} keys, revision {revision}, HashKV {hash}"))];
+    let reporting = share_with_verb(verified, members, "member", ("reports", "report"));
+    let mut rows = vec![("restored", format!("{keys}, revision {revision}, HashKV {hash}"))];
     rows.extend(
         (members > 0)
-            .then(|| ("verified", format!("{verified} of {members} members report this HashKV"))),
+            .then(|| ("verified", format!("{reporting} this HashKV"))),
     );
     rows.extend(unverified.iter().map(|why| ("not verified", why.clone())));
     let mut text = text::key_value_lines(&rows);

@@ -66,9 +66,10 @@ impl Executor<'_> {
             format!("the kubelet on every node except {restarted}")
         };
         Some(format!(
-            "Kubernetes's clients miss all changes until they restart, because they watch from the \
-             recovered cluster's revision.\nNext, restart {first} (systemctl restart kubelet). Then restart \
-             kube-proxy, network plugins, controllers and other clients that watch the API server."
+            "Kubernetes clients miss all changes until they restart, because they still watch \
+             from the recovered cluster's revision.\nNext, restart {first} (systemctl restart \
+             kubelet). Then restart kube-proxy, network plugins, controllers and other clients \
+             that watch the API server."
         ))
     }
 

@@ -63,7 +63,7 @@ impl Executor<'_> {
             if taken.iter().filter(|it| *it == step).count() >= REPEATS_MAX {
                 let failure = Failure::new(
                     Code::Failed,
-                    format!("a step had no lasting effect: {description}"),
+                    format!("a step was repeated, but had no lasting effect: {description}"),
                 );
                 return Err(
                     self.after_changes(failure.remedy("check etcd's log on that host"), &taken)

@@ -133,7 +133,7 @@ impl Executor<'_> {
     }
 
     fn late_interrupt_text(&self, plan: &Plan) -> String {
-        let text = "The interrupt came too late to stop safely, so the command has finished.";
+        let text = "The interrupt came too late to stop safely, so the command ran to the end.";
         if !matches!(plan.kind, Kind::Restore(_) | Kind::Resume) {
             return format!("{text}\n");
         }
@@ -545,7 +545,7 @@ impl Executor<'_> {
 /// The refusal to continue, because `what` is no longer what the user approved.
 fn state_changed(what: &str) -> Failure {
     Failure::refused(format!(
-        "the cluster has changed since the plan was shown, and {what} is no longer right"
+        "the cluster has changed since the plan was shown, and {what} is no longer valid"
     ))
     .remedy("run the command again, and read the new plan")
 }

@@ -70,7 +70,7 @@ impl Executor<'_> {
                 failure
             }
             Err(undo) => failure.with_progress(&format!(
-                "the next recovery deletes the restored data (*staged-{}) that may be left: {}",
+                "unused restored data (*staged-{}) may be left on the hosts until the next recovery deletes it: {}",
                 self.goal.id, undo.message
             )),
         }
@@ -94,7 +94,7 @@ impl Executor<'_> {
         } else if stopped.iter().any(|old| old.staged != self.staged) {
             "a host has lost the restored data"
         } else if !self.is_bump_enough(plan.expected.revision, highest) {
-            "the cluster's revision has come too close to the bumped revision"
+            "the cluster's revision has grown, so a larger revision bump is needed"
         } else {
             return Ok(());
         };

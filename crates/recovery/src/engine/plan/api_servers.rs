@@ -1,6 +1,7 @@
 //! The state of Kubernetes's API servers after a recovery. The field names are a released interface.
 
 use crate::host::Readiness;
+use crate::share::{IS, share_with_verb};
 use rekindle_os::text::escape_controls;
 use serde::Serialize;
 use std::fmt::Write;
@@ -44,12 +45,14 @@ impl ApiServers {
         const CHECK: &str = "`kubectl get --raw '/readyz?verbose'`";
         if self.hosts.is_empty() {
             return format!(
-                "The API servers were not checked, because these hosts have no static pod of one. Run {CHECK}.\n"
+                "The API servers were not checked, because kube-apiserver does not run as a \
+                 static pod on these hosts. Run {CHECK}.\n"
             );
         }
         let ready = self.hosts.iter().filter(|host| host.ready == Some(true)).count();
         let known = if self.ready.is_none() { "known to be " } else { "" };
-        let mut text = format!("{ready} of {} API servers are {known}ready.\n", self.hosts.len());
+        let servers = share_with_verb(ready, self.hosts.len(), "API server", IS);
+        let mut text = format!("{servers} {known}ready.\n");
         for ApiServer { member, ready, reason } in &self.hosts {
             let Some(reason) = reason else { continue };
             let state = if ready.is_some() { "not ready" } else { "not checked" };

@@ -3,6 +3,7 @@
 use super::{ApiServers, Draft, Kind, Loss, Planner, Source, Step, member_source_label};
 use crate::engine::survey::Survey;
 use crate::member::NewerKeyCounts;
+use crate::share::{IS, share_with_verb};
 use rekindle_archive::position::Relation;
 use serde::Serialize;
 
@@ -84,7 +85,7 @@ impl Outcome {
         let serving = self.members.iter().filter(|member| member.is_serving).count();
         let mut text = match self.members.len() {
             0 => "etcd runs on all hosts, and the cluster is available.\n".to_owned(),
-            all => format!("{serving} of {all} etcd members are available.\n"),
+            all => format!("{} available.\n", share_with_verb(serving, all, "etcd member", IS)),
         };
         text.extend(self.unverified.iter().map(|why| format!("  not verified: {why}\n")));
         text.extend(self.api_servers.iter().map(ApiServers::text));

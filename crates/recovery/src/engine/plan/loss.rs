@@ -201,9 +201,9 @@ impl Planner<'_> {
             (Relation::Unknown, _) if needs_proof => format!(
                 "cannot tell whether {name} is newer than the backup: {}",
                 if host.features.compares {
-                    "the revisions that both should have are compacted or unreadable"
+                    "the revisions needed to compare them are compacted or unreadable"
                 } else {
-                    "its host has an older release of Rekindle"
+                    "that member's host has an older release of Rekindle"
                 }
             ),
             _ => return Ok(()),
@@ -346,7 +346,8 @@ fn top_kinds(kinds: &BTreeMap<String, u64>) -> String {
         .map(|(kind, count)| format!("{} {}", group_digits(**count), escape_controls(kind)));
     let mut shown = shown.collect::<Vec<_>>().join(", ");
     if most.len() > KINDS_SHOWN {
-        let _ = write!(shown, " and {} more kinds", most.len() - KINDS_SHOWN);
+        let more = rekindle_os::text::count(most.len() - KINDS_SHOWN, "more kind");
+        let _ = write!(shown, " and {more}");
     }
     shown
 }

@@ -65,7 +65,7 @@ impl Refusal {
         let mut is_combined = false;
         for failure in failures {
             first = first.append(&failure.message);
-            remedy = advice!(remedy, ". Also: ", failure.remedy.unwrap_or_default());
+            remedy = advice!(remedy, ". For the next problem: ", failure.remedy.unwrap_or_default());
             is_combined = true;
         }
         if !is_combined {
@@ -73,9 +73,9 @@ impl Refusal {
         }
         if matches!(self.stated.intent, Intent::Recover | Intent::Rollback) {
             let command =
-                self.stated.same_command().purpose("continue with all of these statements");
+                self.stated.same_command().purpose("continue with all of the suggested flags");
             remedy =
-                advice!("if all of the following is intended, run ", command, ". First: ", remedy);
+                advice!("if you accept all of the following, run ", command, ". For the first problem: ", remedy);
         }
         first.remedy(remedy)
     }

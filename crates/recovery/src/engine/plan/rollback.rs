@@ -75,9 +75,9 @@ impl Planner<'_> {
         let step = draft.steps.iter().find(|step| matches!(step, Step::RestartKubelets(_)));
         let text = step.map(|step| {
             format!(
-                "  Kubernetes's clients watch from the recovered cluster's revision, and would miss changes. \
-                 Rekindle will {}\n  afterwards, you must restart the other kubelets, kube-proxy, controllers \
-                 and other watchers\n",
+                "  Kubernetes clients would miss changes, because they still watch from the \
+                 recovered cluster's revision. Rekindle will {}\n  afterwards, you must restart \
+                 the other kubelets, kube-proxy, controllers and other watchers\n",
                 self.describe(step)
             )
         });

@@ -79,8 +79,8 @@ impl<'a> Planner<'a> {
             return Ok(backup_in(self.ask(Question::Salvage { host, accept_loss: true })?));
         }
         let failure = Failure::refused(format!(
-            "no host has intact data, and a salvage of the data of {} loses keys or leaves them \
-             uncertain (see the report above)",
+            "no host has intact data, and a salvage of the data of {} would lose keys or leave \
+             their values uncertain (see the report above)",
             survey.hosts[host].name
         ))
         .remedy(advice!(

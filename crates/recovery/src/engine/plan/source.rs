@@ -199,6 +199,7 @@ impl Planner<'_> {
             NoSource::WalMayBeNewer(at) => {
                 let name = &survey.hosts[at].name;
                 let entries = survey.hosts[at].data.as_ref().map_or(0, |data| data.beyond);
+                let entries = rekindle_os::text::count(entries, "entry");
                 let text = format!(
                     "add `--from {}` to restore that member's data including its WAL, or `--from \
                      backup` to restore the backup",
@@ -209,9 +210,9 @@ impl Planner<'_> {
                     from("backup").purpose(FROM_BACKUP),
                 ];
                 Failure::refused(format!(
-                    "cannot determine the newest source: the backup is newer than the database of \
-                     {name}, but that member's write-ahead log (WAL) has {entries} more entries, \
-                     which may be newer than the backup"
+                    "cannot determine the newest source: the backup is newer than the database \
+                     of {name}, but that member's write-ahead log (WAL) has {entries} that the \
+                     database lacks. The WAL may be newer than the backup"
                 ))
                 .remedy(Advice::from(text).describing(choices))
                 .into()
@@ -254,7 +255,7 @@ impl Planner<'_> {
                 remedy,
                 format!(". Only the WAL of {} may be corrupt: ", host.name),
                 host.host.locate(doctor.purpose(Action::Doctor.purpose())),
-                " on its host shows what is damaged"
+                " on its host shows what is corrupt"
             );
         }
         let Some(host) = with_fault(FailureKind::CorruptDatabase) else { return remedy };

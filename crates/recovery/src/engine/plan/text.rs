@@ -15,7 +15,7 @@ use std::fmt::Write;
 
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
-const IF_REJECTED: &str = ", and will be replaced only if etcd exits";
+const IF_REJECTED: &str = ". The member will be replaced only if etcd exits";
 const OWN_WRITES: &str = "Writes that only this member has will remain in its old data directory";
 
 /// The source label of a member's data. Hosts store it, so it must not change.
@@ -106,7 +106,7 @@ impl Planner<'_> {
             }
             Step::Replace(at) => format!("replace member {}", name(at)),
             Step::SetAside if hosts[0].contents == Some(DataDirState::Empty) => {
-                format!("stop etcd ({}) and fence its empty data directory", hosts[0].stops)
+                format!("stop etcd ({}) and block (fence) its empty data directory", hosts[0].stops)
             }
             Step::SetAside => format!(
                 "stop etcd ({}) and move its data to {}",
@@ -149,12 +149,13 @@ impl Planner<'_> {
             survey.are_all_stopped(goal) && survey.reports().all(|it| !it.client_urls.contains(url))
         };
         warnings.extend(survey.cluster.silent.iter().filter(is_unknown).map(|url| {
-            format!("{url} does not answer. If it is a member that this plan lacks, add its host with --host")
+            format!("{url} does not answer. If it is a member that is missing from this plan, \
+                 add its host with --host")
         }));
         if survey.backup().is_some_and(|backup| backup.compact_revision.is_some()) {
             let old = self.cannot_compact();
             warnings.extend(
-                old.map(|why| format!("{why}. All history since the base backup will be restored")),
+                old.map(|why| format!("{why}. All key versions since the base backup will be restored")),
             );
         }
         warnings.extend(self.salvage_warnings());
@@ -262,7 +263,7 @@ impl Planner<'_> {
                 let _ = if self.goal.all_members() {
                     writeln!(
                         text,
-                        "  {name} will then be replaced, and copy the data from the others"
+                        "  {name} will then be replaced, and will copy the data from the other members"
                     )
                 } else {
                     writeln!(text, "  afterwards, run `rekindle replace` on the host of {name}")
@@ -284,7 +285,8 @@ impl Planner<'_> {
                 self.losses_text(draft)
             ),
             Source::Backup(backup) if backup.is_salvaged => format!(
-                "{}All members will be restored from {}.\n  the report above lists what is lost or uncertain\n",
+                "{}All members will be restored from {}.\n  the salvage report above lists the \
+                 keys that are lost or uncertain\n",
                 self.hosts_text(Some(backup)),
                 backup.name
             ),
@@ -362,11 +364,11 @@ impl Planner<'_> {
         let is_control_plane = self.survey.reports().any(|it| it.restarts_control_plane);
         let rule = match known.or(is_control_plane.then_some(true)) {
             Some(true) => {
-                return "  the revision will be bumped, so that Kubernetes reloads its caches\n"
+                return "  the revision will be bumped (increased), so that Kubernetes reloads its caches\n"
                     .to_owned();
             }
             Some(false) => "the revision will not be bumped, so",
-            None => "only the revision of Kubernetes data is bumped. With other data,",
+            None => "the revision will be bumped only for Kubernetes data. With other data,",
         };
         format!(
             "  {rule} clients that watch keys (such as APISIX or Patroni) can miss changes. Restart them \
@@ -381,7 +383,7 @@ impl Planner<'_> {
         let has_data = survey.reports().any(|it| it.data.is_some());
         if self.goal.options.copy {
             let own =
-                "  none of the hosts' own data is kept in the cluster. It will be moved aside\n";
+                "  the data that is on these hosts now will not be used. It will be moved aside\n";
             return format!(
                 "{}  the restored cluster is a copy. The original cluster will not be changed\n",
                 if is_running || has_data { own } else { "" }
@@ -399,8 +401,8 @@ impl Planner<'_> {
             "  any writes after this backup will be lost. Their number is unknown, because no \
              member has readable data left\n"
         } else if draft.losses.iter().all(is_older) {
-            "  the hosts' data is older than the backup, so they have missed writes, or were started \
-             empty or from older data. Their data will be moved aside\n"
+            "  the hosts' data is older than the backup. The members have missed writes, or were \
+             started empty or from older data. Their data will be moved aside\n"
         } else {
             ""
         }
@@ -422,7 +424,7 @@ impl Planner<'_> {
                 Step::Start(at) if survey.hosts[*at].is_running => (at, format!("is running with intact data{IF_REJECTED}")),
                 Step::Start(at) => (at, format!("will be started with its data{IF_REJECTED}")),
                 Step::Replace(at) if survey.member_of(*at).is_some_and(|it| it.is_named_corrupt) => {
-                    (at, "will be replaced, because etcd's CORRUPT alarm names it".to_owned())
+                    (at, "will be replaced, because etcd has raised the CORRUPT alarm for this member".to_owned())
                 }
                 Step::Replace(at) if survey.hosts[*at].is_being_replaced() => {
                     (at, format!("its unfinished replacement will be continued. {OWN_WRITES}"))
@@ -488,7 +490,7 @@ impl Planner<'_> {
         let mut text = format!("Rollback plan ({}):\n", self.goal.id);
         for host in &self.survey.hosts {
             let first = if host.is_activated {
-                "will stop etcd and move the restored data aside, then "
+                "stop etcd and move the restored data aside, then "
             } else {
                 ""
             };
@@ -499,17 +501,18 @@ impl Planner<'_> {
                         .to_owned()
                 }
                 None if host.is_prepared => {
-                    "will delete the data that was restored beside etcd".to_owned()
+                    "will delete the restored data, which etcd has not used yet".to_owned()
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
-                    "{first}will move the old data back. etcd will stay stopped, because that data does not belong to the cluster"
+                    "will {first}move the old data back. etcd will stay stopped, because that \
+                     data does not belong to the cluster"
                 ),
                 Some(true) => format!(
-                    "{first}will move the old data back and start etcd with its earlier settings"
+                    "will {first}move the old data back and start etcd with its earlier settings"
                 ),
                 Some(false) => format!(
-                    "{first}will move the old data back. etcd was not running before, and will stay stopped"
+                    "will {first}move the old data back. etcd was not running before, and will stay stopped"
                 ),
             };
             let _ = writeln!(text, "  {} ({}): {action}", host.name, host.data_dir.display());

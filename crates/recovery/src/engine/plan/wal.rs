@@ -7,6 +7,7 @@ use crate::engine::survey::SurveyedHost;
 use crate::member::ReplayReport;
 use crate::plan::recover::MemberData;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::text::count;
 use std::path::PathBuf;
 
 /// WAL entries that the source's database lacks.
@@ -75,7 +76,7 @@ impl Planner<'_> {
             };
             let failure = Failure::refused(format!(
                 "acknowledged writes could be lost: Rekindle cannot apply the whole WAL of \
-                 {source_name} ({}), and found no etcd binary that can",
+                 {source_name} ({}), and found no etcd binary to apply it with",
                 rest.reason
             ))
             .remedy(
@@ -110,7 +111,8 @@ impl Planner<'_> {
         };
         let host = self.survey.hosts.iter().find(may_be_newer)?;
         let failure = Failure::refused(format!(
-            "acknowledged writes could be lost: the corrupt WAL of {} may be newer than the source ({})",
+            "acknowledged writes could be lost: the corrupt WAL of {} may be newer than the data \
+             that would be restored ({})",
             host.name,
             host.fault_message().unwrap_or_default()
         ))
@@ -134,7 +136,7 @@ impl UnappliedWal {
             Some(ReplayReport { not_applied, stop, .. }) => {
                 stop.clone().map(|reason| Rest { entries: *not_applied, reason })
             }
-            None => Some(Rest { entries, reason: "that host has an older Rekindle".to_owned() }),
+            None => Some(Rest { entries, reason: "that host has an older Rekindle version".to_owned() }),
         };
         let etcd = etcd.filter(|_| rest.is_some());
         (entries > 0).then(|| Self { entries, source_name: source_name.to_owned(), rest, etcd })
@@ -142,22 +144,25 @@ impl UnappliedWal {
 
     pub(super) fn text(&self) -> String {
         let Self { entries, source_name, rest, etcd } = self;
+        let (subject, verb) = if *entries == 1 { ("it", "is") } else { ("they", "are") };
         let outcome = match (rest, etcd) {
-            (None, _) => "they will be applied".to_owned(),
+            (None, _) => format!("{subject} will be applied"),
             (Some(Rest { reason, .. }), Some(etcd)) => {
-                format!("{} will apply them to a copy of the data ({reason})", etcd.display())
+                format!("{} will apply the WAL to a copy of the data ({reason})", etcd.display())
             }
             (Some(Rest { entries: 0, reason }), None) => format!(
-                "they will be applied, but later ones will be lost ({reason}). Add \
+                "{subject} will be applied, but later entries will be lost ({reason}). Add \
                  --allow-wal-loss to accept the loss"
             ),
             (Some(Rest { entries, reason }), None) => format!(
-                "{entries} of them will be lost ({reason}). Add --etcd FILE to apply them, or \
-                 --allow-wal-loss to accept the loss"
+                "{} will be lost ({reason}). Add --etcd FILE to apply the whole WAL, or \
+                 --allow-wal-loss to accept the loss",
+                count(entries, "entry")
             ),
         };
         format!(
-            "  {entries} entries are in the WAL of {source_name} but not in its database: {outcome}\n"
+            "  {} {verb} in the WAL of {source_name} but not in its database: {outcome}\n",
+            count(entries, "entry")
         )
     }
 }

@@ -65,9 +65,10 @@ impl RealWorld {
         const VERSION: &str = env!("CARGO_PKG_VERSION");
         let transport = self.routes.as_ref().and_then(|routes| routes.first(target));
         let transport =
-            transport.ok_or_else(|| Failure::new(Code::Failed, format!("{target}: no command")))?;
+            transport.ok_or_else(|| Failure::new(Code::Failed, format!("{target}: no command is \
+                 available to connect to this host")))?;
         let other = |version: &str| {
-            Failure::refused(format!("{}: the host has {version} of Rekindle", transport.name()))
+            Failure::refused(format!("{}: Rekindle on that host has {version}", transport.name()))
                 .remedy("install this machine's rekindle binary on every host")
         };
         let Greeting { version, progress } = match transport.exchange(&Request::Greet) {

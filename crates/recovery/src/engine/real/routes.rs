@@ -118,7 +118,7 @@ impl Routes {
                     reason = Some(Failure::new(
                         Code::NotFound,
                         format!(
-                            "{}: the host has another member ({} at {})",
+                            "{}: the host has an unexpected member ({} at {})",
                             host.name(),
                             other.name,
                             other.peer_urls.join(",")
@@ -132,7 +132,8 @@ impl Routes {
                 Err(failure) => return Err(failure),
             }
         }
-        Err(reason.unwrap_or_else(|| Failure::new(Code::Failed, format!("{target}: no command"))))
+        Err(reason.unwrap_or_else(|| Failure::new(Code::Failed, format!("{target}: no command is \
+             available to connect to this host"))))
     }
 
     /// Connects to the host at the address of `voter`, which is one of `all`.

@@ -131,7 +131,7 @@ impl Checks<'_> {
         let lost = self.lost_addresses();
         let mut wrong = Vec::new();
         if address.is_empty() && (self.survey.old.kubeadm.is_some() || !lost.is_empty()) {
-            wrong.push("the host's address is unknown. Use it as the ssh destination".to_owned());
+            wrong.push("the host's address is unknown. Give that address as the ssh destination in --host".to_owned());
         }
         if self.survey.old.kubeadm.is_none() {
             let faults = self.faults();
@@ -154,7 +154,7 @@ impl Checks<'_> {
                 && label.chars().all(|it| is_letter(it) || it == '-')
         };
         if !name.split('.').all(is_label) {
-            wrong.push(format!("the host name {name} is not a valid name of a Node"));
+            wrong.push(format!("the host name {name} is not a valid Kubernetes Node name"));
         }
         for old in
             lost.iter().filter(|old| is_ip(old) && old.contains(':') != address.contains(':'))

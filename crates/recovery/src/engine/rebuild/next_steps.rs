@@ -98,7 +98,8 @@ impl Plan<'_> {
             let with_api =
                 self.checks().filter(|it| self.survey.old_host(it.new).etcd_prefix().is_some());
             steps.extend(step("controlPlane", with_api.map(|it| it.place.name.clone()).collect(), |hosts| {
-                format!("Kubernetes: only its files were restored on {hosts}. Start the kubelet and the other components there.")
+                format!("Kubernetes: its files were restored on {hosts}, but it was not started. \
+                     Start the kubelet and the other components there.")
             }));
             steps.extend(step("clients", self.choices.hosts.iter().map(|it| it.address.clone()).collect(), |addresses| {
                 format!("Clients: restart those that watch keys, such as kube-apiserver. They must reach etcd at {addresses}.")
@@ -111,12 +112,12 @@ impl Plan<'_> {
         let members =
             omitted.map(|old| &old.member).chain(&site.unsaved).map(|member| member.name.clone());
         let join = if self.kubeadm.is_some() {
-            "Add further hosts with `kubeadm join --control-plane`"
+            "Add more hosts with `kubeadm join --control-plane`"
         } else {
             "To add a host, follow the manual's page \"Restore a host by hand\""
         };
         steps.extend(step("members", members.collect(), |names| {
-            format!("Members: the cluster has no successor of {names}. {join}.")
+            format!("Members: no new host has replaced {names}. {join}.")
         }));
         steps
     }
@@ -129,7 +130,9 @@ impl Plan<'_> {
             let host = &place.name;
             let files = agent.missing_files.iter().map(|path| path.display().to_string()).collect();
             steps.extend(step("secrets", files, |files| {
-                format!("Secrets: these files of the agent were not saved: {files}. Create them on {host}, with mode 0600 and the owner rekindle, if that user exists. {AGAIN}")
+                format!("Secrets: these files of the agent were not saved: {files}. Create them \
+                     on {host}, with mode 0600. If the user rekindle exists, make it their \
+                     owner. {AGAIN}")
             }));
             steps.extend(step(
                 "backups",
@@ -151,16 +154,19 @@ impl Plan<'_> {
             let rekey =
                 observed.recipients.iter().fold(rekey, |rekey, key| rekey.flag("--add", key));
             steps.extend(step("keys", vec![archive.clone()], |archive| {
-                format!("Keys: the agents' new key does not open {archive}. With that archive's recovery key and storage credentials, run `{rekey}`. {AGAIN}")
+                format!("Keys: the agents' new key cannot decrypt {archive}. With that archive's \
+                     recovery key and storage credentials, run `{rekey}`. {AGAIN}")
             }));
         }
         steps.extend(step("archive", observed.archive_problems.clone(), |problems| {
-            format!("Archive: {problems}. Allow writes to it. {AGAIN}")
+            format!("Archive: {problems}. Allow writes to the archive. {AGAIN}")
         }));
         let hosts = || self.choices.hosts.iter().map(|place| place.name.clone()).collect();
         if self.backups(observed) == Backups::Operator {
             steps.extend(step("backups", hosts(), |_| {
-                "Backups: the operator has returned with the data. When its pods run, check it with `kubectl get etcdbackupconfigurations -A`.".to_owned()
+                "Backups: Rekindle's operator was restored with the cluster's data. When its \
+                 pods are running, check the backups with `kubectl get etcdbackupconfigurations \
+                 -A`.".to_owned()
             }));
         } else if observed.agents.iter().all(|agent| !agent.is_configured) {
             let init = ShellCommand::rekindle("init").location(location);
@@ -170,7 +176,8 @@ impl Plan<'_> {
         }
         if self.agent_cluster().is_some_and(|it| it.auto_recovery.is_some() || it.check.repair) {
             steps.extend(step("agentUser", hosts(), |hosts| {
-                format!("Automatic repair: it requires an agent that runs as root. Restore your drop-in for rekindle.service on {hosts}.")
+                format!("Automatic repair: the agent must run as root for this feature. Restore \
+                     your drop-in for rekindle.service on {hosts}.")
             }));
         }
         steps
@@ -186,7 +193,7 @@ impl Plan<'_> {
         let has_changed = !self.moves.0.is_empty() || self.endpoint_change().is_some();
         let mut steps = Vec::new();
         if is_unreached || (has_changed && !servers.contains(&endpoint)) {
-            let state = if is_unreached { " It does not answer now." } else { "" };
+            let state = if is_unreached { " That endpoint does not answer now." } else { "" };
             steps.extend(step("loadBalancer", servers, |servers| {
                 format!("Load balancer: make sure that {endpoint} leads to {servers}.{state}")
             }));
@@ -226,7 +233,9 @@ impl Plan<'_> {
             .checks()
             .filter(|it| kubelet_setting(self.survey.old_host(it.new), &PROVIDER_ID).is_some());
         steps.extend(step("providerIds", in_cloud.map(|it| it.place.name.clone()).collect(), |names| {
-            format!("Cloud: the kubelet on {names} does not get the old machine's provider ID. Set the new one, and restart the kubelet. A Node that has kept its name also keeps the old ID, so delete it first.")
+            format!("Cloud: the kubelet on {names} does not get the old machine's provider ID. \
+                 Set the new provider ID, and restart the kubelet. If the Node has kept its \
+                 name, delete the Node first, because it still has the old ID.")
         }));
         steps
     }
@@ -264,7 +273,8 @@ impl Plan<'_> {
             .args(["pod/NAME", "-n", "NAMESPACE"]);
         let pods = step("barePods", pods.collect(), |names| {
             format!(
-                "Pods without a controller: {names} ran on a Node whose name is gone. Print each with `{get}`, remove its nodeName, and create it again."
+                "Pods without a controller: {names} ran on a Node that no longer exists. Print \
+                 each with `{get}`, remove its nodeName, and create it again."
             )
         });
         volumes.into_iter().chain(pods).collect()

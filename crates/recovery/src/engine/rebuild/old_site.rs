@@ -76,7 +76,7 @@ impl OldSite {
         match hosts.iter().find(|host| !is_static_pod(host) && unit_name(host).is_none()) {
             Some(host) => {
                 let message = format!(
-                    "cannot rebuild: the files of {} have neither a manifest nor a unit of etcd",
+                    "cannot rebuild: the files of {} have neither a static pod manifest nor a systemd unit for etcd",
                     host.name()
                 );
                 Err(Failure::refused(message).remedy(BY_HAND))

@@ -144,8 +144,9 @@ impl Plan<'_> {
         object(
             alive.collect(),
             advice!(
-                "while an old host is left, run `rekindle doctor` there. It advises `recover` or `replace`, which lose less. \
-             If that server belongs to another cluster, add --allow-live-peers"
+                "if an old host is left, run `rekindle doctor` there. It suggests `recover` or \
+                 `replace`, which lose less data. If that server belongs to another cluster, \
+                 add --allow-live-peers"
             ),
         );
         for failure in &survey.unchecked {
@@ -163,18 +164,20 @@ impl Plan<'_> {
                 }
                 Some(own) if own.stage < Stage::Finished => {
                     let reason = format!(
-                        "{} has begun there, with another archive, restore point, endpoint or list of hosts",
+                        "{} was already started on this host, with another archive, restore \
+                         point, endpoint or list of hosts",
                         own.choices.id
                     );
                     object(vec![on_host(reason)], self.earlier_command(&own.choices));
                     continue;
                 }
-                Some(own) => vec![format!("it has the cluster of {}", own.choices.id)],
+                Some(own) => vec![format!("it has the cluster from an earlier rebuild ({})", own.choices.id)],
                 None if survey.is_restored() => {
                     let reason =
-                        "the host is not part of the cluster that was rebuilt on the others"
+                        "the host is not part of the cluster that was rebuilt on the other hosts"
                             .to_owned();
-                    object(vec![on_host(reason)], "add that host with `rekindle replace` or `kubeadm join`, or install all hosts again".into());
+                    object(vec![on_host(reason)], "add that host with `rekindle replace` or \
+                         `kubeadm join`, or reinstall all hosts".into());
                     continue;
                 }
                 None => checks.signs_of_use(),
@@ -213,7 +216,7 @@ impl Plan<'_> {
 
     fn earlier_command(&self, earlier: &Choices) -> Advice {
         if earlier.archive != self.choices.archive {
-            return "continue that rebuild with its own archive, or install the hosts again".into();
+            return "continue that rebuild with its own archive, or reinstall the hosts".into();
         }
         let hosts = earlier.hosts.iter().map(|place| {
             // The ssh destination may have a user, or be another address than the cluster uses.
@@ -228,9 +231,9 @@ impl Plan<'_> {
             .args(hosts)
             .optional_flag("--control-plane-endpoint", earlier.endpoint.as_ref());
         advice!(
-            "continue it with ",
+            "continue that rebuild with ",
             self.options.with_access(command).purpose("continue the rebuild"),
-            ", or install the hosts again"
+            ", or reinstall the hosts"
         )
     }
 

@@ -4,6 +4,7 @@ use super::next_steps::{Backups, NextStep, Observed};
 use super::{Plan, SiteSurvey, Step};
 use crate::engine::plan::Outcome;
 use crate::member::rebuild::{Placement, Stage};
+use crate::share::{IS, share_with_verb};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::report::{Field, Report};
 use rekindle_ops::runtime::text::{key_value_lines, table};
@@ -221,11 +222,12 @@ impl Plan<'_> {
             let Placement { old_host, name, address } = checks.place;
             let saved = format_time(self.survey.old_host(checks.new).saved_at);
             facts.push(format!(
-                "{old_host} will become {name} at {address}, with its files of {saved}"
+                "{old_host} will become {name} at {address}, with the files saved at {saved}"
             ));
             if checks.new.facts.has_unused_etcd && checks.new.progress.is_none() {
                 facts.push(
-                    "  its etcd was never written to. It will be stopped, and its data moved aside"
+                    "  the new host has an etcd that was never written to. It will be stopped, \
+                     and its data moved aside"
                         .to_owned(),
                 );
             }
@@ -233,7 +235,7 @@ impl Plan<'_> {
                 checks
                     .provided()
                     .iter()
-                    .map(|path| format!("  it keeps its own {}", path.display())),
+                    .map(|path| format!("  the new host keeps its own {}", path.display())),
             );
         }
         facts.extend(match self.endpoint_change() {
@@ -300,7 +302,7 @@ impl Plan<'_> {
             .iter()
             .filter(|old| self.choices.hosts.iter().all(|it| it.old_host != old.name()));
         warnings.extend(omitted.map(|old| {
-            format!("{} has no --host, so the cluster will not have its member", old.name())
+            format!("{} has no --host, so its member will not be in the rebuilt cluster", old.name())
         }));
         for checks in self.checks() {
             let paths = Vec::from_iter(
@@ -308,17 +310,20 @@ impl Plan<'_> {
             )
             .join(", ");
             let host = &checks.place.name;
-            warnings.extend((!paths.is_empty()).then(|| format!("the agent on {host} will lack {paths}. Backups may not resume until you provide that")));
+            warnings.extend((!paths.is_empty()).then(|| format!("the agent on {host} will lack \
+                 {paths}. Backups may not resume until you provide what is missing")));
         }
         match self.agent_cluster() {
             // The user may have changed the settings since.
             _ if !self.steps.contains(&Step::InstallFiles) => {}
             Some(cluster) if cluster.archive(&old.location).is_none() => warnings.push(format!(
-                "the agents' settings do not name {}. If that is a copy of their archive, they will not be started",
+                "the agents' settings do not name {}. If that location is only a copy of their \
+                 archive, the agents will not be started",
                 old.location
             )),
             None if !old.site.objects.has_operator => {
-                warnings.push("no valid configuration of an agent was saved on these hosts, so you must set up backups afterwards".to_owned());
+                warnings.push("no valid agent configuration was saved on these hosts, so you \
+                     must set up backups afterwards".to_owned());
             }
             _ => {}
         }
@@ -331,8 +336,8 @@ impl Plan<'_> {
         if !observed.nodes.is_empty() {
             let ready = observed.nodes.iter().filter(|node| node.is_ready).count();
             text += &format!(
-                "{ready} of {} control-plane Nodes are ready, and the controllers are running.\n",
-                observed.nodes.len()
+                "{} ready, and the controllers are running.\n",
+                share_with_verb(ready, observed.nodes.len(), "control-plane Node", IS)
             );
         }
         if let (Backups::Running, Some(revision)) =

@@ -137,10 +137,10 @@ impl SiteSurvey {
         names.iter().position(|old| *old == name).ok_or_else(|| {
             Failure::new(
                 Code::NotFound,
-                format!("the restore point has no member's host with the name {name}"),
+                format!("the restore point has no etcd host with the name {name}"),
             )
             .remedy(format!(
-                "use the names of the old hosts before the equals sign: {}",
+                "in --host OLD=TARGET, use the names of the old hosts for OLD: {}",
                 names.join(", ")
             ))
         })

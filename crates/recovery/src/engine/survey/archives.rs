@@ -140,7 +140,7 @@ impl Survey {
                 if world.elapsed() >= limit {
                     self.add_doubt(
                         NOT_WATCHED,
-                        "the archive keeps receiving writes with older times",
+                        "the archive is still receiving delayed writes from an earlier time",
                     );
                     break;
                 }

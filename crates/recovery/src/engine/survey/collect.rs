@@ -251,7 +251,7 @@ impl Survey {
             let delivery = self.deliver_journals(world, ui, goal);
             self.find_backup(world, goal)?;
             self.unread
-                .extend(delivery.err().map(|it| with_subject("a journal was not uploaded", it)));
+                .extend(delivery.err().map(|it| with_subject("a journal was not uploaded to the archive", it)));
         }
         // An ambiguous archive can mean that the members were started empty.
         if let Err(failure @ Failure { kind: FailureKind::Ambiguous, .. }) = &self.backup {
@@ -340,12 +340,12 @@ impl Survey {
             let name = host.name();
             if goal.options.dry_run {
                 ui.info(format!(
-                    "{name}: the journal has writes that the archive lacks. A recovery uploads \
-                     them first, so it loses less than this plan shows"
+                    "{name}: the journal has writes that the archive lacks. A real recovery will \
+                     upload these buffered writes first, and will lose less than this plan shows"
                 ));
                 return Ok(());
             }
-            ui.info(format!("{name}: uploading the journal to the archive"));
+            ui.info(format!("{name}: uploading the journal to the archive (locally buffered writes)"));
             world.inspect(host, &HostStep::Deliver).map(drop)
         });
         delivered.into_iter().collect()
@@ -429,7 +429,7 @@ fn with_recommended_point(goal: &Goal, failure: Failure) -> Failure {
     let command =
         command.optional_flag("--from", goal.chosen_source()).args(options.policy_flags());
     let listed = failure.remedy.clone().filter(|_| recommended_source(&failure).is_none());
-    let check = "check the times and the numbers of keys".into();
+    let check = "check the time and the number of keys of each listed restore point".into();
     failure.remedy(advice!(
         listed.unwrap_or(check),
         ". Then run ",

@@ -34,13 +34,13 @@ impl Survey {
         });
         let names: Vec<_> = exposed.map(|report| &*report.name).collect();
         let reason = match self.reports().find(|report| report.empty_start.is_none()) {
-            Some(report) => format!("the host of {} has an older release", report.name),
-            None => "its initial-cluster-token is unknown or differs between the hosts".to_owned(),
+            Some(report) => format!("the host of {} has an older release of Rekindle", report.name),
+            None => "etcd's initial-cluster-token is unknown or differs between the hosts".to_owned(),
         };
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(
-                "the members will not have the IDs that etcd computes, because {reason}. If a \
-                 majority loses its data later, it may form an empty cluster. Set \
+                "if most members lose their data later, they may form an empty cluster. The \
+                 members will not have the IDs that etcd computes, because {reason}. Set \
                  initial-cluster-state to existing on {}",
                 names.join(", ")
             )

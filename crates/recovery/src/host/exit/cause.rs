@@ -7,8 +7,8 @@ pub(crate) const V2_REMEDY: &str = "run etcd 3.5 on every member. With --enable-
      --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. Remove that \
      flag again, and upgrade";
 
-pub(super) const FULL_DISK_REMEDY: &str = "enlarge the disk, or remove files that are not etcd's. etcd needs 128 MB. \
-     Never delete a file in its directory `member`";
+pub(super) const FULL_DISK_REMEDY: &str = "enlarge the disk, or remove files that are not \
+     etcd's. etcd needs 128 MB. Never delete a file in etcd's `member` directory";
 
 /// Where a cause is, which decides what can cure it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ static CAUSES: [ExitCause; 11] = [
             "incompatible with current running cluster",
         ],
         origin: Origin::Outside,
-        summary: "it is older than its data or its cluster",
+        summary: "its version is older than its data or its cluster",
         remedy: "install the newer etcd version again. To downgrade, follow etcd's own procedure on the \
                  running cluster",
     },

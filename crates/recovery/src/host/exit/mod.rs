@@ -80,7 +80,7 @@ impl EtcdExit {
     }
 
     pub(crate) fn remedy(&self) -> &'static str {
-        self.cause().map_or("correct what that line reports", |cause| cause.remedy)
+        self.cause().map_or("correct the problem that this log line reports", |cause| cause.remedy)
     }
 
     /// The failure of a command that has started the member `name`.

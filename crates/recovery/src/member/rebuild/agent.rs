@@ -76,7 +76,7 @@ fn cluster_of_archive<'a>(
             });
             match is_source {
                 Ok(true) => return Ok(cluster),
-                Ok(false) => reasons.push(format!("it names {}", archive.place)),
+                Ok(false) => reasons.push(format!("that file names the archive {}", archive.place)),
                 Err(failure) => reasons.push(failure.message),
             }
         }

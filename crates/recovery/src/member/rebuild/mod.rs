@@ -89,7 +89,7 @@ fn read_progress() -> Result<Option<Progress>, Failure> {
     };
     serde_json::from_slice(&bytes).map(Some).map_err(|error| {
         Failure::new(Code::BadData, format!("{PROGRESS_PATH} is corrupt: {error}"))
-            .remedy("copy that file from another new host, or install this host again")
+            .remedy("copy that file from another new host, or reinstall this host")
     })
 }
 

@@ -190,13 +190,13 @@ fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(),
         host.flags.as_ref().and_then(|flags| flags.get("max-learners")?.parse().ok());
     if learners >= learners_max.unwrap_or(1) {
         let failure = Failure::refused(format!(
-            "cannot replace {}: the cluster already has a learner, and etcd allows no other",
+            "cannot replace {}: the cluster already has a learner, and etcd does not allow another one",
             host.name
         ));
         let remedy = remedy![
             "promote or remove the other learner, and run this command again. ",
             Action::Recover,
-            " promotes it, and then replaces this member"
+            " promotes that learner, and then replaces this member"
         ];
         return Err(Objection::advising(failure, remedy).into());
     }
@@ -207,8 +207,9 @@ fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(),
     for member in cluster.voters().filter(is_elsewhere).filter(|_| cluster.needs_all_voters) {
         if !planner.is_true(Question::Listening(member.identity.peer_urls.clone()))? {
             let failure = Failure::refused(format!(
-                "cannot add a member: {} is not reachable at its peer URL, and etcd before 3.5.30 and \
-                 3.6.11 then adds no member",
+                "cannot add a member: {} is not reachable at its peer URL, so etcd counts it as \
+                 down. Versions before 3.5.30 and 3.6.11 cannot add a member while another is \
+                 down",
                 member.identity.label()
             ));
             let remedy = remedy!["check the network. If that host has a new address, run "];
@@ -236,7 +237,8 @@ fn connected(cluster: &ClusterView) -> usize {
 
 fn no_quorum(serving: usize, voters: usize) -> Objection {
     let failure = Failure::refused(format!(
-        "no quorum: cannot replace a member, because {serving} of the other members are available, and {} are needed",
+        "no quorum: cannot replace a member, because too few other members are available \
+         (available: {serving}, quorum: {})",
         quorum(voters)
     ));
     let remedy = remedy![
@@ -250,13 +252,13 @@ fn no_quorum(serving: usize, voters: usize) -> Objection {
 fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Objection {
     if let Some(mut objection) = still_down(planner.survey, planner.goal) {
         objection.failure =
-            objection.failure.append("etcd adds no member until that one is running or removed");
+            objection.failure.append("etcd cannot add a member until the member that is down is started or removed");
         return objection;
     }
     let rule = if cluster.needs_all_voters {
-        "etcd before 3.5.30 and 3.6.11 adds no member while a voting member is down"
+        "etcd before 3.5.30 and 3.6.11 cannot add a member while a voting member is down"
     } else {
-        "etcd adds no member unless the running ones would be a quorum of the larger cluster"
+        "the running members would be too few for a quorum after one more is added"
     };
     Failure::refused(format!(
         "cannot add a member: member {:x} ({}) is down too, and {rule}",
@@ -292,13 +294,13 @@ fn restored_data_is_a_quorum(planner: Planner<'_>, draft: &Draft) -> Result<(), 
         return Err(planner.unreached_objection().into());
     }
     let failure = Failure::refused(format!(
-        "cannot resume {}: only {} of {voters} members still have the restored data",
+        "cannot resume {}: the restored data is left on only {} of {voters} members",
         goal.id,
         hosts.len()
     ));
     let [_, rollback] = goal.resume_or_rollback(&goal.id);
     let remedy = if survey.holds_any_host() {
-        advice!("roll it back with ", rollback, ", and then recover again")
+        advice!("roll the recovery back with ", rollback, ", and then recover again")
     } else {
         advice!("start a new recovery with ", goal.same_hosts().purpose(Action::Recover.purpose()))
     };
@@ -335,8 +337,8 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         if planner.is_true(Question::Superseded(old.cluster))? {
             let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
-                "cannot roll back {id}: automatic recovery has registered the recovered cluster, so the \
-                 agents would stop the old one"
+                "cannot roll back {id}: automatic recovery has registered the recovered cluster, \
+                 so the agents would stop the old cluster"
             ));
             return Err(failure
                 .remedy(advice!(

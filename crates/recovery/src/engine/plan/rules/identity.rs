@@ -40,13 +40,13 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     if let Some(later) = &survey.later_recovery {
         let failure = Failure::refused(format!(
-            "recovery {} is over: the later recovery {later} has replaced its cluster",
+            "recovery {} is outdated: the later recovery {later} has replaced the cluster that it restored",
             goal.id
         ));
         let remedy = match survey.holds_any_host() {
             true if goal.intent == Intent::Rollback => return Ok(()),
             true => {
-                advice!("remove its remaining fences with ", planner.rollback_command(&goal.id))
+                advice!("to unblock the data directories that are still fenced, run ", planner.rollback_command(&goal.id))
             }
             false => Advice::from(format!("use --resume {later} instead")),
         };
@@ -60,7 +60,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     {
         let again = goal.same_hosts().purpose(Action::Recover.purpose());
         let failure = Failure::refused(format!(
-            "cannot resume recovery {}: none of the hosts has a trace of it",
+            "cannot resume recovery {}: that recovery was not found on any host",
             goal.id
         ));
         return Err(failure.remedy(advice!("start a new recovery, as in ", again)).into());
@@ -81,7 +81,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         let resume =
             goal.stating(&statement).same_command().purpose(Action::RecoverResume.purpose());
         let remedy = advice!(
-            "resume it on the host that started it, or, if this host can read that backup, run ",
+            "resume the recovery on the host that started it. Or, if this host can read that backup, run ",
             resume,
             ". To roll it back, run ",
             rollback
@@ -139,7 +139,7 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
         let remove = planner.remove_command(&old.identity);
         return Err(failure
             .remedy(advice!(
-                "if this host replaces that one, remove it with ",
+                "if this host takes that member's place, remove the member with ",
                 remove,
                 ", then run this command again"
             ))
@@ -169,16 +169,16 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
         return Ok(());
     }
     let contradiction = match own.filter(|own| own.revision > 1) {
-        Some(own) => format!("its data belongs to cluster {:x}", own.cluster),
-        None if host.is_unreadable() => "its data cannot be read".to_owned(),
+        Some(own) => format!("the member's data belongs to cluster {:x}", own.cluster),
+        None if host.is_unreadable() => "the member's data cannot be read".to_owned(),
         None if host.initial_peers.is_empty() => return Ok(()),
         None => {
-            format!("its --initial-cluster names other members ({})", host.initial_peers.join(","))
+            format!("the member's --initial-cluster names other members ({})", host.initial_peers.join(","))
         }
     };
     let failure = Failure::refused(format!(
-        "{} does not belong to cluster {:x}, which the endpoints reach: that cluster does not list it, and \
-         {contradiction}",
+        "{} does not belong to cluster {:x}, which answers at the endpoints. That cluster does \
+         not list this member, and {contradiction}",
         host.name,
         cluster.id.unwrap_or_default()
     ))

@@ -128,8 +128,8 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     } else if let Ok(Service::Unknown(silent)) = survey.service(goal) {
         planner.ask(Question::Service)?;
         let remedy = advice!(
-            "check those hosts, wait a minute, and run this command again. If the members stay \
-             silent, start a new recovery with ",
+            "check those hosts, wait a minute, and run this command again. If the members still \
+             do not answer, start a new recovery with ",
             again
         );
         return Err(unknown_service(&silent).remedy(remedy).into());
@@ -140,7 +140,7 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
         return Ok(());
     }
     let failure = Failure::refused(format!(
-        "cannot resume {}: that recovery has finished, and its cluster has failed again since",
+        "cannot resume {}: that recovery has finished, and the cluster has failed again since then",
         goal.id
     ));
     Err(failure.remedy(advice!("start a new recovery with ", again)).into())
@@ -254,7 +254,8 @@ fn started_history_is_the_only_one(planner: Planner<'_>, draft: &Draft) -> Resul
     if kept.voters.len() == 1
         && with_state(StateAfterUndo::Started).all(|at| survey.hosts[at].is_left_out)
     {
-        let failure = Failure::refused("acknowledged writes could be lost: an earlier recovery has left out the member that would be started, and kept other data")
+        let failure = Failure::refused("acknowledged writes could be lost: the member that would \
+             be started was left out of an earlier recovery, which kept other data")
 .remedy(advice!("name the hosts of all members, as in ", goal.with_named_hosts(), ". To start this member anyway, add --accept-loss"));
         return Err(Objection::from(failure).unless(Statement::AcceptLoss).into());
     }
@@ -493,7 +494,7 @@ fn newer_corrupt_data(host: &SurveyedHost, source: &SurveyedHost) -> Option<Stri
     (host.fault.is_some() && own.cluster == best.cluster && own.revision > best.replayed_revision())
         .then(|| {
             format!(
-                "the corrupt data of {} reaches revision {}, and a salvage of it may lose less",
+                "the corrupt data of {} reaches revision {}, so a salvage of it may lose fewer writes",
                 host.name, own.revision
             )
         })

@@ -167,8 +167,9 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
         if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
             failure = failure.append(
-                "a host at a new address may be a clone, because its old address does not answer. \
-                 --exclude-member states that the old machine is off, and keeps the new one",
+                "a host at a new address may be a clone, because its old address does not \
+                 answer. With --exclude-member, you confirm that the old machine is off, and \
+                 the new host stays in the recovery",
             );
         }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
@@ -195,7 +196,7 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
             let copy = goal.same_source().arg("--copy").purpose("restore a copy of the cluster");
             let or_copy = |advice: advice::Advice| {
                 advice
-                    .then(". To restore a copy that runs beside them, add --copy")
+                    .then(". To restore a copy that runs beside the original cluster, add --copy")
                     .describing([copy])
             };
             objection.failure.remedy = objection.failure.remedy.map(or_copy);

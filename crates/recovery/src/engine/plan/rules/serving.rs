@@ -53,7 +53,7 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
     // Only a user who chose the source wants to replace a healthy cluster.
     if planner.restores(draft) || goal.chosen_source().is_some() {
         let failure = failure
-            .remedy("add --allow-healthy-cluster to replace its data anyway")
+            .remedy("add --allow-healthy-cluster to replace the cluster's data anyway")
             .or_again_with(["--allow-healthy-cluster"], "replace the cluster's data");
         return Err(Objection::from(failure).unless(Statement::AllowHealthyCluster).into());
     }
@@ -118,7 +118,7 @@ pub(super) fn no_second_cluster_is_stopped(
 pub(super) fn unknown_service(silent: &[String]) -> Failure {
     Failure::refused(format!(
         "cannot determine whether the cluster is serving requests: {} did not answer, but may be \
-         running. A slow disk, a defragmentation or a network fault looks the same",
+         running. A slow disk, a defragmentation or a network fault can cause this too",
         silent.join(", ")
     ))
 }
@@ -174,8 +174,8 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
         Service::Unavailable => return Ok(()),
     };
     let failure = Failure::refused(format!(
-        "{state}: a rollback would remove all writes since the recovery from the cluster. The current \
-         data would be moved aside"
+        "{state}: a rollback would remove all writes made since the recovery. The current data \
+         would be moved aside"
     ))
     .remedy(format!("add {flag} to roll back anyway"))
     .or_again_with([flag], Action::RecoverRollback.purpose());

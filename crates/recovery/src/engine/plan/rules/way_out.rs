@@ -86,7 +86,7 @@ fn records_are_readable(planner: Planner<'_>) -> Result<(), Stop> {
     let without = planner.goal.stating(&statement).same_command();
     let remedy = advice!(
         host.failure.remedy.clone().unwrap_or_default(),
-        ". Otherwise stop that host's etcd for good, and run ",
+        ". Otherwise stop that host's etcd permanently, and run ",
         without.purpose("continue without that member")
     );
     Err(Objection::from(host.failure.clone().remedy(remedy)).unless(statement).into())
