@@ -88,13 +88,13 @@ tests:
         summary: ArchiveBehind on cluster p, /a (critical)
         description: >-
           Agents that report this alert: a b. The agent log describes the problem and the remedy. To see the
-          job history, run `rekindle records --config /etc/rekindle/config.yaml`.
+          job runs, run `rekindle records --config /etc/rekindle/config.yaml`.
     - exp_labels: {severity: critical, name: MembersDiffer, cluster: p}
       exp_annotations:
         summary: MembersDiffer on cluster p (critical)
         description: &raised1 >-
           Agents that report this alert: a. The agent log describes the problem and the remedy. To see the
-          job history, run `rekindle records --config /etc/rekindle/config.yaml`.
+          job runs, run `rekindle records --config /etc/rekindle/config.yaml`.
   - eval_time: 15m
     alertname: RekindleWarning
     exp_alerts:

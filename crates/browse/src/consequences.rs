@@ -47,7 +47,9 @@ fn classify((change, name, object): &ChangedObject) -> Option<((u8, &'static str
         _ if name.is_custom() => return None,
         ("nodes", Created) => ((0, "Nodes that will be missing from the cluster"), None),
         ("nodes", Deleted) => ((1, "deleted Nodes that the cluster will list again"), None),
-        ("persistentvolumes", Created) => ((2, "volumes that Kubernetes will no longer track"), handle()),
+        ("persistentvolumes", Created) => {
+            ((2, "volumes that Kubernetes will no longer track"), handle())
+        }
         ("persistentvolumes", Deleted) => {
             ((3, "deleted volumes that Kubernetes will expect to exist"), handle())
         }
@@ -115,8 +117,9 @@ pub fn describe_consequences(changes: &[ChangedObject]) -> Vec<String> {
             LaterChange::Deleted => "exist again",
             LaterChange::Modified => "revert",
         };
-        let kinds =
-            kinds.into_iter().map(|(kind, count)| format!("{count} {}", resource_noun(count, &kind)));
+        let kinds = kinds
+            .into_iter()
+            .map(|(kind, count)| format!("{count} {}", resource_noun(count, &kind)));
         (format!("{subject} that will {action}"), kinds.collect::<Vec<_>>())
     });
     let line = |(title, names): (String, Vec<String>)| {

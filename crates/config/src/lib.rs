@@ -79,7 +79,7 @@ pub struct Config {
     pub keep_records: Period,
     /// The keys of jobs that the file has without a value, and their line numbers.
     #[serde(skip)]
-    empty_jobs: Vec<(String, u64)>,
+    pub empty_jobs: Vec<(String, u64)>,
 }
 
 /// A function that looks up an environment variable.

@@ -1,8 +1,9 @@
 //! Describes the effective retention of a configuration. Explicit rules replace all default rules,
 //! which is easy to overlook.
 
+use crate::schedule::Schedule;
 use crate::units::is_dated;
-use crate::{Archive, Cluster, Keep, Period, Schedule, Snapshots};
+use crate::{Archive, Cluster, Keep, Period, Snapshots};
 use std::time::Duration;
 
 /// The effective retention of one archive or snapshot job.

@@ -126,9 +126,7 @@ pub(crate) fn health_text(
         _ if unchecked > 0 => format!(
             "{verdict}: {available} available, and {unchecked} could not be checked (quorum: {quorum})\n"
         ),
-        _ => format!(
-            "{verdict}: {available} available (quorum: {quorum})\n"
-        ),
+        _ => format!("{verdict}: {available} available (quorum: {quorum})\n"),
     };
     out
 }

@@ -49,7 +49,8 @@ pub(crate) mod input {
         Input::new("POINT", "the restore point: latest, a revision or a time");
     pub(crate) const PUBLIC_KEY: Input =
         Input::new("PUBLIC-KEY", "a public key whose private key is stored on another host");
-    pub(crate) const REASON: Input = Input::new("TEXT", "the reason, which is stored for other administrators");
+    pub(crate) const REASON: Input =
+        Input::new("TEXT", "the reason, which is stored for other administrators");
     pub(crate) const RECOVERY_ID: Input = Input::new("ID", "the ID of the unfinished recovery");
     pub(crate) const SAVED_HOST: Input =
         Input::new("HOST", "the name under which the host saved its files");

@@ -233,7 +233,9 @@ impl Server {
                     let holding = state.listings.get(&archive.place);
                     let why =
                         holding.and_then(|it| it.failure.as_ref()).map(|(_, why)| why.clone());
-                    Err(why.unwrap_or_else(|| "the agent has not finished reading the list of backups yet".to_owned()))
+                    Err(why.unwrap_or_else(|| {
+                        "the agent has not finished reading the list of backups yet".to_owned()
+                    }))
                 }
             });
             let newest = |it: &Result<(_, _, ArchivePoints), _>| {

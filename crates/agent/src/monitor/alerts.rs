@@ -212,8 +212,7 @@ impl AlertEvaluator<'_> {
                 .iter()
                 .filter(|gap| self.now.duration_since(gap.found_at) < GAP_ALERT_DURATION);
             let Some(since) = recent.clone().map(|gap| gap.found_at).min() else { continue };
-            let ranges: Vec<_> =
-                recent.map(|gap| revision_range(gap.first, gap.last)).collect();
+            let ranges: Vec<_> = recent.map(|gap| revision_range(gap.first, gap.last)).collect();
             let summary = format!(
                 "the change log in archive {place} has a gap: {} cannot be restored. \
                  etcd compacted the changes before they were backed up",

@@ -57,8 +57,9 @@ impl Remedies<'_> {
             ),
             (FindingKind::Unreached, _) => {
                 let next = self.next_step(failure);
-                let next =
-                    next.map(|next| format!(". If the test finds no wrong setting: {}", self.of_step(next)));
+                let next = next.map(|next| {
+                    format!(". If the test finds no wrong setting: {}", self.of_step(next))
+                });
                 let otherwise = || ". If etcd is stopped, start it".to_owned();
                 test_connections(self.config) + &next.unwrap_or_else(otherwise)
             }

@@ -145,8 +145,11 @@ impl Incident {
 
 impl ListedBurst {
     fn new(burst: &DeletionBurst<'_>, role: BurstRole) -> Self {
-        let undated =
-            if burst.first.is_undated { " (exact times unknown, no later than the time shown)" } else { "" };
+        let undated = if burst.first.is_undated {
+            " (exact times unknown, no later than the time shown)"
+        } else {
+            ""
+        };
         Self {
             first: burst.first.at,
             last: burst.last_at,

@@ -100,7 +100,8 @@ fn applies(invocation: &Invocation, omission: &Omission) -> bool {
         return false;
     }
     if !omission.points.is_empty() {
-        return row.archive.is_some() && !row.has(Trait::Writes);
+        return row.has(Trait::UsesDefaultConfig)
+            || (row.archive.is_some() && !row.has(Trait::Writes));
     }
     // The hosts that `recover` is given may belong to any cluster.
     let names_hosts = invocation.command == "recover"
@@ -226,6 +227,7 @@ mod tests {
             (&[OPERATOR], "doctor --endpoints http://127.0.0.1:1", None),
             (&[OPERATOR], "save /b/one", None),
             (&[SYSTEM], "drill", Some("own")),
+            (&[SYSTEM], "runbook @10m", Some("own")),
             (&[SYSTEM], "archive list", Some("own")),
             (&[SYSTEM], "history deploy/web -n shop", Some("own")),
             (&[SYSTEM], "diff live @1h", Some("own")),

@@ -65,7 +65,8 @@ pub(super) const COMMANDS: &[Row] = &[
         .archive(BeforeOptionalKey)
         .traits(&[UsesDefaultConfig, ChangesCluster]),
     Row::listed("restore-files", RESTORE, "Restore a host's certificates and configuration")
-        .archive(Only),
+        .archive(Only)
+        .traits(&[TakesNoPoint]),
     Row::listed("reconfigure", RESTORE, "Prepare this host's member before etcd starts")
         .traits(&[Writes]),
     Row::listed("unattended", RESTORE, "Run or control automatic recovery"),

@@ -192,7 +192,8 @@ fn fill_tree<'s, 'a>(
     let origin = Origin::Fill(index);
     let failed = |cause| SalvageError::Fill { index, cause };
     let root = survey.roots.list.first().filter(|root| root.is_named);
-    let root = root.ok_or_else(|| failed("the database's meta pages or root page are corrupt".into()))?;
+    let root =
+        root.ok_or_else(|| failed("the database's meta pages or root page are corrupt".into()))?;
     let Some(open) = input.records else {
         return Ok((root, Tree::of(survey, root, origin, &BTreeSet::new())?));
     };

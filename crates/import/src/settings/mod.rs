@@ -174,7 +174,9 @@ pub fn convert(text: &str, path: &str, form: OutputForm) -> Result<String, Conve
     for document in parse_documents(text) {
         let mut found = from_document(&document, path);
         if found.is_empty() {
-            skipped.push(document.text("/kind").unwrap_or_else(|| "a document without a kind".to_owned()));
+            skipped.push(
+                document.text("/kind").unwrap_or_else(|| "a document without a kind".to_owned()),
+            );
         }
         if let Some(first) = found.iter_mut().flatten().next() {
             first.notes.extend(document.unconverted());

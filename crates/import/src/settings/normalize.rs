@@ -12,7 +12,9 @@ pub(super) fn normalize(settings: &mut Settings) {
     }
     job.schedule = job.schedule.replace("@midnight", "@daily");
     if job.schedule.starts_with("@every") && job.time_zone.take().is_some() {
-        notes.push("The time zone was not converted, because an @every schedule has no time zone.".into());
+        notes.push(
+            "The time zone was not converted, because an @every schedule has no time zone.".into(),
+        );
     }
     // The other tools read a limit of zero as no limit.
     job.retention.retain(|(_, value)| value != "0");

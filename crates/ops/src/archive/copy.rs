@@ -90,7 +90,10 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
     let copied = if names.is_empty() { Vec::new() } else { to.list()?.bases };
     for point in names.iter().filter(|it| !it.has_expired(now()) && it.find(&copied).is_some()) {
         if !to.add_name(point, now())? {
-            context.warn(format!("the name {} was not copied: the copy already uses it for another restore point", point.name));
+            context.warn(format!(
+                "the name {} was not copied: the copy already uses it for another restore point",
+                point.name
+            ));
         }
     }
     let report = TransferReport { done: &done, verb: "copied", location: to.store().location() };

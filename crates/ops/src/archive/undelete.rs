@@ -85,8 +85,9 @@ pub fn run(context: &Context, options: &UndeleteOptions) -> Result<Output, Failu
     }
     execute(context, &store, &plan)?;
     if plan.is_archive {
-        let bases = check(context, &store, &identities)
-            .map_err(|failure| failure.with_progress("the objects were undeleted, but the check of the archive failed"))?;
+        let bases = check(context, &store, &identities).map_err(|failure| {
+            failure.with_progress("the objects were undeleted, but the check of the archive failed")
+        })?;
         report.base_backups = Some(bases);
     }
     report.next_steps = Some(next_steps(context, &store, &plan));
@@ -99,8 +100,9 @@ fn execute(context: &Context, store: &Store, plan: &UndeletePlan) -> Result<(), 
     let work = || undelete::execute(store, plan, VerifyProgress { done: &done, stop: &stop });
     match context.with_progress("undeleting", Some(plan.bytes()), position, work) {
         Ok(_) => Ok(()),
-        Err(error) => Err(Failure::from(error)
-            .with_progress("some objects may be recovered already. Run the same command to resume")),
+        Err(error) => Err(Failure::from(error).with_progress(
+            "some objects may be recovered already. Run the same command to resume",
+        )),
     }
 }
 

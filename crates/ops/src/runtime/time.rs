@@ -234,7 +234,9 @@ fn parse_time_of_day(text: &str, now: &Zoned) -> Option<Result<Timestamp, String
     Some(today.and_then(|time| {
         let is_past = time <= now.timestamp();
         is_past.then_some(time).ok_or_else(|| {
-            format!("this time is still in the future today. Add the day, as in \"yesterday {text}\"")
+            format!(
+                "this time is still in the future today. Add the day, as in \"yesterday {text}\""
+            )
         })
     }))
 }

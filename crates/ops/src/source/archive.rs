@@ -608,7 +608,8 @@ impl ArchivePoint {
         let next = self.revision().later(1).unwrap_or(uncertain_until);
         format!(
             "the timestamps are uncertain for {}, which may also have been written before the \
-             requested time. Use --to-revision to select an exact revision", text::revision_range(next, uncertain_until)
+             requested time. Use --to-revision to select an exact revision",
+            text::revision_range(next, uncertain_until)
         )
     }
 

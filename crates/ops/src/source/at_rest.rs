@@ -135,7 +135,10 @@ pub fn restore_warning(context: &Context, source: &Source) -> Option<String> {
             .flag("--host", &saved.host)
             .flag("--to-time", format_time(saved.saved_at))
             .flag("--to", "restored-files");
-        Some(format!(". To get an archived copy of the file with that key, run `{}`", context.suggest(command)))
+        Some(format!(
+            ". To get an archived copy of the file with that key, run `{}`",
+            context.suggest(command)
+        ))
     });
     Some(format!(
         "kube-apiserver will not become ready: the backup has values that are encrypted with {}, \

@@ -675,10 +675,10 @@ fn refuse_archive_flags(path: &Path, options: &SourceOptions<'_>) -> Result<(), 
 }
 
 fn digest_failure(error: &DigestFault) -> Failure {
-    Failure::new(Code::BadData, error.to_string())
-        .of_kind(FailureKind::CorruptDatabase)
-        .remedy("use another copy of the snapshot, or use another backup. This file differs from \
-            the one that was saved")
+    Failure::new(Code::BadData, error.to_string()).of_kind(FailureKind::CorruptDatabase).remedy(
+        "use another copy of the snapshot, or use another backup. This file differs from \
+            the one that was saved",
+    )
 }
 
 impl ReadAt for Source {

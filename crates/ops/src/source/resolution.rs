@@ -73,7 +73,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
              time, use {}",
             source_argument(location, &selector)
         )),
-        Note::RecordIgnored(reason) => context.warn(format!("ignoring a history record: {reason}")),
+        Note::RecordIgnored(reason) => context.warn(format!("ignoring a history marker: {reason}")),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
         }
@@ -120,14 +120,16 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
         Reason::OutsideBase { first, last } => {
             let message = format!(
                 "restore point not found: the selected base backup and its change log cover only \
-                 {}", text::revision_range(first, last)
+                 {}",
+                text::revision_range(first, last)
             );
             not_found(message).remedy(advice!("run ", list, " to see the restore points"))
         }
         Reason::Unreadable { count, first_error, readable } => {
             let message = format!(
                 "cannot read {} that may hold the requested restore point; first error: \
-                 {first_error}", text::count(count, "archive object")
+                 {first_error}",
+                text::count(count, "archive object")
             );
             let names = ShellCommand::from(&list).flag("-w", "json");
             Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(advice!(
@@ -180,7 +182,7 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         AmbiguityCause::Revision(revision) => {
             format!("revision {revision} exists in several clusters or timelines")
         }
-        AmbiguityCause::CorruptRecord => "a history record is corrupt, so the archive does not \
+        AmbiguityCause::CorruptRecord => "a history marker is corrupt, so the archive does not \
              show which of its histories is the real one"
             .to_owned(),
         AmbiguityCause::RestoredElsewhere(cluster) => format!(

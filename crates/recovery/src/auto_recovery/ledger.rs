@@ -160,9 +160,7 @@ impl Ledger {
         let mut keys =
             self.roster.iter().chain(self.former_keys.iter().map(|(host, key)| (host, key)));
         let host = keys.find(|(_, known)| **known == signer).map(|(host, _)| &**host);
-        let host = host.ok_or_else(|| {
-            bad("the object is not signed by any configured host")
-        })?;
+        let host = host.ok_or_else(|| bad("the object is not signed by any configured host"))?;
         // Only a host itself may sign objects about its own state.
         let subject = match *self.name_parts(name) {
             ["hosts", of, _]
@@ -171,9 +169,9 @@ impl Ledger {
             _ => None,
         };
         match subject.filter(|of| *of != host) {
-            Some(_) => Err(bad(&format!(
-                "the object belongs to another host, but is signed by {host}"
-            ))),
+            Some(_) => {
+                Err(bad(&format!("the object belongs to another host, but is signed by {host}")))
+            }
             None => Ok(payload.to_vec()),
         }
     }

@@ -70,7 +70,10 @@ impl AutoRecoveryHost<'_> {
             Err(Failure::new(Code::Failed, message).remedy(remedy))
         };
         if observed.revision().is_none() {
-            return failed("cannot check the recovered cluster: no member serves requests from this host".into());
+            return failed(
+                "cannot check the recovered cluster: no member serves requests from this host"
+                    .into(),
+            );
         }
         let expected = contents.current_cluster().or_else(|| self.data_cluster_id());
         if let Some((found, expected)) = observed.cluster.zip(expected)

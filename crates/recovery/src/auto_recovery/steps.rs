@@ -358,7 +358,9 @@ impl AutoRecoveryHost<'_> {
                     disk.continued_to = disk.continued_to.max(Some(archived));
                 }
                 Ok(Some((Relation::Unknown, archived))) if archived > disk.revision => {
-                    warn("the archive has later revisions, but no revision in common with the member");
+                    warn(
+                        "the archive has later revisions, but no revision in common with the member",
+                    );
                 }
                 Ok(_) => {}
                 Err(failure) if failure.code == Code::Interrupted => return Err(failure),

@@ -165,9 +165,7 @@ fn no_quorum_finding(observed: &ObservedCluster, answering: usize) -> Finding {
     let voters = voters.count();
     let responding = share_with_verb(answering, voters, "voting member", ("responds", "respond"));
     let message = if answering > voters / 2 {
-        format!(
-            "{responding}, but no member can serve a linearizable read"
-        )
+        format!("{responding}, but no member can serve a linearizable read")
     } else if answering + unchecked > voters / 2 {
         format!(
             "no member that this host can reach has a quorum. {} not reachable from here, so the \

@@ -166,7 +166,9 @@ pub(super) fn stage(
         let cluster =
             members.with_tokens(&token, member_token.as_deref()).map_err(invalid_cluster)?;
         let member = cluster.member(&local.name).filter(|_| cluster.id == note.cluster);
-        let member = member.ok_or_else(|| invalid_cluster("the transferred database has a different member list"))?;
+        let member = member.ok_or_else(|| {
+            invalid_cluster("the transferred database has a different member list")
+        })?;
         if from.is_some() {
             ensure_stopped(local, &fence)?;
         }
@@ -205,7 +207,9 @@ pub(super) fn adopt(local: &LocalMember, id: &str, from: &str) -> Result<Stopped
 /// Refuses unless the member is fenced, and its peer URLs are free for the restored member.
 fn ensure_stopped(local: &LocalMember, fence: &Fence<'_>) -> Result<(), Failure> {
     if fence.state(&RealDisk)? != Fenced::Yes {
-        return Err(Failure::refused("the data directory is not fenced by this recovery, so etcd could still use it"));
+        return Err(Failure::refused(
+            "the data directory is not fenced by this recovery, so etcd could still use it",
+        ));
     }
     if !local.is_listening() {
         return Ok(());

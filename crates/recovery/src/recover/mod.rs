@@ -72,7 +72,10 @@ pub fn recover(
     let unless_newer = options.data.unless_newer;
     options.data.from.take_if(|from| from == "backup" && unless_newer);
     if options.copy && options.data.from.get_or_insert_with(|| "backup".to_owned()) != "backup" {
-        return Err(Failure::usage("--copy always restores from a backup, so --from cannot select another source").remedy("remove --from"));
+        return Err(Failure::usage(
+            "--copy always restores from a backup, so --from cannot select another source",
+        )
+        .remedy("remove --from"));
     }
     let intent = if options.interrupted.rollback { Intent::Rollback } else { Intent::Recover };
     RealWorld::recover(&context, Goal { intent, id, options, prints_report, ..goal })

@@ -81,7 +81,10 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
     warnings.extend(version_warning(request, &found));
     warnings.extend(empty_start_warning(request));
     if request.resets_root_password && !found.facts.auth.enabled {
-        warnings.push("authentication is disabled in the backup, and will stay disabled after the restore".to_owned());
+        warnings.push(
+            "authentication is disabled in the backup, and will stay disabled after the restore"
+                .to_owned(),
+        );
     }
     warnings.extend(source_warnings.iter().map(|warning| without_command_line(warning)));
     warnings.extend(client_warnings(&found, cluster.latest_revision));

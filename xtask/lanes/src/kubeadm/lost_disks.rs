@@ -32,7 +32,7 @@ pub fn all_before_fix(admin: &Administrator) -> Result<String> {
     lose_disks(admin.lab, &HOSTS)?;
     let [doctor] = runbooks::commands(runbooks::DIAGNOSE, &[])?;
     admin.lab.wait_for("the empty cluster serves", || {
-        admin.lab.query(AGENT, &format!("({CHECK} || true) | grep '1 of 1 voting members'"))
+        admin.lab.query(AGENT, &format!("({CHECK} || true) | grep '1 of 1 voting member'"))
     })?;
     let findings = admin.lab.attempt(AGENT, &doctor)?.printed;
     ensure!(findings.contains("WentBack"), "doctor does not find the loss:\n{findings}");

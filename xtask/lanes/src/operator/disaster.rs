@@ -65,7 +65,7 @@ impl Trial {
         let [recover] = documented(heading, time)?;
         let began = Instant::now();
         let printed = output_of(&mut self.on_node(&format!("{recover} --yes"))?)?;
-        ensure!(printed.contains("members report this HashKV"), "{printed}");
+        ensure!(printed.contains(" this HashKV"), "{printed}");
         let took = began.elapsed();
         self.interrupt.until("kube-apiserver is ready", WITHIN, || {
             Ok(self.node.kubectl(&["get", "--raw", "/readyz"]).ok())

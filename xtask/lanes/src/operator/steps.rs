@@ -214,7 +214,7 @@ impl Trial {
 
     fn backs_up_by_hand(&self) -> Result<String> {
         let printed = self.by_hand("backup")?;
-        ensure!(printed.contains("1 of 1 jobs done"), "{printed}");
+        ensure!(printed.contains("1 of 1 job done"), "{printed}");
         self.kubectl(&["annotate", "ebc", "etcd", "rekindle.dev/backup=now"])?;
         self.interrupt.until("the annotation has triggered a backup", WITHIN, || {
             let found = self.json(&["get", "eb"])?;

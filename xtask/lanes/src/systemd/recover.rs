@@ -69,7 +69,7 @@ impl Trial {
         self.has_come_back(&site, &printed)?;
         let undo = runbooks::of_recovery(&undo, &printed)?;
         let planned = self.typed(&site, &format!("{undo} --dry-run"))?;
-        ensure!(planned.contains("will move the old data back"), "{planned}");
+        ensure!(planned.contains("move the old data back"), "{planned}");
         Ok(format!("restored an etcd unit from {BACKUP} with {KEPT} keys; it restarts cleanly"))
     }
 
@@ -82,7 +82,7 @@ impl Trial {
 
     /// Checks that the member has the backup's keys and that its unit is unchanged.
     fn has_come_back(&self, site: &Site, printed: &str) -> Result<()> {
-        ensure!(printed.contains("1 of 1 members report this HashKV"), "{printed}");
+        ensure!(printed.contains("1 of 1 member reports this HashKV"), "{printed}");
         ensure!(self.count(site)? == KEPT, "the key count differs from the backup");
         ensure!(!printed.contains("--initial-cluster"), "recovery changed flags: {printed}");
         ensure!(!self.machine.path(SETTINGS).exists(), "recovery left a drop-in for the unit");

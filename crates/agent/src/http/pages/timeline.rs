@@ -319,11 +319,7 @@ impl TimeAxis<'_> {
         };
         let bases = self.points.columns(self.from, self.to, COLUMNS);
         let total = count(self.points.bases_within(self.from, self.to).len(), "base backup");
-        let about = format!(
-            "{total} from {} to {}",
-            format_utc(self.from),
-            format_utc(self.to)
-        );
+        let about = format!("{total} from {} to {}", format_utc(self.from), format_utc(self.to));
         html! {
             svg viewBox="0 0 1200 72" preserveAspectRatio="none" role="img" aria-label=(about) {
                 defs {

@@ -121,7 +121,9 @@ async fn follow_redirects(
             _ => Err("it does not name a single location"),
         };
         *request.url_mut() = target.map_err(|reason| {
-            format!("{cause}. The redirect was not followed because {reason}: configure the final URL")
+            format!(
+                "{cause}. The redirect was not followed because {reason}: configure the final URL"
+            )
         })?;
     }
     Err("too many redirects: configure the final URL".to_owned().into())

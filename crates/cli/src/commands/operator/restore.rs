@@ -233,7 +233,9 @@ impl Session<'_> {
             return Ok(None);
         }
         if !self.args.yes {
-            context.confirm("The pods will be stopped, and the data of every member will be replaced.")?;
+            context.confirm(
+                "The pods will be stopped, and the data of every member will be replaced.",
+            )?;
         }
         self.calls.check_interrupted()?;
         Ok(Some(plan.id.clone()))
@@ -409,7 +411,10 @@ fn render_plan(args: &RestoreArgs, plan: &RestorePlan) -> String {
     ];
     rows.extend(plan.wal_dir.clone().map(|path| ("WAL directory", path)));
     if plan.resets_root_password {
-        rows.push(("Root password", "will keep its current value, not the value in the backup".to_owned()));
+        rows.push((
+            "Root password",
+            "will keep its current value, not the value in the backup".to_owned(),
+        ));
     }
     rows.extend(plan.members.iter().map(|member| {
         let (urls, claims) = (member.peer_urls.join(","), member.claims.join(", "));

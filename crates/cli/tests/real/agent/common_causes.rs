@@ -214,7 +214,10 @@ fn an_accepted_warning_is_shown_and_raises_nothing() {
         assert!(poll_again(deadline), "{view:#}");
     };
     assert_eq!(view["accepted"][0]["name"], "OneDestination");
-    assert!(page(&agent.address, "/clusters/prod").contains("Accepted warning OneDestination"));
+    assert!(
+        page(&agent.address, "/clusters/prod")
+            .contains("Accepted warning: Only one backup location")
+    );
     assert!(!Guarding::metrics(&agent.address).contains("OneDestination"));
     let config = place.path("m0.yaml");
     let check = ["agent", "--check", "--strict", "--config", &config];

@@ -315,7 +315,8 @@ fn drill_and_alarm(damages: &[Damage]) {
         agent.wait_for("drill-main: job succeeded");
     }
     let printed = agent.stop();
-    let alarms = printed.iter().filter(|line| line.contains("ALERT prod: JobFailed drill-main"));
+    let alarms =
+        printed.iter().filter(|line| line.contains("ALERT prod: Job failed (JobFailed drill-main"));
     assert!(alarms.count() >= damages.len() / 2, "{printed:#?}");
 }
 

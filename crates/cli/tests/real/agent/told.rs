@@ -182,7 +182,7 @@ fn cluster_startup_failure_does_not_affect_others() {
     assert!(line.contains("creating") && line.contains("clusters/other"), "{line}");
     agent.wait_for("snapshot-one: job succeeded");
     fs::remove_file(&in_the_way).unwrap();
-    agent.wait_for("alert resolved: NotGuarded");
+    agent.wait_for("alert resolved: Backups cannot start (NotGuarded");
     agent.wait_for("snapshot-two: job succeeded");
     // Pausing one cluster does not affect the other.
     let words = ["--config", config.to_str().unwrap(), "agent", "pause", "--reason=moving"];

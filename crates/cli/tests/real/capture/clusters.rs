@@ -176,9 +176,9 @@ fn restore_plan_lists_unrestored_changes() {
         "not restored".to_owned(),
         format!("{} later revisions", last - then),
         format!("change log, up to revision {last}:"),
-        "volumes that the cluster will forget: disk (vol-1)".to_owned(),
-        "other objects that will exist again: 1 secrets".to_owned(),
-        "other objects that will revert: 1 configmaps".to_owned(),
+        "volumes that Kubernetes will no longer track: disk (vol-1)".to_owned(),
+        "other objects that will exist again: 1 secret".to_owned(),
+        "other objects that will revert: 1 configmap".to_owned(),
     ] {
         assert!(plan.contains(&want), "{want}: {plan}");
     }

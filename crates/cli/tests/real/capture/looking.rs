@@ -227,7 +227,7 @@ fn check_deleted(followed: &Followed) {
     done(diff.split(' ').skip(1));
     let endpoints = format!("--endpoints={}", followed.cluster.client_urls().join(","));
     let plan = done(put_back.split(' ').skip(1).chain([endpoints.as_str()]));
-    assert!(plan.contains("create  1 keys"), "{plan}");
+    assert!(plan.contains("create  1 key\n"), "{plan}");
 }
 
 fn encoded(key: &str) -> String {

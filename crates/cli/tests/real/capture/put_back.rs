@@ -187,7 +187,10 @@ fn interrupted_run_can_be_repeated() {
     let printed = std::fs::read_to_string(scene.place.path().join("printed")).unwrap();
     assert_eq!(code, Some(130), "{printed:.2000}");
     let done = after_the_first - missing();
-    let so_far = format!("interrupted: restored {done} of {after_the_first} keys; run");
+    let so_far = format!(
+        "interrupted: restored {done} of {}; run",
+        rekindle_os::text::count(after_the_first, "key")
+    );
     assert!(printed.contains(&so_far), "{so_far}");
 
     let (code, _) = scene.put_back(&["many/", "--prefix", "--yes"]);

@@ -108,18 +108,18 @@ fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
         "{plan:#}"
     );
     assert_eq!(plan["planned"], 2);
-    assert!(done(scene.undo(&["route/web", "-n=shop", "--dry-run"])).contains("create  1 routes"));
+    assert!(done(scene.undo(&["route/web", "-n=shop", "--dry-run"])).contains("create  1 route\n"));
 
     let result = done(scene.undo(&["-n=shop", "--yes"]));
     let lines: Vec<_> = result.lines().collect();
     assert!(
-        lines[0].contains("NOT back")
+        lines[0].contains("were NOT restored")
             && lines[1].contains("volume old")
             && lines[2].contains("password"),
         "{result}"
     );
     assert!(
-        result.contains("Restored 2 of 7 objects") && result.contains("1 clusterroles"),
+        result.contains("Restored 2 of 7 objects") && result.contains("1 clusterrole"),
         "{result}"
     );
     assert!(
@@ -177,7 +177,7 @@ fn owners_are_written_after_the_collector_has_deleted_the_lease() {
     let (leases, deadline) = ("leases/kube-system/rekindle-", Instant::now() + DEADLINE);
     let start = || {
         let mut undo = Logged::start(rekindle(scene.undo(&["-n=shop", "--yes"])));
-        undo.wait_for("first make the garbage collector forget");
+        undo.wait_for("first clear the deleted owners");
         while scene.get(leases).is_empty() {
             assert!(poll_again(deadline));
         }
@@ -349,7 +349,7 @@ fn the_changes_of_a_period_are_listed_without_values() {
     let undo = of_shop.lines().find_map(|line| line.strip_prefix("  rekindle ")).unwrap();
     let plan =
         done(undo.split(' ').chain(["--dry-run", "--endpoints", &endpoints(&scene.cluster)]));
-    assert!(plan.contains("create  1 rolebindings"), "{plan}");
+    assert!(plan.contains("create  1 rolebinding\n"), "{plan}");
     let of_keys = history(&["/app/"]);
     let revert = of_keys.lines().last().unwrap().split_whitespace().skip(1);
     done(revert.chain(["--yes", "--endpoints", &endpoints(&scene.cluster)]));

@@ -141,6 +141,9 @@ fn the_agent_alerts_about_a_base_backup_of_diverged_members() {
     let host = scene.hosts.host(2);
     scene.configure(host, &host.stop, "  check: {enabled: false}\nlisten: 'off'\n");
     let mut agent = Guarding::start(scene.path("m2.yaml").as_ref());
-    agent.wait_for_all(&["it may have wrong data", "prod: MembersDiffer /"]);
+    agent.wait_for_all(&[
+        "it may have wrong data",
+        "prod: Members have different data (MembersDiffer /",
+    ]);
     agent.stop();
 }

@@ -205,6 +205,6 @@ fn a_corrupt_record_leaves_the_choice_of_a_history_to_the_user() {
         }
         assert!(finding(&scene, "AmbiguousLatest").is_some());
         let verified = exits(3, rekindle(["archive", "verify", &archive])).all();
-        assert!(verified.contains("the choice of a history"), "{verified}");
+        assert!(verified.contains("which history is restored"), "{verified}");
     }
 }

@@ -34,7 +34,7 @@ fn replaces_the_running_member_that_a_corrupt_alarm_names() {
     raise_corrupt_alarm(&scene, 2);
     assert!(verdict(&scene).contains("`rekindle recover --all-members"));
     let text = done(recover(&scene, &[]));
-    assert!(text.contains("because etcd's CORRUPT alarm names it"), "{text}");
+    assert!(text.contains("because etcd has raised the CORRUPT alarm"), "{text}");
     assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
     scene.has(5);
 }

@@ -271,7 +271,7 @@ fn restores_explicit_point() {
     let plan = told(&scene.run(&[&point, "--allow-healthy-cluster", "--dry-run"]));
     assert!(plan.contains("will be restored from the backup"), "{plan}");
     let text = exits(0, scene.recover(&[&point, "--allow-healthy-cluster"])).all();
-    assert!(text.contains("1 of 1 members report this HashKV"), "{text}");
+    assert!(text.contains("1 of 1 member reports this HashKV"), "{text}");
     scene.has(5);
 }
 
@@ -573,7 +573,7 @@ fn detects_serving_cluster_unreachable_from_this_host() {
     // The member's host checks the recovered cluster.
     let words = ["--from=backup", "--allow-healthy-cluster", &archive];
     let text = done(scene.recover_reaching(&nowhere, &words));
-    assert!(text.contains("1 of 1 members report this HashKV"), "{text}");
+    assert!(text.contains("1 of 1 member reports this HashKV"), "{text}");
     scene.has(5);
 }
 
@@ -630,7 +630,7 @@ fn rollback_shows_a_plan_and_needs_a_started_recovery() {
     )
     .all();
     assert!(
-        planned.contains("move the restored data aside, then will move the old data back"),
+        planned.contains("move the restored data aside, then move the old data back"),
         "{planned}"
     );
     scene.has(5);

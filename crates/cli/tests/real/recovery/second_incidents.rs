@@ -65,7 +65,7 @@ fn the_fence_of_a_recovery_that_is_over_can_be_removed() {
     fs::remove_file(scene.path("lie")).unwrap();
 
     let refusal = failed(4, recover(&scene, &["--resume=r1"]));
-    assert!(refusal.contains("is over") && refusal.contains("--rollback"), "{refusal}");
+    assert!(refusal.contains("is outdated") && refusal.contains("--rollback"), "{refusal}");
     done(recover(&scene, &["--resume=r1", "--rollback"]));
     assert!(!scene.hosts.host(2).runs());
     done(replace(&scene, "m2"));

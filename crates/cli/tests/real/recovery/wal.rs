@@ -84,7 +84,7 @@ fn all_acknowledged_writes_are_recovered_without_etcd() {
     fs::remove_file(scene.path("lie")).unwrap();
 
     let text = exits(0, scene.recover(&[])).all();
-    assert!(text.contains("they will be applied"), "{text}");
+    assert!(text.contains(" will be applied"), "{text}");
     scene.has(20);
     let left = fs::read_dir(survivor.data_dir.parent().unwrap()).unwrap();
     let left: Vec<_> = left.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
@@ -114,7 +114,7 @@ fn an_entry_that_only_etcd_can_apply_needs_etcd_or_consent() {
     done(scene.recover(&["--from=m0", "--allow-wal-loss"]));
     scene.has(3);
     let text = exits(0, scene.recover(&[&copy, "--allow-healthy-cluster", &etcd_flag()])).all();
-    assert!(text.contains("will apply them to a copy"), "{text}");
+    assert!(text.contains("will apply the WAL to a copy"), "{text}");
     scene.has(5);
     assert_eq!(scene.hosts.etcdctl(&["role", "list"]).trim(), "reader");
 }
@@ -187,11 +187,11 @@ fn recover_from_learner(before: &[&str], flags: &[&str]) -> String {
 #[test]
 fn a_learner_is_a_source() {
     let text = recover_from_learner(&["lease", "grant", "3600"], &[]);
-    assert!(text.contains("they will be applied"), "{text}");
+    assert!(text.contains(" will be applied"), "{text}");
 }
 
 #[test]
 fn etcd_applies_the_wal_of_a_learner() {
     let text = recover_from_learner(&["role", "add", "reader"], &[&etcd_flag()]);
-    assert!(text.contains("will apply them to a copy"), "{text}");
+    assert!(text.contains("will apply the WAL to a copy"), "{text}");
 }

@@ -147,11 +147,11 @@ fn restored_cluster_lacks_erased_keys() {
         let table = done(["archive", "list", place]);
         assert!(table.contains("no result, keys erased"), "{table}");
         let verdict = done(["archive", "verify", "--level", "proven", place]);
-        assert!(verdict.contains("1 restore points had keys erased"), "{verdict}");
+        assert!(verdict.contains("1 restore point had keys erased"), "{verdict}");
         let status = rekindle(["status", place]).output().unwrap();
         assert!(status.status.success());
         let warning = String::from_utf8(status.stderr).unwrap();
-        assert!(warning.contains("4 key versions were erased"), "{warning}");
+        assert!(warning.contains("erased 4 key versions"), "{warning}");
 
         done(restore_alone(&archive, &sites, &["--bump-revision=0"]));
         booted::check_databases(version, &sites, source.revision);
@@ -187,7 +187,7 @@ fn replans_if_restore_point_is_replaced() {
     let mut told = BufReader::new(child.stderr.take().unwrap());
     let mut line = String::new();
     told.read_line(&mut line).unwrap();
-    assert!(line.contains("3 key versions were erased"), "the base was read: {line}");
+    assert!(line.contains("erased 3 key versions"), "the base was read: {line}");
     forget("/registry/pods/default/pod-04");
     old.iter().for_each(|pack| std::fs::remove_file(pack).unwrap());
     let mut shown = String::new();
@@ -234,7 +234,12 @@ fn corrupt_archive_is_detected_and_repaired() {
     assert!(told.contains("missing or corrupt"), "{told}");
     let table = rekindle(["archive", "verify", from, "--latest"]).output().unwrap().stdout;
     let table = String::from_utf8(table).unwrap();
-    for part in ["verdict         LOST", "NONE of 1", "1 restore point", "checksum mismatch"] {
+    for part in [
+        "verdict         LOST",
+        "NONE can be restored (1 checked)",
+        "1 restore point",
+        "checksum mismatch",
+    ] {
         assert!(table.contains(part), "{part} in {table}");
     }
     let damaged = std::fs::read(&packs[0]).unwrap();

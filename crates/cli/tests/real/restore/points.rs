@@ -182,9 +182,11 @@ fn flags_select_restore_points() {
     // undo.
     let certain = format!("selected revision {}, ", between.bases[0]);
     assert!(told.contains("requested time ") && told.contains(&certain), "{told}");
-    let others =
-        format!("revisions {} to {} are uncertain", between.bases[0] + 1, between.bases[1]);
-    assert!(told.contains("warning: the timestamps of") && told.contains(&others), "{told}");
+    let others = rekindle_os::text::revision_range(between.bases[0] + 1, between.bases[1]);
+    assert!(
+        told.contains("warning: the timestamps are uncertain") && told.contains(&others),
+        "{told}"
+    );
     let goes_to = format!("the archive reaches revision {} (", between.bases[1]);
     assert!(told.contains("not restored") && told.contains(&goes_to), "{told}");
     let (code, told) = plan(&archive, &["--latest"]);

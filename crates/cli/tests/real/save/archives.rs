@@ -47,7 +47,7 @@ fn bases_are_listed_with_their_contents() {
     let told = done(save(&cluster, &place, &spool));
     assert!(told.contains("base backup of revision 4 to"), "{told}");
     assert!(told.contains("consistent with the base backup of revision 2;"), "{told}");
-    assert!(told.contains("; 1 key versions already stored, 2 new"), "{told}");
+    assert!(told.contains("; 1 key version already stored, 2 new"), "{told}");
     let points = listed(&place);
     let numbers =
         |field: &str| points.iter().map(|point| point[field].as_i64().unwrap()).collect::<Vec<_>>();
@@ -213,8 +213,8 @@ fn corruption_error_names_intact_restore_point() {
     export.args(["archive", "export", latest]).arg(target.dir().join("exported.db"));
     for command in [&mut restore(latest), &mut export] {
         let told = failed(3, command);
-        assert!(told.contains("1 of the cluster's 1 other restore points are intact"), "{told}");
-        assert!(told.contains("this one is revision 2 from "), "{told}");
+        assert!(told.contains("Intact restore points of this cluster: 1 of the other 1"), "{told}");
+        assert!(told.contains("restore point (revision 2 from "), "{told}");
         assert!(told.contains(&format!("rekindle archive repair {latest} --from")), "{told}");
     }
     let told = failed(3, restore(latest));

@@ -39,7 +39,9 @@ impl Machine<'_> {
             self.actions.clear();
             // Once no restored data is active, the members that have their old data can run.
             if kind == RestoreTask::Deactivate || self.restart(target) {
-                let reason = format!("the rollback failed: {reason}. The rollback was started because: {failure}");
+                let reason = format!(
+                    "the rollback failed: {reason}. The rollback was started because: {failure}"
+                );
                 self.fail(&reason, Some(target));
             }
             return;
@@ -73,7 +75,9 @@ impl Machine<'_> {
         let is_staged = jobs.any(|job| job.task == RestoreTask::Stage && !job.never_started);
         let advice = match target {
             _ if !is_staged => "No data was changed.".to_owned(),
-            None => "Members may be fenced (blocked from starting). No old data was deleted.".to_owned(),
+            None => {
+                "Members may be fenced (blocked from starting). No old data was deleted.".to_owned()
+            }
             Some(target) => format!(
                 "Members may be fenced (blocked from starting). No old data was deleted. \
                  Scale the StatefulSet to 0. On every volume, find the old data in {old}. \

@@ -220,8 +220,11 @@ fn refuse(longer: &[LastSnapshot], newest: &LastSnapshot) -> Option<Failure> {
     );
     let mut failure = Failure::refused(message).of_kind(FailureKind::Ambiguous);
     for snapshot in longer.iter().chain([newest]) {
-        let which =
-            if snapshot == newest { "the newest snapshot" } else { "the last one before a rollback" };
+        let which = if snapshot == newest {
+            "the newest snapshot"
+        } else {
+            "the last one before a rollback"
+        };
         let description = format!("revision {}, {which}", snapshot.revision);
         let (point, recommended) = (snapshot.location.clone(), snapshot == best);
         let mark = if recommended { " (recommended)" } else { "" };

@@ -400,11 +400,10 @@ impl ImportedSnapshots {
             0 => Ok(()),
             count => {
                 let files = text::count(count, "file");
-                Err(Failure::new(Code::BadData, format!("{files} could not be imported"))
-                    .remedy(
-                        "see the reason for each skipped file above, and move files that are not \
+                Err(Failure::new(Code::BadData, format!("{files} could not be imported")).remedy(
+                    "see the reason for each skipped file above, and move files that are not \
                      snapshots to another directory",
-                    ))
+                ))
             }
         }
     }

@@ -74,7 +74,9 @@ pub(crate) fn summary(check: &HostFilesCheck) -> String {
     let verdict = match (check.gaps.len(), &check.unread) {
         (0, Some(why)) => return format!("not checked: {why}"),
         (0, None) if check.objects.is_empty() => "no host has saved files".to_owned(),
-        (0, None) => format!("no gap in the newest files of {}", count(check.objects.len(), "host")),
+        (0, None) => {
+            format!("no gap in the newest files of {}", count(check.objects.len(), "host"))
+        }
         (gaps, _) => format!("{} in the saved files", count(gaps, "gap")),
     };
     let parts = check.unread.iter().chain(&check.not_checked);

@@ -231,7 +231,8 @@ impl Report for SavedFilesReport<'_> {
             ("object", saved.name.clone()),
         ];
         if let Some(Certificate { path, subject, not_after }) = soonest {
-            let days = text::count(not_after.duration_since(Timestamp::now()).as_hours() / 24, "day");
+            let days =
+                text::count(not_after.duration_since(Timestamp::now()).as_hours() / 24, "day");
             rows.push((
                 "next expiry",
                 format!("{not_after} (in {days}): certificate {subject} in {path}"),

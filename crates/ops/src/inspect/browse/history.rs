@@ -414,7 +414,10 @@ impl HistoryReport {
 }
 
 pub(crate) fn format_gap(gap: &LogRange) -> String {
-    format!("the archive lacks {} (never backed up, or pruned)", revision_range(gap.first, gap.last))
+    format!(
+        "the archive lacks {} (never backed up, or pruned)",
+        revision_range(gap.first, gap.last)
+    )
 }
 
 /// Returns the fields that changed since the previous version.

@@ -72,8 +72,7 @@ pub(super) fn run(
     };
     let (from, timeline) = (start.revision()?, point_of(&start)?.entry.timeline());
     if from > end.revision() || coverage.timelines.iter().all(|(id, _)| *id != timeline) {
-        let message =
-            "cannot list the changes: the period ends before it starts, or a restore or rollback \
+        let message = "cannot list the changes: the period ends before it starts, or a restore or rollback \
              happened during it";
         return Err(Failure::new(Code::NotFound, message).remedy(
             "check both times. Across a restore, compare two points with `rekindle diff`",

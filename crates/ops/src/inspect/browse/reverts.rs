@@ -69,7 +69,8 @@ impl Reverts<'_> {
         };
         let (objects, keys): (Vec<_>, Vec<_>) =
             shared.into_iter().partition(|it| it.name.is_some());
-        let omitted = own.values().skip(COMMANDS_MAX).map(|changes| ListedChange::clone(changes[0]));
+        let omitted =
+            own.values().skip(COMMANDS_MAX).map(|changes| ListedChange::clone(changes[0]));
         let omitted = omitted.collect();
         let own = own.into_values().take(COMMANDS_MAX);
         let own = own.filter_map(|changes| put_back(&changes, changes.last()?.revision));

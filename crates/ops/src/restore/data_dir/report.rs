@@ -135,9 +135,8 @@ impl PlanFormatter<'_> {
             ),
         };
         let applied = text::count(outcome.applied, "entry");
-        (outcome.applied > 0).then(|| {
-            format!("{applied} that the database lacks will be applied{uncommitted}")
-        })
+        (outcome.applied > 0)
+            .then(|| format!("{applied} that the database lacks will be applied{uncommitted}"))
     }
 
     fn revision_line(&self) -> String {
@@ -325,7 +324,9 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
         if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome {
             let start = match fault {
                 Some(_) => "",
-                None => ". To keep these writes, start etcd on the source directory once, then stop it",
+                None => {
+                    ". To keep these writes, start etcd on the source directory once, then stop it"
+                }
             };
             warnings.push(format!(
                 "{} of the member's WAL cannot be applied: {stop}. This part of the WAL will be \

@@ -290,7 +290,9 @@ fn accept_denial(
     fault: EtcdFault,
 ) -> Result<(), Failure> {
     let reason = match fault {
-        EtcdFault::UserEmpty => "etcd requires a login, and a drill can log in only with a password",
+        EtcdFault::UserEmpty => {
+            "etcd requires a login, and a drill can log in only with a password"
+        }
         EtcdFault::PermissionDenied => "the user lacks the root role",
         _ => "etcd rejected the login. It has the users and passwords from the time of the backup",
     };
@@ -407,9 +409,8 @@ fn ensure_passed(
     if let Some((probe, found)) = missing {
         let (prefix, least) = (&probe.prefix, probe.min_count);
         let found = count(found, "key");
-        let message = format!(
-            "probe failed: found {found} with prefix {prefix}, expected at least {least}"
-        );
+        let message =
+            format!("probe failed: found {found} with prefix {prefix}, expected at least {least}");
         return Err(Failure::new(Code::BadData, message).remedy(advice!(
             "check that the cluster has these keys, and inspect the backup with ",
             suggest::inspect_backup()

@@ -126,9 +126,8 @@ impl DrillReport<'_> {
         }
         let hash = self.expected_hash.hash;
         let revision = group_digits(self.expected_hash.revision.get());
-        let compared = format!(
-            "the restored data matches the backup (HashKV {hash} at revision {revision})"
-        );
+        let compared =
+            format!("the restored data matches the backup (HashKV {hash} at revision {revision})");
         if self.results.has_started_etcd {
             return format!("{verdict}: etcd started, and {compared}");
         }

@@ -74,14 +74,20 @@ pub(super) fn steps_text(
         .commands(context)
         .with_decoding(select(ShellCommand::rekindle("put-back").location(source)));
     let effect = match &*key.resource {
-        _ if key.is_custom() => " Its operator may then delete the resources that belong to it, including data.",
+        _ if key.is_custom() => {
+            " Its operator may then delete the resources that belong to it, including data."
+        }
         "statefulsets" => {
             delete = delete.flag("--cascade", "orphan");
             " Its pods will keep running."
         }
         "jobs" | "pods" => " It will then run again.",
-        "daemonsets" | "deployments" | "replicasets" => " Its pods will stop until it is created again.",
-        "clusterrolebindings" | "rolebindings" => " Check first that your own access does not depend on it.",
+        "daemonsets" | "deployments" | "replicasets" => {
+            " Its pods will stop until it is created again."
+        }
+        "clusterrolebindings" | "rolebindings" => {
+            " Check first that your own access does not depend on it."
+        }
         "services" => " It can lose its external address.",
         _ => "",
     };

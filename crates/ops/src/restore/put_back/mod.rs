@@ -561,7 +561,8 @@ fn ensure_none_skipped(items: &[Item]) -> Result<(), Failure> {
     match unread.count() {
         0 => Ok(()),
         count => {
-            let what = format!("{count} of the objects cannot be decoded and could not be restored");
+            let what =
+                format!("{count} of the objects cannot be decoded and could not be restored");
             Err(Failure::new(Code::BadData, what).remedy(
                 "pass --encryption-config if the objects are encrypted at rest, or use --as raw \
                  to write their original bytes",

@@ -46,8 +46,11 @@ const MANAGERS: Omission = omission(
     "managed fields",
     "the entries for subresources and ControllerRevisions are lost. --as manifest removes all entries",
 );
-const VOLUME_DATA: Omission =
-    omission("volumeData", "data on volumes", "an etcd backup has only the Kubernetes objects, not the files on volumes");
+const VOLUME_DATA: Omission = omission(
+    "volumeData",
+    "data on volumes",
+    "an etcd backup has only the Kubernetes objects, not the files on volumes",
+);
 const BINDING: Omission =
     omission("volumeBinding", "volume bindings", "volumes and claims are bound again by name");
 pub(super) const LEASE: Omission = omission("lease", "leases", "the keys will not expire");
@@ -63,7 +66,10 @@ const REPLACED_FIELDS: [(&str, Omission); 6] = [
     ("/metadata/annotations/pv.kubernetes.io~1bind-completed", BINDING),
     ("/data/token", omission("token", "service account tokens", "Kubernetes issues new ones")),
     ("/spec/selector", omission("jobSelector", "selectors of Jobs", "they are generated again")),
-    ("/spec/replicas", omission("replicas", "autoscaled replica counts", "the current counts are kept")),
+    (
+        "/spec/replicas",
+        omission("replicas", "autoscaled replica counts", "the current counts are kept"),
+    ),
     (
         "/metadata/deletionTimestamp",
         omission("deletionTimestamp", "pending deletions", "the namespace is not terminating"),

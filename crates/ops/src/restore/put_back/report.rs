@@ -161,7 +161,10 @@ impl Report<'_> {
         let is_restored = |item: &Item| item.outcome == Some(Outcome::Restored);
         let lost: Vec<_> = self.omissions(is_restored).keys().map(|it| it.name).collect();
         if !lost.is_empty() {
-            self.context.info(format!("restored, but without these parts of the original: {}", lost.join(", ")));
+            self.context.info(format!(
+                "restored, but without these parts of the original: {}",
+                lost.join(", ")
+            ));
         }
         let is_kept = |item: &&Item| {
             !item.conflicts.is_empty()

@@ -81,7 +81,8 @@ fn kept_text(steps: &[ObjectStep]) -> String {
         return String::new();
     }
     let mut text = "  these fields will not be reverted, because they belong to a controller or \
-        another field manager. To revert them, name that manager with --manager:\n".to_owned();
+        another field manager. To revert them, name that manager with --manager:\n"
+        .to_owned();
     for (KeptField { path, managers }, names) in fields.iter().take(KEPT_SHOWN_MAX) {
         let managers = Vec::from_iter(managers.iter().map(String::as_str)).join(", ");
         let field = if managers.is_empty() { path.clone() } else { format!("{path} ({managers})") };
@@ -128,7 +129,9 @@ fn describe_reason(reason: SkipReason) -> &'static str {
         SkipReason::MayHaveFinished => {
             "these pods or jobs may have finished during a gap in the change log; to run them again, select them by name, without --until"
         }
-        SkipReason::Created => "these were created after the restore point, and put-back deletes nothing",
+        SkipReason::Created => {
+            "these were created after the restore point, and put-back deletes nothing"
+        }
         SkipReason::Deleted => {
             "these were deleted, and --manager cannot select a deletion; restore them with `rekindle undo`"
         }

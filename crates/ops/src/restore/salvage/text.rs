@@ -291,8 +291,9 @@ impl Summary {
             let doctor = ShellCommand::rekindle("doctor")
                 .flag("--data-dir", &self.source)
                 .optional_flag("--wal-dir", self.wal_dir.as_ref());
-            text +=
-                &format!("To get the command that recovers the whole cluster in place, run:\n  {doctor}\n");
+            text += &format!(
+                "To get the command that recovers the whole cluster in place, run:\n  {doctor}\n"
+            );
         }
         text
     }

@@ -38,8 +38,10 @@ pub(super) struct Collector<'a> {
 impl Collector<'_> {
     /// Clears the cache. Fails if a controller manager runs and may still have the old entries.
     pub(super) fn reset(&self) -> Result<(), Failure> {
-        self.context.info("waiting until the Kubernetes garbage collector has dropped the deleted \
-            owners from its cache");
+        self.context.info(
+            "waiting until the Kubernetes garbage collector has dropped the deleted \
+            owners from its cache",
+        );
         let renewal =
             || Ok::<_, Failure>(self.get(&self.key_of(LEADER))?.map(|it| it.entry.mod_revision));
         let (renewed_at, began) = (renewal()?, Instant::now());

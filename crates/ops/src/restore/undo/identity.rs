@@ -84,7 +84,8 @@ fn compare_history(
     Ok((!is_same).then(|| {
         "this history of the archive: the cluster's keys or revision do not match the backup. If \
          the cluster was restored, wait until continuous backup has saved it, or give the \
-         restored point as ARCHIVE@POINT".to_owned()
+         restored point as ARCHIVE@POINT"
+            .to_owned()
     }))
 }
 

@@ -276,7 +276,9 @@ impl<'a> Report<'a> {
         let failed =
             |outcome| sample(self.with_share(Share::Failed).filter(|it| it.outcome == outcome));
         if let Some(names) = failed(Some(Outcome::Removed)) {
-            let message = format!("these objects or keys were deleted again after they were restored: {names}");
+            let message = format!(
+                "these objects or keys were deleted again after they were restored: {names}"
+            );
             return Err(Failure::new(Code::Failed, message).remedy(
                 "stop what deletes them, such as a GitOps tool or an operator, and run the command again",
             ));
@@ -305,8 +307,10 @@ impl<'a> Report<'a> {
                 Code::Failed,
                 "the deletions have not ended, and the newest ones were not undone",
             )
-            .remedy("to undo the newest deletions too, stop the tool that deletes the objects, \
-                and run the command again"));
+            .remedy(
+                "to undo the newest deletions too, stop the tool that deletes the objects, \
+                and run the command again",
+            ));
         }
         Ok(())
     }

@@ -69,15 +69,17 @@ fn count_kinds<'i, 'a: 'i>(items: impl Iterator<Item = &'i Item<'a>>) -> BTreeMa
 
 impl Report<'_> {
     pub(super) fn plan_text(&self) -> String {
-        let reused =
-            self.reused_lines("These objects or keys will NOT be restored, because their names \
-                are in use again:");
+        let reused = self.reused_lines(
+            "These objects or keys will NOT be restored, because their names \
+                are in use again:",
+        );
         reused + &self.burst_lines() + &self.step_lines() + &self.total_lines(false)
     }
 
     pub(super) fn result_text(&self) -> String {
-        self.reused_lines("These objects or keys were NOT restored, because their names are in use again:")
-            + &self.total_lines(true)
+        self.reused_lines(
+            "These objects or keys were NOT restored, because their names are in use again:",
+        ) + &self.total_lines(true)
     }
 
     /// Lists claims and Secrets first, because their new versions lack the old data.

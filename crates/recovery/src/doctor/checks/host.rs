@@ -89,7 +89,8 @@ pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) 
         );
     }
     if let Some(journal) = &dir.restore_journal {
-        let message = format!("a restore into {path} has not finished (its progress is stored in {journal})");
+        let message =
+            format!("a restore into {path} has not finished (its progress is stored in {journal})");
         add(
             FindingKind::Unfinished,
             message,

@@ -227,9 +227,7 @@ impl Executor<'_> {
             None => self.test_write().map(|accepted| {
                 let table = self.world.health_text();
                 let available = share_with_verb(serving, cluster.voters().count(), "member", IS);
-                format!(
-                    "{table}{recovered}: {available} available.\n{accepted}\n"
-                )
+                format!("{table}{recovered}: {available} available.\n{accepted}\n")
             }),
         };
         accepted.iter().try_for_each(|text| self.print(text))?;
@@ -345,10 +343,7 @@ fn format_restored(staged: &StagedSummary, members: usize, unverified: &[String]
     let verified = members.saturating_sub(unverified.len());
     let reporting = share_with_verb(verified, members, "member", ("reports", "report"));
     let mut rows = vec![("restored", format!("{keys}, revision {revision}, HashKV {hash}"))];
-    rows.extend(
-        (members > 0)
-            .then(|| ("verified", format!("{reporting} this HashKV"))),
-    );
+    rows.extend((members > 0).then(|| ("verified", format!("{reporting} this HashKV"))));
     rows.extend(unverified.iter().map(|why| ("not verified", why.clone())));
     let mut text = text::key_value_lines(&rows);
     let kinds: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();

@@ -65,7 +65,8 @@ impl Refusal {
         let mut is_combined = false;
         for failure in failures {
             first = first.append(&failure.message);
-            remedy = advice!(remedy, ". For the next problem: ", failure.remedy.unwrap_or_default());
+            remedy =
+                advice!(remedy, ". For the next problem: ", failure.remedy.unwrap_or_default());
             is_combined = true;
         }
         if !is_combined {
@@ -74,8 +75,12 @@ impl Refusal {
         if matches!(self.stated.intent, Intent::Recover | Intent::Rollback) {
             let command =
                 self.stated.same_command().purpose("continue with all of the suggested flags");
-            remedy =
-                advice!("if you accept all of the following, run ", command, ". For the first problem: ", remedy);
+            remedy = advice!(
+                "if you accept all of the following, run ",
+                command,
+                ". For the first problem: ",
+                remedy
+            );
         }
         first.remedy(remedy)
     }

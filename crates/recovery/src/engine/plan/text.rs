@@ -149,14 +149,16 @@ impl Planner<'_> {
             survey.are_all_stopped(goal) && survey.reports().all(|it| !it.client_urls.contains(url))
         };
         warnings.extend(survey.cluster.silent.iter().filter(is_unknown).map(|url| {
-            format!("{url} does not answer. If it is a member that is missing from this plan, \
-                 add its host with --host")
+            format!(
+                "{url} does not answer. If it is a member that is missing from this plan, \
+                 add its host with --host"
+            )
         }));
         if survey.backup().is_some_and(|backup| backup.compact_revision.is_some()) {
             let old = self.cannot_compact();
-            warnings.extend(
-                old.map(|why| format!("{why}. All key versions since the base backup will be restored")),
-            );
+            warnings.extend(old.map(|why| {
+                format!("{why}. All key versions since the base backup will be restored")
+            }));
         }
         warnings.extend(self.salvage_warnings());
         warnings

@@ -136,7 +136,9 @@ impl UnappliedWal {
             Some(ReplayReport { not_applied, stop, .. }) => {
                 stop.clone().map(|reason| Rest { entries: *not_applied, reason })
             }
-            None => Some(Rest { entries, reason: "that host has an older Rekindle version".to_owned() }),
+            None => {
+                Some(Rest { entries, reason: "that host has an older Rekindle version".to_owned() })
+            }
         };
         let etcd = etcd.filter(|_| rest.is_some());
         (entries > 0).then(|| Self { entries, source_name: source_name.to_owned(), rest, etcd })

@@ -64,9 +64,15 @@ impl RealWorld {
     ) -> Result<(Host, Option<Progress>), Failure> {
         const VERSION: &str = env!("CARGO_PKG_VERSION");
         let transport = self.routes.as_ref().and_then(|routes| routes.first(target));
-        let transport =
-            transport.ok_or_else(|| Failure::new(Code::Failed, format!("{target}: no command is \
-                 available to connect to this host")))?;
+        let transport = transport.ok_or_else(|| {
+            Failure::new(
+                Code::Failed,
+                format!(
+                    "{target}: no command is \
+                 available to connect to this host"
+                ),
+            )
+        })?;
         let other = |version: &str| {
             Failure::refused(format!("{}: Rekindle on that host has {version}", transport.name()))
                 .remedy("install this machine's rekindle binary on every host")

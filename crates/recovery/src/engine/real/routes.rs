@@ -132,8 +132,15 @@ impl Routes {
                 Err(failure) => return Err(failure),
             }
         }
-        Err(reason.unwrap_or_else(|| Failure::new(Code::Failed, format!("{target}: no command is \
-             available to connect to this host"))))
+        Err(reason.unwrap_or_else(|| {
+            Failure::new(
+                Code::Failed,
+                format!(
+                    "{target}: no command is \
+             available to connect to this host"
+                ),
+            )
+        }))
     }
 
     /// Connects to the host at the address of `voter`, which is one of `all`.

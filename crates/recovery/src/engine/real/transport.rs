@@ -222,7 +222,11 @@ impl Transport {
         let printed = self.run_with(&HostStep::Echo, input, &Activity::new())?;
         let mut returned = Vec::new();
         copy_frames(&printed[..], &mut returned).map_err(|error| self.failure(error))?;
-        if returned == sample { Ok(()) } else { Err(self.failure("the data was changed in transit")) }
+        if returned == sample {
+            Ok(())
+        } else {
+            Err(self.failure("the data was changed in transit"))
+        }
     }
 
     /// Runs `rekindle replace`, and forwards its standard error.
@@ -293,7 +297,8 @@ impl Transport {
         match (ended, output) {
             // The step failed only because its output could not be stored.
             (Err(_), Err(error)) if error.kind() == std::io::ErrorKind::StorageFull => {
-                Err(self.failure(format!("cannot store the command's output on this host: {error}")))
+                Err(self
+                    .failure(format!("cannot store the command's output on this host: {error}")))
             }
             (Err(failure), _) => Err(failure),
             (Ok(()), output) => output.map_err(|error| self.failure(error)),

@@ -131,7 +131,10 @@ impl Checks<'_> {
         let lost = self.lost_addresses();
         let mut wrong = Vec::new();
         if address.is_empty() && (self.survey.old.kubeadm.is_some() || !lost.is_empty()) {
-            wrong.push("the host's address is unknown. Give that address as the ssh destination in --host".to_owned());
+            wrong.push(
+                "the host's address is unknown. Give that address as the ssh destination in --host"
+                    .to_owned(),
+            );
         }
         if self.survey.old.kubeadm.is_none() {
             let faults = self.faults();

@@ -97,10 +97,16 @@ impl Plan<'_> {
         } else {
             let with_api =
                 self.checks().filter(|it| self.survey.old_host(it.new).etcd_prefix().is_some());
-            steps.extend(step("controlPlane", with_api.map(|it| it.place.name.clone()).collect(), |hosts| {
-                format!("Kubernetes: its files were restored on {hosts}, but it was not started. \
-                     Start the kubelet and the other components there.")
-            }));
+            steps.extend(step(
+                "controlPlane",
+                with_api.map(|it| it.place.name.clone()).collect(),
+                |hosts| {
+                    format!(
+                        "Kubernetes: its files were restored on {hosts}, but it was not started. \
+                     Start the kubelet and the other components there."
+                    )
+                },
+            ));
             steps.extend(step("clients", self.choices.hosts.iter().map(|it| it.address.clone()).collect(), |addresses| {
                 format!("Clients: restart those that watch keys, such as kube-apiserver. They must reach etcd at {addresses}.")
             }));
@@ -130,9 +136,11 @@ impl Plan<'_> {
             let host = &place.name;
             let files = agent.missing_files.iter().map(|path| path.display().to_string()).collect();
             steps.extend(step("secrets", files, |files| {
-                format!("Secrets: these files of the agent were not saved: {files}. Create them \
+                format!(
+                    "Secrets: these files of the agent were not saved: {files}. Create them \
                      on {host}, with mode 0600. If the user rekindle exists, make it their \
-                     owner. {AGAIN}")
+                     owner. {AGAIN}"
+                )
             }));
             steps.extend(step(
                 "backups",
@@ -154,8 +162,10 @@ impl Plan<'_> {
             let rekey =
                 observed.recipients.iter().fold(rekey, |rekey, key| rekey.flag("--add", key));
             steps.extend(step("keys", vec![archive.clone()], |archive| {
-                format!("Keys: the agents' new key cannot decrypt {archive}. With that archive's \
-                     recovery key and storage credentials, run `{rekey}`. {AGAIN}")
+                format!(
+                    "Keys: the agents' new key cannot decrypt {archive}. With that archive's \
+                     recovery key and storage credentials, run `{rekey}`. {AGAIN}"
+                )
             }));
         }
         steps.extend(step("archive", observed.archive_problems.clone(), |problems| {
@@ -166,7 +176,8 @@ impl Plan<'_> {
             steps.extend(step("backups", hosts(), |_| {
                 "Backups: Rekindle's operator was restored with the cluster's data. When its \
                  pods are running, check the backups with `kubectl get etcdbackupconfigurations \
-                 -A`.".to_owned()
+                 -A`."
+                    .to_owned()
             }));
         } else if observed.agents.iter().all(|agent| !agent.is_configured) {
             let init = ShellCommand::rekindle("init").location(location);
@@ -176,8 +187,10 @@ impl Plan<'_> {
         }
         if self.agent_cluster().is_some_and(|it| it.auto_recovery.is_some() || it.check.repair) {
             steps.extend(step("agentUser", hosts(), |hosts| {
-                format!("Automatic repair: the agent must run as root for this feature. Restore \
-                     your drop-in for rekindle.service on {hosts}.")
+                format!(
+                    "Automatic repair: the agent must run as root for this feature. Restore \
+                     your drop-in for rekindle.service on {hosts}."
+                )
             }));
         }
         steps
@@ -232,11 +245,17 @@ impl Plan<'_> {
         let in_cloud = self
             .checks()
             .filter(|it| kubelet_setting(self.survey.old_host(it.new), &PROVIDER_ID).is_some());
-        steps.extend(step("providerIds", in_cloud.map(|it| it.place.name.clone()).collect(), |names| {
-            format!("Cloud: the kubelet on {names} does not get the old machine's provider ID. \
+        steps.extend(step(
+            "providerIds",
+            in_cloud.map(|it| it.place.name.clone()).collect(),
+            |names| {
+                format!(
+                    "Cloud: the kubelet on {names} does not get the old machine's provider ID. \
                  Set the new provider ID, and restart the kubelet. If the Node has kept its \
-                 name, delete the Node first, because it still has the old ID.")
-        }));
+                 name, delete the Node first, because it still has the old ID."
+                )
+            },
+        ));
         steps
     }
 

@@ -171,13 +171,19 @@ impl Plan<'_> {
                     object(vec![on_host(reason)], self.earlier_command(&own.choices));
                     continue;
                 }
-                Some(own) => vec![format!("it has the cluster from an earlier rebuild ({})", own.choices.id)],
+                Some(own) => {
+                    vec![format!("it has the cluster from an earlier rebuild ({})", own.choices.id)]
+                }
                 None if survey.is_restored() => {
                     let reason =
                         "the host is not part of the cluster that was rebuilt on the other hosts"
                             .to_owned();
-                    object(vec![on_host(reason)], "add that host with `rekindle replace` or \
-                         `kubeadm join`, or reinstall all hosts".into());
+                    object(
+                        vec![on_host(reason)],
+                        "add that host with `rekindle replace` or \
+                         `kubeadm join`, or reinstall all hosts"
+                            .into(),
+                    );
                     continue;
                 }
                 None => checks.signs_of_use(),

@@ -302,7 +302,10 @@ impl Plan<'_> {
             .iter()
             .filter(|old| self.choices.hosts.iter().all(|it| it.old_host != old.name()));
         warnings.extend(omitted.map(|old| {
-            format!("{} has no --host, so its member will not be in the rebuilt cluster", old.name())
+            format!(
+                "{} has no --host, so its member will not be in the rebuilt cluster",
+                old.name()
+            )
         }));
         for checks in self.checks() {
             let paths = Vec::from_iter(
@@ -310,8 +313,12 @@ impl Plan<'_> {
             )
             .join(", ");
             let host = &checks.place.name;
-            warnings.extend((!paths.is_empty()).then(|| format!("the agent on {host} will lack \
-                 {paths}. Backups may not resume until you provide what is missing")));
+            warnings.extend((!paths.is_empty()).then(|| {
+                format!(
+                    "the agent on {host} will lack \
+                 {paths}. Backups may not resume until you provide what is missing"
+                )
+            }));
         }
         match self.agent_cluster() {
             // The user may have changed the settings since.
@@ -322,8 +329,11 @@ impl Plan<'_> {
                 old.location
             )),
             None if !old.site.objects.has_operator => {
-                warnings.push("no valid agent configuration was saved on these hosts, so you \
-                     must set up backups afterwards".to_owned());
+                warnings.push(
+                    "no valid agent configuration was saved on these hosts, so you \
+                     must set up backups afterwards"
+                        .to_owned(),
+                );
             }
             _ => {}
         }

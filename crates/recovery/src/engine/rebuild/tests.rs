@@ -256,7 +256,10 @@ fn a_repetition_continues_only_with_the_same_choices() {
     let repeated = plan(&survey, &options).unwrap().recovery().options;
     assert!(repeated.source.is_none() && !repeated.data.accept_loss, "the old data could return");
     survey.hosts[0].host.target = "admin@gateway".into();
-    assert_refused(&survey, &["was already started on this host", "10.1.0.100", "cp1=admin@gateway"]);
+    assert_refused(
+        &survey,
+        &["was already started on this host", "10.1.0.100", "cp1=admin@gateway"],
+    );
 }
 
 #[test]

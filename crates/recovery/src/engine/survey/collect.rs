@@ -250,8 +250,11 @@ impl Survey {
         if self.archive_may_advance(goal, likely.as_ref(), self.hosts.len() > known_hosts) {
             let delivery = self.deliver_journals(world, ui, goal);
             self.find_backup(world, goal)?;
-            self.unread
-                .extend(delivery.err().map(|it| with_subject("a journal was not uploaded to the archive", it)));
+            self.unread.extend(
+                delivery
+                    .err()
+                    .map(|it| with_subject("a journal was not uploaded to the archive", it)),
+            );
         }
         // An ambiguous archive can mean that the members were started empty.
         if let Err(failure @ Failure { kind: FailureKind::Ambiguous, .. }) = &self.backup {
@@ -345,7 +348,9 @@ impl Survey {
                 ));
                 return Ok(());
             }
-            ui.info(format!("{name}: uploading the journal to the archive (locally buffered writes)"));
+            ui.info(format!(
+                "{name}: uploading the journal to the archive (locally buffered writes)"
+            ));
             world.inspect(host, &HostStep::Deliver).map(drop)
         });
         delivered.into_iter().collect()

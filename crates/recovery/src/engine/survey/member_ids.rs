@@ -35,7 +35,9 @@ impl Survey {
         let names: Vec<_> = exposed.map(|report| &*report.name).collect();
         let reason = match self.reports().find(|report| report.empty_start.is_none()) {
             Some(report) => format!("the host of {} has an older release of Rekindle", report.name),
-            None => "etcd's initial-cluster-token is unknown or differs between the hosts".to_owned(),
+            None => {
+                "etcd's initial-cluster-token is unknown or differs between the hosts".to_owned()
+            }
         };
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(

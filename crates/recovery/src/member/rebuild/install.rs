@@ -23,7 +23,10 @@ pub(super) fn install(context: &Context, request: Install) -> Result<(), Failure
     // The plan may be old.
     match current_progress()? {
         Some(own) if own.choices != progress.choices => {
-            return Err(not_fresh(&[format!("it is already part of another rebuild ({})", own.choices.id)]));
+            return Err(not_fresh(&[format!(
+                "it is already part of another rebuild ({})",
+                own.choices.id
+            )]));
         }
         Some(own) if own.stage > Stage::Begun => return Ok(()),
         Some(_) => {}

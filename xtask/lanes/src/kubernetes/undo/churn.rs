@@ -75,7 +75,7 @@ impl Scene<'_> {
         self.kubectl("-n office delete configmap settings")?;
         print!("{}", self.rekindle(0, "undo archive --identity key.txt --dry-run")?);
         let undone = self.rekindle(0, "undo archive --identity key.txt -n office --yes")?;
-        ensure!(undone.ends_with("Restored 1 of 1 objects.\n"), "{undone}");
+        ensure!(undone.ends_with("Restored 1 of 1 object.\n"), "{undone}");
         ensure!(self.count("-n office rolebindings")? == 0, "the revoked RoleBinding is back");
 
         self.kubectl("-n ci delete secret registry")?;
@@ -83,7 +83,7 @@ impl Scene<'_> {
         let undo =
             "undo archive --identity key.txt --encryption-config encryption.yaml -n ci --yes";
         let undone = self.rekindle(0, &format!("{undo} --since {began}"))?;
-        ensure!(undone.ends_with("Restored 1 of 1 objects.\n"), "{undone}");
+        ensure!(undone.ends_with("Restored 1 of 1 object.\n"), "{undone}");
         Ok(())
     }
 }

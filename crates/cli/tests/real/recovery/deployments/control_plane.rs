@@ -77,7 +77,7 @@ fn doctor_resumes_a_recovery_that_was_killed_before_it_started_the_api_server() 
     host.paste(&format!("{resume} --yes >result"));
     let result = std::fs::read_to_string(host.path("/var/lib/result")).unwrap();
     assert!(
-        result.contains("Recovered in") && result.contains("1 of 1 API servers are ready"),
+        result.contains("Recovered in") && result.contains("1 of 1 API server is ready"),
         "{result}"
     );
     assert!(host.path(API_SERVER).exists());

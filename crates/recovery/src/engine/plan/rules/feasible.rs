@@ -251,8 +251,9 @@ fn no_quorum(serving: usize, voters: usize) -> Objection {
 /// The objection to a new member while the member `down` is listed.
 fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Objection {
     if let Some(mut objection) = still_down(planner.survey, planner.goal) {
-        objection.failure =
-            objection.failure.append("etcd cannot add a member until the member that is down is started or removed");
+        objection.failure = objection
+            .failure
+            .append("etcd cannot add a member until the member that is down is started or removed");
         return objection;
     }
     let rule = if cluster.needs_all_voters {

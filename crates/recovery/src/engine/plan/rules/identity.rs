@@ -46,7 +46,10 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         let remedy = match survey.holds_any_host() {
             true if goal.intent == Intent::Rollback => return Ok(()),
             true => {
-                advice!("to unblock the data directories that are still fenced, run ", planner.rollback_command(&goal.id))
+                advice!(
+                    "to unblock the data directories that are still fenced, run ",
+                    planner.rollback_command(&goal.id)
+                )
             }
             false => Advice::from(format!("use --resume {later} instead")),
         };
@@ -173,7 +176,10 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
         None if host.is_unreadable() => "the member's data cannot be read".to_owned(),
         None if host.initial_peers.is_empty() => return Ok(()),
         None => {
-            format!("the member's --initial-cluster names other members ({})", host.initial_peers.join(","))
+            format!(
+                "the member's --initial-cluster names other members ({})",
+                host.initial_peers.join(",")
+            )
         }
     };
     let failure = Failure::refused(format!(

@@ -254,9 +254,15 @@ fn started_history_is_the_only_one(planner: Planner<'_>, draft: &Draft) -> Resul
     if kept.voters.len() == 1
         && with_state(StateAfterUndo::Started).all(|at| survey.hosts[at].is_left_out)
     {
-        let failure = Failure::refused("acknowledged writes could be lost: the member that would \
-             be started was left out of an earlier recovery, which kept other data")
-.remedy(advice!("name the hosts of all members, as in ", goal.with_named_hosts(), ". To start this member anyway, add --accept-loss"));
+        let failure = Failure::refused(
+            "acknowledged writes could be lost: the member that would \
+             be started was left out of an earlier recovery, which kept other data",
+        )
+        .remedy(advice!(
+            "name the hosts of all members, as in ",
+            goal.with_named_hosts(),
+            ". To start this member anyway, add --accept-loss"
+        ));
         return Err(Objection::from(failure).unless(Statement::AcceptLoss).into());
     }
     let mut leads = with_state(StateAfterUndo::Stopped)
