@@ -72,7 +72,7 @@ impl S3Proxy {
 
     /// Reports success for an upload whose `If-None-Match` condition failed, like a server that ignores the header.
     /// The header itself is signed, so it cannot be removed.
-    pub(super) fn ignore_if_none_match(&self) {
+    pub fn ignore_if_none_match(&self) {
         self.shared.ignores_conditions.store(true, Ordering::SeqCst);
     }
 
