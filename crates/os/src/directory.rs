@@ -9,7 +9,7 @@
 //! - Root follows a link that another user could have placed only to a directory of that user.
 
 use crate::fs::{Durability, close, ignore_unsupported};
-use crate::gentle::{WriteLimit, is_on_local_disk, uncache};
+use crate::gentle::{STEP_BYTES, WriteLimit, is_on_local_disk, uncache};
 use crate::user::User;
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RenameFlags, Uid};
 use rustix::io::Errno;
@@ -149,6 +149,22 @@ impl Directory {
     /// Any file system error.
     pub fn remove_file(&self, name: &OsStr) -> io::Result<()> {
         Ok(rustix::fs::unlinkat(&self.descriptor, name, AtFlags::empty())?)
+    }
+
+    /// Like [`Self::remove_file`], for one of many files. After a large file it waits for the disk, so that the
+    /// space of all files is not freed at once. See [`crate::gentle`].
+    ///
+    /// # Errors
+    /// The file cannot be removed.
+    pub fn remove_file_gently(&self, name: &OsStr) -> io::Result<()> {
+        let found = rustix::fs::statat(&self.descriptor, name, AtFlags::SYMLINK_NOFOLLOW);
+        self.remove_file(name)?;
+        let is_large =
+            found.is_ok_and(|it| usize::try_from(it.st_size).is_ok_and(|size| size >= STEP_BYTES));
+        if is_large && is_on_local_disk(&self.descriptor) {
+            let _ = self.sync();
+        }
+        Ok(())
     }
 
     /// Makes the directory's entries durable, if the file system supports that.

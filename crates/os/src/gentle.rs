@@ -10,6 +10,7 @@ use std::borrow::Borrow;
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::num::NonZeroU64;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -17,11 +18,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Number of bytes that the disk is given at once.
-const STEP_BYTES: usize = 1 << 20;
+pub(crate) const STEP_BYTES: usize = 1 << 20;
 /// Number of steps after which the writer waits for the disk.
 const STEPS_PER_SYNC: u64 = 4;
 /// Number of bytes that are freed at once. A file system may tell the disk to discard them.
-const FREED_BYTES: u64 = 16 << 20;
+const FREED_BYTES: u64 = 4 << 20;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The types of ext4, XFS, Btrfs, ZFS, F2FS, bcachefs and OverlayFS (statfs(2)).
 const LOCAL_TYPES: [i128; 7] =
@@ -74,7 +75,7 @@ impl<F: Borrow<File>> Seek for FileWriter<F> {
 }
 
 /// Whether the file is on a disk that etcd may use too.
-pub fn is_on_local_disk(file: &File) -> bool {
+pub fn is_on_local_disk(file: &impl AsFd) -> bool {
     fstatfs(file).is_ok_and(|found| LOCAL_TYPES.contains(&found.f_type.into()))
 }
 

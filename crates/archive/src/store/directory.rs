@@ -68,7 +68,7 @@ impl DirectoryStore {
     /// Removes an object or a temporary file.
     fn remove(&self, location: &Path) -> io::Result<()> {
         let (folder, name) = split(location.as_ref().as_ref())?;
-        Directory::open_trusted(&self.root)?.open_below(folder)?.remove_file(name)
+        Directory::open_trusted(&self.root)?.open_below(folder)?.remove_file_gently(name)
     }
 
     /// Reads one directory. It omits the names for which `is_wanted` is false, without inspecting

@@ -20,7 +20,7 @@ pub const LATENCY: Section = Section {
              the encrypted archive share one disk. The jobs run in turn, 4 s apart. The load lasts until a job has ended and \
              everything is on the disk. Each figure is the median of the runs, with the maximum in brackets. The \
              ratio is the p99 divided by that during `etcdctl snapshot save`. The discarded snapshot shows etcd's own \
-             share, and `dd` that of the disk.",
+             share, and `dd` that of the disk. `rm` shows the cost of pruning or replacing a snapshot file.",
     columns: &["While this runs", "p99 of a put", "Slowest put", "Ratio", "Duration"],
 };
 
@@ -89,6 +89,10 @@ impl Bench<'_> {
             ("nothing", line("sleep", &["5"])),
             ("a snapshot that is discarded", line(&programs.drain, &[endpoint])),
             ("a copy of a snapshot by `dd bs=1M oflag=direct`", line("dd", &copy)),
+            (
+                "`rm` of that copy",
+                line("sh", &["-c", "rm \"$0\"/*; sync; sleep 1", &old.display().to_string()]),
+            ),
             (PEER, line(&programs.etcdctl, &["snapshot", "save", file, "--endpoints", endpoint])),
             ("`save` to a file", line(rekindle, &["save", file, "--endpoints", endpoint])),
             ("the first base backup", archive.save(rekindle, endpoint)),
