@@ -15,7 +15,6 @@ use rekindle_os::child::command_tied_to_parent;
 use rekindle_protocol::exit::Code;
 use std::fs::{File, Permissions};
 use std::io::{Seek, SeekFrom, Write};
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -104,9 +103,9 @@ fn replay_with_etcd(
     copy_files(&member_directory(data).join("snap"), &copy.join("member/snap"))?;
     copy_files(&wal_directory_of(data, wal), &copy.join("member/wal"))?;
     let last = commit_all(&copy.join("member/wal"), learner_id(source)?)?;
-    let (mut child, client_port) = start(etcd, &copy, directory.path())?;
+    let (mut child, client_url) = start(etcd, &copy, directory.path())?;
     let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
-    wait_until_serving(context, &mut child, client_port, directory.path(), deadline)?;
+    wait_until_serving(context, &mut child, client_url, directory.path(), deadline)?;
     terminate(&mut child)?;
     let path = copy.join("member/snap/db");
     ensure_applied(&path, last)?;
@@ -173,18 +172,14 @@ fn copy_files(from: &Path, to: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn free_port() -> Result<u16, Failure> {
-    let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let port = port.map(|address| address.port());
-    port.map_err(|error| {
-        Failure::new(Code::Failed, format!("cannot find a free local port: {error}"))
-    })
-}
-
-/// Starts etcd on free loopback ports, and returns its client port.
-fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, u16), Failure> {
-    let ports = [free_port()?, free_port()?];
-    let [client, peer] = ports.map(|port| format!("http://127.0.0.1:{port}"));
+/// Starts etcd on free loopback ports, and returns its client URL.
+fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, String), Failure> {
+    let free_url = || {
+        rekindle_os::url::free_loopback_url().map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot find a free local port: {error}"))
+        })
+    };
+    let (client, peer) = (free_url()?, free_url()?);
     let path = directory.join("log");
     let log = File::create(&path).map_err(|error| Failure::io("creating", &path, &error))?;
     let mut command = command_tied_to_parent(etcd);
@@ -198,18 +193,18 @@ fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, u16),
     command.args(["--initial-cluster", &format!("replay={peer}")]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = command.spawn().map_err(|error| Failure::io("starting", etcd, &error))?;
-    Ok((EtcdChild(child), ports[0]))
+    Ok((EtcdChild(child), client))
 }
 
 fn wait_until_serving(
     context: &Context,
     etcd: &mut EtcdChild,
-    port: u16,
+    client_url: String,
     directory: &Path,
     deadline: Instant,
 ) -> Result<(), Failure> {
     let calls = context.calls()?;
-    let endpoints = Some(format!("http://127.0.0.1:{port}"));
+    let endpoints = Some(client_url);
     let client =
         connect(context, &ConnectOptions { endpoints, ..ConnectOptions::default() })?.client;
     loop {

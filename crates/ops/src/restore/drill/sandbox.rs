@@ -12,7 +12,6 @@ use rekindle_protocol::exit::Code;
 use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::net::TcpListener;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::os::unix::net::UnixListener;
@@ -29,8 +28,7 @@ const SOCKET: &str = "localhost:0";
 
 /// A URL with a loopback port that is currently free.
 pub(super) fn free_loopback_url() -> Result<String, Failure> {
-    let address = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    address.map(|address| format!("http://127.0.0.1:{}", address.port())).map_err(|error| {
+    rekindle_os::url::free_loopback_url().map_err(|error| {
         Failure::new(
             Code::Failed,
             format!("cannot find a free port on the loopback interface: {error}"),
