@@ -123,6 +123,7 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
     let context = Context::new(Arc::new(Terminal))
         .with_inherited_flags(Arc::new(access_flags))
         .with_host_configs(command_line::host_configs().into_iter().map(Into::into));
+    let default_config = config.filter(|_| config_note.is_some());
     if let Some(note) = config_note {
         context.info(note);
     }
@@ -142,6 +143,7 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
             Some(rejected) => rejected.remove_from(failure),
             None => failure,
         };
+        let failure = default_config.into_iter().fold(failure, command_line::keep_in_advice);
         let remedy = failure.remedy.map(|it| it.display_as(|command| context.shorten(command)));
         Failure { remedy, ..failure }
     })

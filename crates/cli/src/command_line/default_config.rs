@@ -17,6 +17,8 @@ use rekindle_ops::local_etcd::{LOCAL_ETCD_VAR, is_configured_member};
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::url::canonical_address;
+use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,6 +39,10 @@ const OVERRIDING_FLAGS: [&str; 12] = [
 ];
 /// `ETCDCTL_*` variables that a configuration would override.
 const ETCDCTL_VARIABLES: [&str; 4] = ["ENDPOINTS", "CACERT", "CERT", "USER"];
+/// Where the member of a kubeadm node listens for local clients.
+const KUBEADM_ADDRESS: &str = "127.0.0.1:2379";
+/// The usual endings of a snapshot's file name.
+const SNAPSHOT_SUFFIXES: [&str; 6] = [".age", ".db", ".gz", ".snap", ".snapshot", ".zip"];
 /// Other variables that a configuration would override.
 const VARIABLES: [&str; 2] = [LOCAL_ETCD_VAR, "REKINDLE_IDENTITY"];
 
@@ -50,7 +56,7 @@ pub(crate) fn host_configs() -> Vec<&'static str> {
 /// that tells the user what was chosen.
 ///
 /// # Errors
-/// The command needs the configured archive, and variables may select another cluster.
+/// The command needs the configured archive, but the file is unusable, or a flag or variable may select another cluster.
 pub(super) fn insert(
     invocation: &mut Invocation,
     paths: &[&str],
@@ -63,28 +69,43 @@ pub(super) fn insert(
     if !applies(invocation, &omission) || env(LOCAL_ETCD_VAR).is_some_and(|which| which == "none") {
         return Ok(None);
     }
+    let needs_file = !omission.is_empty() && !invocation.has_flag("resume");
+    let flag = overriding_flag(invocation).filter(|_| omission.points.is_empty());
     let found = paths.iter().find_map(|path| {
         let config = configured::read(Path::new(path)).ok()?;
         Some((*path, choose_cluster(path, &config, invocation, &omission)?.clone()))
     });
     let Some((path, cluster)) = found else {
-        // The command cannot run without its archive, so it reports why the file does not supply one.
+        let is_meant =
+            flag.is_none() && (needs_file || named_backup(invocation, &omission).is_none());
         let existing = paths.iter().find(|path| Path::new(path).try_exists().unwrap_or(true));
-        if let Some(path) = existing.filter(|_| !omission.is_empty()) {
-            invocation.push_flag("config", path.into());
-        }
-        return Ok(None);
+        let Some(path) = existing.filter(|_| is_meant) else { return Ok(None) };
+        let name = invocation.value("config-cluster").and_then(OsStr::to_str);
+        return match Context::new(Arc::new(Terminal)).with_config(Path::new(path), name) {
+            Ok(_) => Ok(None),
+            Err(failure) if needs_file => Err(failure),
+            Err(failure) => {
+                let remedy = failure.remedy.map(|remedy| format!("\nTo use it, {remedy}"));
+                Ok(Some(format!(
+                    "warning: the configuration is not used: {}{}",
+                    failure.message,
+                    remedy.unwrap_or_default()
+                )))
+            }
+        };
     };
-    if let Some(variable) = overriding_variable(env) {
-        let why = format!("{variable} may select another cluster than the configuration {path}");
-        let remedy = format!("add --config {path} to use the configuration");
-        if omission.is_empty() {
-            return Ok(Some(format!("note: {why}, so that file is not used; {remedy}")));
-        }
-        let reads_cluster = invocation.positionals.iter().any(|it| it == LIVE_SOURCE);
-        if reads_cluster || Row::of(&invocation.command).has(Trait::ChangesCluster) {
+    let connects = Row::of(&invocation.command).has(Trait::ChangesCluster)
+        || invocation.positionals.iter().any(|it| it == LIVE_SOURCE);
+    let variable = overriding_variable(env, &cluster).filter(|_| connects || !needs_file);
+    if let Some(other) = flag.or(variable) {
+        let why = format!(
+            "{path} and its backups are not used, because {other} may select another cluster"
+        );
+        let remedy = format!("add --config {path}");
+        if needs_file {
             return Err(Failure::usage(why).remedy(format!("{remedy}, or name the archive")));
         }
+        return Ok(Some(format!("warning: {why}. To use them, {remedy}")));
     }
     let note = describe_choice(path, &cluster, named_backup(invocation, &omission).as_deref());
     invocation.push_flag("config", path.into());
@@ -103,28 +124,56 @@ fn applies(invocation: &Invocation, omission: &Omission) -> bool {
         return row.has(Trait::UsesDefaultConfig)
             || (row.archive.is_some() && !row.has(Trait::Writes));
     }
-    // The hosts that `recover` is given may belong to any cluster.
-    let names_hosts = invocation.command == "recover"
-        && invocation.positionals.is_empty()
-        && invocation.has_flag("host")
-        && !invocation.has_flag("all-members");
     row.has(Trait::UsesDefaultConfig)
-        && !names_hosts
-        && !OVERRIDING_FLAGS.iter().any(|flag| invocation.has_flag(flag))
 }
 
 /// Whether the only argument is more likely a mistyped backup than a key.
 fn names_missing_file(invocation: &Invocation) -> bool {
     let [only] = &invocation.positionals[..] else { return false };
     let text = only.to_string_lossy();
-    invocation.command != "undo" && (text.contains('@') || text.ends_with(".db"))
+    let is_snapshot = SNAPSHOT_SUFFIXES.iter().any(|suffix| text.ends_with(suffix));
+    invocation.command != "undo" && (text.contains('@') || is_snapshot)
 }
 
-/// A variable that a configuration would override.
-fn overriding_variable(env: EnvLookup<'_>) -> Option<String> {
-    let etcdctl = ETCDCTL_VARIABLES.iter().filter(|name| etcdctl_var(env, name).is_some());
+/// A flag that describes a cluster, a member or a store.
+fn overriding_flag(invocation: &Invocation) -> Option<String> {
+    // The hosts that `recover` is given may belong to any cluster.
+    let names_hosts = invocation.command == "recover"
+        && invocation.positionals.is_empty()
+        && !invocation.has_flag("all-members");
+    let flags = OVERRIDING_FLAGS.into_iter().chain(names_hosts.then_some("host"));
+    // `replace` always means this host's member, and its endpoints are the other members.
+    let mut flags = flags.filter(|flag| (&*invocation.command, *flag) != ("replace", "endpoints"));
+    flags.find(|flag| invocation.has_flag(flag)).map(|flag| format!("--{flag}"))
+}
+
+/// A variable that the configuration would override. Those that lead to the cluster's own endpoints do not count,
+/// unless they name a user.
+fn overriding_variable(env: EnvLookup<'_>, cluster: &Cluster) -> Option<String> {
+    let is_own = |endpoint: &str| {
+        let address = canonical_address(endpoint);
+        cluster.endpoints.iter().any(|own| canonical_address(own) == address)
+            || (cluster.manifest.is_some() && address == KUBEADM_ADDRESS)
+    };
+    let is_same = etcdctl_var(env, "ENDPOINTS").is_some_and(|list| list.split(',').all(is_own));
+    let etcdctl = ETCDCTL_VARIABLES.into_iter().filter(|name| !is_same || *name == "USER");
     let etcdctl = etcdctl.flat_map(|name| ["REKINDLE", "ETCDCTL"].map(|it| format!("{it}_{name}")));
-    etcdctl.chain(VARIABLES.map(String::from)).find(|name| env(name).is_some())
+    etcdctl
+        .chain(VARIABLES.map(String::from))
+        .find(|name| env(name).is_some_and(|it| !it.is_empty()))
+}
+
+/// Completes advice that names a flag with which the next command would no longer use the default configuration.
+pub(crate) fn keep_in_advice(failure: Failure, path: &Path) -> Failure {
+    let text = failure.remedy_text();
+    let outside_commands = text.split('`').step_by(2);
+    let mut words = outside_commands
+        .flat_map(|part| part.split(|it: char| !it.is_ascii_alphanumeric() && it != '-'));
+    let names_flag =
+        words.any(|word| word.strip_prefix("--").is_some_and(|it| OVERRIDING_FLAGS.contains(&it)));
+    let more = format!(". With such a flag, also add --config {}", path.display());
+    let remedy = failure.remedy.map(|remedy| if names_flag { remedy.then(more) } else { remedy });
+    Failure { remedy, ..failure }
 }
 
 /// The backup that the first argument names, with its restore point.
@@ -243,6 +292,41 @@ mod tests {
         ] {
             assert_eq!(chosen(texts, line, "").as_deref(), cluster, "{line}");
         }
+    }
+
+    #[test]
+    fn a_file_is_never_skipped_silently() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let one = "{name: a, endpoints: ['http://127.0.0.1:2379'], archives: [{url: /a}]}";
+        let note = |clusters: &str, line: &str, endpoints: &str| {
+            std::fs::write(&file, format!("clusters: [{clusters}]")).unwrap();
+            let words: Vec<_> = format!("rekindle {line}").split(' ').map(OsString::from).collect();
+            let mut invocation = Invocation::scan(&super::super::definition(), &words).unwrap();
+            let env = |name: &str| (name == "ETCDCTL_ENDPOINTS").then(|| endpoints.to_owned());
+            let note = insert(&mut invocation, &[file.path().to_str().unwrap()], &env);
+            note.unwrap_or_else(|failure| Some(failure.to_string())).unwrap_or_default()
+        };
+        let two = format!("{one}, {{name: b, endpoints: ['h:1'], archives: [{{url: /b}}]}}");
+        for (clusters, line, endpoints, expected) in [
+            (one, "recover --all-members --data-dir /d", "", "because --data-dir may select"),
+            (one, "undo -n shop --user root", "", "or name the archive"),
+            (one, "doctor", "other:2379", "because ETCDCTL_ENDPOINTS may select"),
+            (one, "undo -n shop", "localhost:2379", "Using cluster a and archive /a"),
+            (&two, "doctor", "", "--config-cluster: a, b"),
+            ("typo", "recover --all-members", "", "invalid configuration"),
+        ] {
+            let note = note(clusters, line, endpoints);
+            assert!(note.contains(expected), "{line}: {note}");
+        }
+    }
+
+    #[test]
+    fn advice_to_add_a_flag_keeps_the_configuration() {
+        let advice = |text: &str| {
+            keep_in_advice(Failure::usage("").remedy(text), Path::new("/c")).remedy_text()
+        };
+        assert!(advice("add --name, or --unit").ends_with("also add --config /c"));
+        assert_eq!(advice("run `x --name n`, or add --names"), "run `x --name n`, or add --names");
     }
 
     #[test]

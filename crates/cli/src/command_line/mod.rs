@@ -17,7 +17,7 @@ mod tokens;
 use crate::commands::Args;
 pub(crate) use access_flags::AccessFlags;
 use clap::{Command, CommandFactory, FromArgMatches};
-pub(crate) use default_config::host_configs;
+pub(crate) use default_config::{host_configs, keep_in_advice};
 pub(crate) use foreign_advice::RejectedFlags;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::runtime::error::Failure;
@@ -70,6 +70,7 @@ fn parse_with(
             }
             ignored::refuse_etcdctl_command(&invocation).map_err(ParseError::Failure)?;
             old_versions::refuse_in_writers(&invocation).map_err(ParseError::Failure)?;
+            refuse_split_endpoints(&invocation).map_err(ParseError::Failure)?;
             config_note = default_config::insert(&mut invocation, configs, &env_var)
                 .map_err(ParseError::Failure)?;
             configured_archive::insert_archive(&mut invocation).map_err(ParseError::Failure)?;
@@ -86,6 +87,21 @@ fn parse_with(
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
     let access_flags = AccessFlags::new(&root, &matches);
     Ok((Args { config_note, ..args.map_err(ParseError::Clap)? }, access_flags))
+}
+
+/// A shell splits `--endpoints a, b` in two. clap would only call `b` unexpected, or take it for a file.
+fn refuse_split_endpoints(invocation: &Invocation) -> Result<(), Failure> {
+    let is_split =
+        invocation.value("endpoints").is_some_and(|it| it.as_encoded_bytes().ends_with(b","));
+    let has_port = |word: &OsString| {
+        let port = word.to_str().and_then(|it| it.rsplit_once(':')?.1.parse::<u16>().ok());
+        port.is_some_and(|port| port >= 1024)
+    };
+    if is_split && invocation.positionals.iter().any(has_port) {
+        return Err(Failure::usage("invalid --endpoints: there is a space after a comma")
+            .remedy("separate the endpoints with commas, without spaces"));
+    }
+    Ok(())
 }
 
 /// Whether the flag or the environment selects JSON output.

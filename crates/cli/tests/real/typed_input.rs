@@ -171,5 +171,7 @@ fn a_wrong_endpoint_gets_its_cause() {
         let error = failed(2, ["save", &file, "--endpoints", &list]);
         assert!(error.contains(cause) && !error.contains("again"), "{error}");
     }
+    let split = failed(2, ["check", "--endpoints", &format!("{client},"), &client]);
+    assert!(split.contains("space after a comma"), "{split}");
     done(["save", &file, "--endpoints", &format!("{peer}, {client}")]);
 }
