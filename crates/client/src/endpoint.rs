@@ -44,11 +44,11 @@ pub enum EndpointFault {
     /// The port is not a number from 1 to 65535.
     #[error("invalid port {0:?}: expected a number from 1 to 65535")]
     Port(String),
-    /// Spaces stand in for commas.
-    #[error("the endpoint contains a space. Separate endpoints with commas, without spaces")]
+    /// Spaces or semicolons stand in for commas.
+    #[error("the endpoint contains a space or a semicolon, but only commas separate endpoints")]
     Space,
     /// A list starts or ends with a comma, or has two in a row.
-    #[error("the list has an extra comma, or a space after a comma")]
+    #[error("the list has an extra comma")]
     ExtraComma,
     /// A path follows the port.
     #[error("an endpoint must not have a path, but got {0:?}")]
@@ -144,7 +144,7 @@ fn parse(text: &str, tls_by_default: bool) -> Result<Parts, EndpointFault> {
             return Ok(Parts { address, tls, is_tls_optional: tls && !is_secure });
         }
     }
-    if text.contains(char::is_whitespace) {
+    if text.contains(|it: char| it.is_whitespace() || it == ';') {
         return Err(EndpointFault::Space);
     }
     let (tls, rest) = match text.split_once("://") {

@@ -40,8 +40,12 @@ impl Config {
     /// `agent --check --strict`.
     pub fn likely_mistakes(&self) -> Vec<String> {
         let empty = self.empty_jobs.iter().map(|(key, line)| {
+            let how = match key.as_str() {
+                "autoRecovery" | "heartbeat" | "unattended" => "add its settings".to_owned(),
+                _ => format!("write `{key}: {{}}`"),
+            };
             format!(
-                "line {line}: `{key}:` has no value, so it is turned off. To turn it on, add its settings, or write `{key}: {{}}` for the defaults. To keep it off, remove the line"
+                "line {line}: `{key}:` has no value, so it is turned off. To turn it on, {how}. To keep it off, remove the line"
             )
         });
         empty.chain(self.clusters.iter().flat_map(Cluster::short_retention)).collect()
@@ -332,7 +336,9 @@ clusters:
         for rules in ["{maxAge: 6mo}", "{maxAge: 1d}", "{within: 6m, daily: 7}"] {
             assert_eq!(daily(rules), "", "{rules}");
         }
-        assert!(mistakes("{daily: 7}", "{daily: 7, maxAge: 6m}").contains("archive main"));
+        for rules in ["{daily: 7, maxAge: 6m}", "{pitrWindow: 6m}"] {
+            assert!(mistakes("{daily: 7}", rules).contains("archive main"), "{rules}");
+        }
     }
 
     #[test]

@@ -72,10 +72,9 @@ impl Cluster {
 
 /// The age above which the rules keep only the newest backup, if there is one.
 fn oldest_kept(keep: &Keep) -> Option<Period> {
-    let has_other_rule = keep.log.is_some()
-        || [keep.last, keep.hourly, keep.daily, keep.weekly, keep.monthly] != [0; 5];
+    let has_other_rule = [keep.last, keep.hourly, keep.daily, keep.weekly, keep.monthly] != [0; 5];
     let limit = keep.max_age_seconds().map(|seconds| Period(Duration::from_secs(seconds)));
-    limit.into_iter().chain(keep.within.filter(|_| !has_other_rule)).min()
+    limit.into_iter().chain(keep.within.max(keep.log).filter(|_| !has_other_rule)).min()
 }
 
 /// Warns if `maxAge` or `maxBackups` can delete the base backups that the kept change log starts

@@ -70,17 +70,23 @@ pub(crate) fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
 }
 
 /// Rewrites `2026/12/30` as `2026-12-30`, and `6pm` or `6:30 PM` as a time of the 24-hour clock.
+/// Puts `yesterday` before its time.
 fn normalize(text: &str) -> String {
     let mut words: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
+    for word in text.split_whitespace().filter(|word| !word.eq_ignore_ascii_case("at")) {
         let joined = words.last().and_then(|last| parse_half_day(&format!("{last}{word}")));
         if joined.is_some() {
             words.pop();
         }
         let time = joined.or_else(|| parse_half_day(word)).map(|time| time.to_string());
         // With the year last, the order of day and month depends on the country.
-        let date = Date::strptime("%Y/%m/%d", word).ok().filter(|_| word.find('/') == Some(4));
+        let date = Date::strptime("%Y-%m-%d", word.replace('/', "-")).ok();
+        let date = date.filter(|_| word.find(['/', '-']) == Some(4));
         words.push(time.or(date.map(|date| date.to_string())).unwrap_or_else(|| word.to_owned()));
+    }
+    let is_day = |word: &String| ["today", "yesterday"].contains(&&*word.to_ascii_lowercase());
+    if words.get(1).is_some_and(is_day) {
+        words.swap(0, 1);
     }
     words.join(" ")
 }
@@ -315,7 +321,15 @@ mod tests {
             ("2026-07-20T00:00:00Z", &["2am", "2 AM", "2:00am", "today 2am", "12am UTC"]),
             (
                 "2026-07-19T16:00:00Z",
-                &["yesterday 6pm", "2026/07/19 18:00", "2026/7/19 6 PM", "Jul 19 6pm"],
+                &[
+                    "yesterday 6pm",
+                    "2026/07/19 18:00",
+                    "2026/7/19 6 PM",
+                    "Jul 19 6pm",
+                    "6pm yesterday",
+                    "yesterday at 6pm",
+                    "2026-7-19 18:00",
+                ],
             ),
             ("2026-10-25T01:30:00Z", &["2026-10-25 02:30 CET"]),
         ] {
