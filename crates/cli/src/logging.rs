@@ -64,6 +64,9 @@ pub(crate) enum Mode {
 }
 
 static MODE: RwLock<Mode> = RwLock::new(Mode::Command);
+/// The recent warnings and the last message, up to [`PRINTED_MAX`] lines.
+static PRINTED: RwLock<Vec<String>> = RwLock::new(Vec::new());
+const PRINTED_MAX: usize = 100;
 static IS_FAILURE_SHOWN: AtomicBool = AtomicBool::new(false);
 static WANTS_JSON: AtomicBool = AtomicBool::new(false);
 
@@ -113,7 +116,20 @@ fn parse_level(text: &str) -> Result<LevelFilter, &'static str> {
 /// Implements `eprintln!`. A leading `error: ` or `warning: ` sets the message's level.
 pub(crate) fn message(text: &str) {
     if let Mode::Command | Mode::HostStep = mode() {
-        return print(&format!("{text}\n"));
+        // Work that opens a backup several times logs the same lines each time. Progress may repeat later.
+        let is_repeated = {
+            let mut printed = PRINTED.write();
+            let is_repeated = printed.iter().any(|line| line == text);
+            printed.retain(|line| line.starts_with(WARNING_PREFIX) && line != text);
+            printed.push(text.to_owned());
+            let excess = printed.len().saturating_sub(PRINTED_MAX);
+            printed.drain(..excess);
+            is_repeated
+        };
+        if !is_repeated {
+            print(&format!("{text}\n"));
+        }
+        return;
     }
     let LogMessage { level, message } = LogMessage::from_text(text);
     match level {

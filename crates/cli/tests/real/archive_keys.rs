@@ -131,7 +131,7 @@ fn public_keys_are_repaired_from_copy() {
             assert!(told.contains("rekindle archive repair"), "{told}");
         }
         let (_, told) = desk.run(0, &["archive", "repair", "a", "--from", "b"], &identity);
-        assert!(told.contains("public key files"), "{told}");
+        assert!(told.contains("public key file"), "{told}");
         assert_eq!(fs::read(&file).unwrap(), whole);
     }
 }

@@ -152,11 +152,14 @@ impl Report for StatsReport<'_> {
             (
                 "base backups",
                 format!(
-                    "{} in total. Base backups share data (each key version is used {} times on \
-                 average), so the archive is {} times smaller than separate snapshots would be",
+                    "{} in total. Each key version is used {} times on average{}",
                     text::format_bytes(stats.bases_bytes),
                     format_ratio(sharing),
-                    format_ratio(saved)
+                    saved.filter(|ratio| *ratio > 1.0).map_or_else(String::new, |ratio| {
+                        format!(
+                            ", so the archive is {ratio:.1} times smaller than separate snapshots"
+                        )
+                    })
                 ),
             ),
         ];

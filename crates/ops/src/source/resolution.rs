@@ -49,7 +49,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
             };
             let others = others.iter().map(describe).collect::<Vec<_>>().join(", ");
             context.info(format!(
-                "using cluster {cluster}; the archive also contains backups of {others}"
+                "using cluster {cluster}; the archive also contains backups of other clusters: {others}"
             ));
         }
         Note::RevisionAfterRestore { cluster, revision, earlier } => {

@@ -127,7 +127,7 @@ findings! {
     /// A recovery from this host could not use a member's host.
     HostUnreachable: Warning, "Recovery cannot use a host";
     /// All private keys of an archive are on a member's host.
-    IdentitiesOnHost: Warning, "All private keys are on this host";
+    IdentitiesOnHost: Warning, "Private keys are only on an etcd host";
     /// Other users can access a member's private key.
     KeyReadable: Warning, "Other users can read a private key";
     /// A member's certificate lacks an extended key usage.
@@ -169,7 +169,7 @@ findings! {
     /// A member's certificate is not valid yet.
     NotYetValid: Urgent, "Certificate is not valid yet";
     /// All backups are on one disk or in one bucket.
-    OneDestination: Warning, "All backups are in one location";
+    OneDestination: Warning, "Only one backup location";
     /// The member's data belongs to another cluster.
     OtherCluster: Urgent, "Data belongs to another cluster";
     /// A file in the data directory has another owner than the directory.
@@ -177,7 +177,7 @@ findings! {
     /// The endpoint is a gRPC proxy that hides the members.
     Proxy: Warning, "Endpoint is a proxy";
     /// A member's database is close to its quota.
-    Quota: Urgent, "Database is almost full";
+    Quota: Urgent, "Database quota is running out";
     /// The newest raft snapshot is unusable, but etcd can replay the WAL.
     RaftSnapshot: Warning, "Raft snapshot is unusable";
     /// The hosts run different versions of Rekindle.

@@ -300,7 +300,11 @@ impl Evaluator {
                 self.add_finding(FindingKind::Unasked, Some(member), message, remedy);
             }
             (Err(why), Err(_)) => {
-                let message = format!("the member does not respond at {}: {why}", best.endpoint);
+                let message = if why.contains(&best.endpoint) {
+                    format!("the member does not respond: {why}")
+                } else {
+                    format!("the member does not respond at {}: {why}", best.endpoint)
+                };
                 let remedy = remedy![
                     "run ",
                     Action::EtcdStatus.on(Host::OfMember),

@@ -269,6 +269,21 @@ pub(crate) enum Depth {
     Always,
 }
 
+/// Tells data that is corrupt or missing from a disk that cannot be read.
+fn classify_fault(local: &LocalMember, failure: Failure, has_data: bool) -> DataFault {
+    let data_dir = &local.paths.data_dir;
+    let is_unreadable = match failure.code {
+        _ if has_data => false,
+        Code::Failed | Code::Transient => true,
+        Code::NotFound => data_dir::is_mount_missing(data_dir),
+        _ => false,
+    };
+    let is_missing = failure.code == Code::NotFound && !is_unreadable && !data_dir.exists();
+    let message =
+        if is_missing { "the data directory does not exist".to_owned() } else { failure.message };
+    DataFault { message, kind: failure.kind, is_unreadable, corrupt_wal_index: None }
+}
+
 pub(crate) fn inspect_host(
     local: &LocalMember,
     options: InspectOptions<'_>,
@@ -297,16 +312,10 @@ pub(crate) fn inspect_host(
         Err(fault) => (None, Some(fault)),
     };
     let fault = fault.map(|failure| {
-        let is_unreadable = match failure.code {
-            _ if data.is_some() => false,
-            Code::Failed | Code::Transient => true,
-            Code::NotFound => data_dir::is_mount_missing(&local.paths.data_dir),
-            _ => false,
-        };
         let paths = data_paths(local, &fence).ok().filter(|_| !runs);
         let corrupt_wal_index =
             paths.and_then(|(data, wal)| data_dir::corrupt_wal_index(&data, wal.as_deref()));
-        DataFault { message: failure.message, kind: failure.kind, is_unreadable, corrupt_wal_index }
+        DataFault { corrupt_wal_index, ..classify_fault(local, failure, data.is_some()) }
     });
     let mut obstacles = start_obstacles(local);
     obstacles.extend(replaced_data(local).filter(|_| !runs && data.is_none()));

@@ -247,10 +247,10 @@ fn the_plan_counts_members_and_not_endpoints() {
         told(&init.args(["--endpoints", &second_address]).output().unwrap())
     };
     let all = plan();
-    assert!(all.contains("3 of 3 members reachable"), "{all}");
+    assert!(all.contains("reachable members: 3 of 3"), "{all}");
     cluster.take_down(2, Member::kill);
     let degraded = plan();
-    assert!(degraded.contains("2 of 3 members reachable"), "{degraded}");
+    assert!(degraded.contains("reachable members: 2 of 3"), "{degraded}");
 }
 
 #[test]

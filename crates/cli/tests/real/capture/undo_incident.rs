@@ -331,7 +331,7 @@ fn the_changes_of_a_period_are_listed_without_values() {
         "created and deleted  configmaps/",
         "changed  secrets/db -n shop  by script: data.password",
         "deleted  rolebindings",
-        "6 leases, 6 status",
+        "leases (6), status (6)",
         "  rekindle undo ",
         "--namespace shop secrets/db\n",
         "--as raw /app/mode\n",

@@ -103,7 +103,7 @@ fn warns_about_a_host_that_a_recovery_could_not_use() {
     let report = doctor(&scene, 0, "");
     assert!(report.starts_with("Healthy, with "), "{report}");
     assert_eq!(report.matches("HostUnreachable").count(), 1, "{report}");
-    assert!(report.contains("HostUnreachable: m2: "), "{report}");
+    assert!(report.contains("(HostUnreachable): m2: "), "{report}");
 }
 
 #[test]
@@ -116,7 +116,8 @@ fn warns_about_a_host_with_another_version() {
     fs::write(scene.path("released-m2"), without_version).unwrap();
     let report = doctor(&scene, 0, "");
     assert_eq!(report.matches("RekindleVersions").count(), 1, "{report}");
-    let warning = "RekindleVersions: m2: the member's host runs Rekindle 0.1.0, but this host runs";
+    let warning =
+        "(RekindleVersions): m2: the member's host runs Rekindle 0.1.0, but this host runs";
     assert!(report.contains(warning), "{report}");
 }
 

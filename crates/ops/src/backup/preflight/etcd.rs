@@ -50,7 +50,7 @@ async fn check(client: &Client) -> Result<String, Failure> {
     // A member can answer at several endpoints, such as loopback and its advertised URL.
     let ids: BTreeSet<_> = reachable.iter().map(|(_, status)| status.header.member_id).collect();
     let reached = match list.filter(|list| !list.is_from_proxy()) {
-        Some(list) => format!(", {} of {} members reachable", ids.len(), list.members.len()),
+        Some(list) => format!(", reachable members: {} of {}", ids.len(), list.members.len()),
         None => String::new(),
     };
     Ok(format!("{}revision {revision}{reached}", first.unwrap_or_default()))

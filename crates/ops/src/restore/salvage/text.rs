@@ -258,7 +258,7 @@ impl Summary {
         if self.is_restore_equivalent() {
             let unchecked = match self.fills.is_empty() {
                 true => "only a second copy (--fill-from) can reveal corruption in them",
-                false => "a value that is in no --fill-from copy may still be corrupt",
+                false => "a value may still be corrupt unless another copy confirms it",
             };
             let wal_dir = self.wal_dir.as_ref().filter(|_| self.is_data_dir);
             let command = ShellCommand::rekindle("restore")

@@ -396,8 +396,13 @@ impl Transport {
         }
         if let Some(failure) = decoder.finish() {
             let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
+            // The message may already start with the member's name, which is often the host's.
+            let prefix = format!("{}: ", self.name());
             return Err(Failure {
-                message: format!("{}: {}", self.name(), failure.message),
+                message: format!(
+                    "{prefix}{}",
+                    failure.message.strip_prefix(&prefix).unwrap_or(&failure.message)
+                ),
                 remedy: failure.remedy.map(|advice| {
                     advice.map_suggestions(|suggestion| self.host(0).locate(suggestion))
                 }),
