@@ -119,8 +119,8 @@ fn split_finding(split: &Split) -> Finding {
         format!("{} ({name}revision {})", side.endpoint, side.revision)
     });
     let message = format!(
-        "the cluster is split: separate clusters answer at {}, for example copies of one data \
-         directory. Their answers contradict each other: {}",
+        "the cluster is split: separate clusters answer at {}. They may have been started from \
+         copies of one data directory. Their answers contradict each other: {}",
         sides.collect::<Vec<_>>().join(", "),
         split.evidence
     );
@@ -283,7 +283,7 @@ impl Evaluator {
             }
             (Err(why), Err(_)) if observed.is_former_endpoint(member) => {
                 let message =
-                    format!("the endpoint belongs to no member, and does not respond: {why}");
+                    format!("the endpoint does not respond, and belongs to no member of the cluster: {why}");
                 let remedy = remedy![
                     "remove it from the endpoints. If its host should have a member, run ",
                     Action::ReplaceOther.on(Host::OfMember),

@@ -254,7 +254,7 @@ impl DatabaseWriter<'_> {
         let cut = |error| {
             Failure::new(
                 Code::Failed,
-                format!("the transfer of the database ended before it was complete: {error}"),
+                format!("the transfer of the database ended too early: {error}"),
             )
         };
         let (mut digest, mut batch) = (blake3::Hasher::new(), 0);

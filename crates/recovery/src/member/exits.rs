@@ -45,7 +45,7 @@ impl LocalMember {
         let exit = self.last_exit().filter(EtcdExit::is_current)?;
         let remedy = match exit.cause_outside_data() {
             Some(cause) => {
-                format!("unless that is corrected, etcd will exit again: {}", cause.remedy)
+                format!("etcd will exit again unless you fix the cause. To fix it: {}", cause.remedy)
             }
             None => String::new(),
         };

@@ -419,11 +419,12 @@ fn replaced_data(local: &LocalMember) -> Option<Obstacle> {
     path.to_string_lossy().contains(&format!(".fenced-{REPLACE_FENCE_PREFIX}")).then_some(())?;
     let revision = evidence::of_data_dir(&path, Some(&wal))?.revision;
     let message = format!(
-        "{}: a replacement has left data up to revision {revision} in {}",
+        "{}: an earlier replacement of this member has left its old data up to revision {revision} in {}",
         local.name,
         path.display()
     );
-    let remedy = "if that is newer than the source of this plan, give that directory to `rekindle recover --all-members` on its host";
+    let remedy = "if that data is newer than the data that this plan uses, run `rekindle recover \
+         --all-members` on that host, with that directory as the source";
     (revision > 1).then(|| Obstacle::new(message, &remedy.into(), false))
 }
 

@@ -120,8 +120,8 @@ fn ensure_applied(database: &Path, last: RaftIndex) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "cannot apply the WAL: etcd stopped at entry {reached} on a copy of the data, but the WAL \
-         ends at entry {last}"
+        "cannot apply the WAL: Rekindle ran etcd on a temporary copy of the data. etcd applied \
+         the WAL only up to entry {reached}, but the WAL ends at entry {last}"
     );
     Err(Failure::new(Code::Failed, message).remedy(OTHER_ETCD_REMEDY))
 }

@@ -243,8 +243,9 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
         )),
         ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
         ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
-            "this host's data is lost, and lost data is reported by {gone} of {all} hosts. \
-             Waiting until the other members are available, or until all hosts report lost data"
+            "this host has lost its data ({gone} of {all} hosts reported that so far). etcd will \
+             not start until the other members are available, or until all hosts report that \
+             they lost their data"
         )),
     }
 }

@@ -100,7 +100,7 @@ impl Retry<'_> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.context.info(goal);
+        self.context.info(format!("check passed: {goal}"));
         Ok(())
     }
 }

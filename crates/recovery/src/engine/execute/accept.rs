@@ -239,10 +239,10 @@ impl Executor<'_> {
             match self.had_data.as_deref() {
                 Some([]) => {}
                 Some(names) => self.print(&format!(
-                    "The old data of {} was moved to *.fenced-{id}\n",
+                    "The old data of {} was kept in directories named *.fenced-{id}\n",
                     names.join(", ")
                 ))?,
-                None => self.print(&format!("Any old data was moved to *.fenced-{id}\n"))?,
+                None => self.print(&format!("Any old data was kept in directories named *.fenced-{id}\n"))?,
             }
             if staged.is_kubernetes() {
                 let is_restarted = self.survey.reports().all(|it| it.restarts_control_plane);

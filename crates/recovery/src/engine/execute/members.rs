@@ -69,7 +69,7 @@ impl Executor<'_> {
                     self.after_changes(failure.remedy("check etcd's log on that host"), &taken)
                 );
             }
-            self.ui.info(&description);
+            self.ui.info(format!("step in progress: {description}"));
             self.last_step = Some(format!("last step started: {description}"));
             taken.push(step.clone());
             match self.run_member_step(step) {

@@ -308,7 +308,7 @@ impl Executor<'_> {
     }
 
     fn fence(&mut self) -> Result<(), Failure> {
-        const DONE: &str = "stopped etcd and fenced its data directory";
+        const DONE: &str = "stopped etcd and moved its data directory aside";
         self.world.on_interrupt(OnInterrupt::RollBack);
         let can_note = self.survey.is_backup_chosen(&self.goal)
             && self.survey.reports().all(|it| it.features.relays);

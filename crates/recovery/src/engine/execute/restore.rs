@@ -111,7 +111,7 @@ impl Executor<'_> {
 
     /// Gives every host the restored data. The old cluster has reached at least the revision `highest`.
     fn restore(&mut self, plan: &Plan, highest: i64) -> Result<(), Failure> {
-        const DONE: &str = "restored the data into a staging directory";
+        const DONE: &str = "restored the data into a temporary directory";
         self.world.pause(Duration::ZERO)?;
         let source = self.fetch_source(plan)?;
         let transfer = self.transfer.take();

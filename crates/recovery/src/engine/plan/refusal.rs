@@ -191,8 +191,8 @@ impl Planner<'_> {
         }
         let reasons: Vec<_> = hosts.iter().map(|host| host.describe()).collect();
         let failure = Failure::refused(format!(
-            "risk of two clusters: members that are not stopped may keep accepting writes, or have \
-             newer data\n{}",
+            "risk of two clusters: Rekindle cannot stop the members on the following hosts. They \
+             may keep accepting writes, or have newer data\n{}",
             reasons.join("\n")
         ));
         let reach = "make these hosts reachable with ssh, or give their destinations";

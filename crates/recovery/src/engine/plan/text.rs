@@ -16,7 +16,7 @@ use std::fmt::Write;
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
 const IF_REJECTED: &str = ". The member will be replaced only if etcd exits";
-const OWN_WRITES: &str = "Writes that only this member has will remain in its old data directory";
+const OWN_WRITES: &str = "Any writes that exist only on this member will remain in its old data directory";
 
 /// The source label of a member's data. Hosts store it, so it must not change.
 pub(crate) fn member_source_label(name: &str) -> String {
@@ -106,7 +106,7 @@ impl Planner<'_> {
             }
             Step::Replace(at) => format!("replace member {}", name(at)),
             Step::SetAside if hosts[0].contents == Some(DataDirState::Empty) => {
-                format!("stop etcd ({}) and block (fence) its empty data directory", hosts[0].stops)
+                format!("stop etcd ({}), and keep it from starting on its empty data directory", hosts[0].stops)
             }
             Step::SetAside => format!(
                 "stop etcd ({}) and move its data to {}",
@@ -335,7 +335,8 @@ impl Planner<'_> {
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
             let _ = writeln!(
                 text,
-                "  etcd will stop before the restore, because {name} lacks at least {} of free space",
+                "  etcd will stop before the restore, because {name} lacks at least {} of the free \
+                 space that is needed to restore while etcd still runs",
                 format_bytes(missing)
             );
         }
@@ -429,7 +430,8 @@ impl Planner<'_> {
                     (at, "will be replaced, because etcd has raised the CORRUPT alarm for this member".to_owned())
                 }
                 Step::Replace(at) if survey.hosts[*at].is_being_replaced() => {
-                    (at, format!("its unfinished replacement will be continued. {OWN_WRITES}"))
+                    (at, format!("an earlier replacement of this member did not finish, and will \
+                         be continued. {OWN_WRITES}"))
                 }
                 Step::Replace(at) => (at, survey.hosts[*at].fault_message().map_or_else(
                     || format!("will be replaced, because its data does not belong to the cluster. {OWN_WRITES}"),

@@ -150,7 +150,7 @@ impl UnappliedWal {
         let outcome = match (rest, etcd) {
             (None, _) => format!("{subject} will be applied"),
             (Some(Rest { reason, .. }), Some(etcd)) => {
-                format!("{} will apply the WAL to a copy of the data ({reason})", etcd.display())
+                format!("the etcd binary {} will apply the WAL to a copy of the data ({reason})", etcd.display())
             }
             (Some(Rest { entries: 0, reason }), None) => format!(
                 "{subject} will be applied, but later entries will be lost ({reason}). Add \

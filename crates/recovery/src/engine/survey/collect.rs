@@ -253,7 +253,8 @@ impl Survey {
             self.unread.extend(
                 delivery
                     .err()
-                    .map(|it| with_subject("a journal was not uploaded to the archive", it)),
+                    .map(|it| with_subject("writes that continuous backup buffered on a host \
+                         were not uploaded to the archive", it)),
             );
         }
         // An ambiguous archive can mean that the members were started empty.
@@ -343,13 +344,14 @@ impl Survey {
             let name = host.name();
             if goal.options.dry_run {
                 ui.info(format!(
-                    "{name}: the journal has writes that the archive lacks. A real recovery will \
-                     upload these buffered writes first, and will lose less than this plan shows"
+                    "{name}: continuous backup has buffered writes on this host that the archive \
+                     lacks. A real recovery will upload them first, and will lose less than \
+                     this plan shows"
                 ));
                 return Ok(());
             }
             ui.info(format!(
-                "{name}: uploading the journal to the archive (locally buffered writes)"
+                "{name}: uploading the writes that continuous backup buffered on this host to the archive"
             ));
             world.inspect(host, &HostStep::Deliver).map(drop)
         });

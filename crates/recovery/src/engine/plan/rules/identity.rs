@@ -47,7 +47,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             true if goal.intent == Intent::Rollback => return Ok(()),
             true => {
                 advice!(
-                    "to unblock the data directories that are still fenced, run ",
+                    "to release the data directories that this recovery still blocks, run ",
                     planner.rollback_command(&goal.id)
                 )
             }

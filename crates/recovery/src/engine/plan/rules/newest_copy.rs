@@ -500,7 +500,8 @@ fn newer_corrupt_data(host: &SurveyedHost, source: &SurveyedHost) -> Option<Stri
     (host.fault.is_some() && own.cluster == best.cluster && own.revision > best.replayed_revision())
         .then(|| {
             format!(
-                "the corrupt data of {} reaches revision {}, so a salvage of it may lose fewer writes",
+                "the corrupt data of {} reaches revision {}, so salvaging that data \
+                 may lose fewer writes than this plan",
                 host.name, own.revision
             )
         })

@@ -158,24 +158,32 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let mut names: Vec<_> = absent.iter().map(|voter| voter.label()).collect();
         names.sort_unstable();
         let mut failure = Failure::refused(format!(
-            "risk of two clusters: {} of {} voting members ({}) are not on the given hosts. If they are \
-             running or start again, they have a quorum and keep accepting writes",
+            "risk of two clusters: the old cluster has voting members that are not on the given \
+             hosts ({}). They are a quorum ({} of {}), so the old cluster can keep accepting \
+             writes",
+            names.join(", "),
             absent.len(),
-            voters.len(),
-            names.join(", ")
+            voters.len()
         ));
         let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
         if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
             failure = failure.append(
-                "a host at a new address may be a clone, because its old address does not \
-                 answer. With --exclude-member, you confirm that the old machine is off, and \
-                 the new host stays in the recovery",
+                "a member's data was found at a new address, but the old machine does not answer \
+                 and may still be running. Use --exclude-member to confirm that the old machine \
+                 is off. The new host will still be recovered",
             );
+        } else if absent.iter().any(|voter| survey.hosts.iter().any(|it| it.name == voter.name)) {
+            let urls: Vec<_> = absent.iter().map(|voter| voter.peer_urls.join(",")).collect();
+            failure = failure.append(&format!(
+                "the given hosts use the same member names, but other peer URLs. The old \
+                 cluster's members are at {}",
+                urls.join(", ")
+            ));
         }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
             failure = failure.append(
-                "the member list is uncertain: the data directories and the backup indicate several \
-                 possible lists. The recovery must be safe for all of them",
+                "the data directories and the backup show several possible member lists, so \
+                 Rekindle checks each list",
             );
         }
         if !goal.options.lost.excluded.is_empty()

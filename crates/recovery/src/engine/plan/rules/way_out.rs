@@ -95,7 +95,7 @@ fn records_are_readable(planner: Planner<'_>) -> Result<(), Stop> {
 /// The data that another operation has moved aside would count as lost.
 fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objection {
     let failure = Failure::refused(format!(
-        "{} is fenced by another operation that has not finished ({id})",
+        "{} is fenced by another operation that has not finished ({id}), so its etcd cannot start",
         host.name
     ));
     if id.starts_with(auto_recovery::FENCE_PREFIX) {
