@@ -138,8 +138,9 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "pinned the keys of {}: fingerprint {}. This host will now accept only these keys. Compare the fingerprint with the one that rekindle archive init or rekey \
-                 printed",
+                "recorded the fingerprint of the public keys of {}: {}. This host will now accept \
+                 only these keys for that archive. Compare the fingerprint with the one that \
+                 `rekindle archive init` or `rekindle archive rekey` printed",
                 self.location, self.fingerprint
             ));
         }

@@ -312,7 +312,7 @@ impl Report for ForgetReport<'_> {
         ),
         (
             "other copies",
-            "hosts that run continuous backup keep the key in their journal (local buffer) for up \
+            "hosts that run continuous backup keep the key in a buffer on their disk for up \
              to two days. A host that could not reach this archive may upload the key later. \
              In that case, erase the key again"
                 .into(),

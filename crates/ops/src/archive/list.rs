@@ -131,12 +131,12 @@ fn describe_record(record: &HistoryRecord) -> String {
     };
     let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
     if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
-        text += &format!(". The history continues from {timeline}:{revision}");
+        text += &format!(". Its data continues from revision {revision} of timeline {timeline}");
     }
     let given_up = record.given_up.iter().filter_map(|history| Some(history.timeline?.to_string()));
     match given_up.collect::<Vec<_>>().join(", ") {
         none if none.is_empty() => text,
-        timelines => format!("{text}. Abandoned timelines: {timelines}"),
+        timelines => format!("{text}. Abandoned histories (timeline IDs): {timelines}"),
     }
 }
 

@@ -336,7 +336,7 @@ impl Report for PruneReport<'_> {
             (
                 "marked",
                 format!(
-                    "{}, which a prune can delete 24 hours from now",
+                    "{} for deletion by a later prune, at least 24 hours from now",
                     text::count(done.marked, "unused object")
                 ),
             ),

@@ -249,7 +249,9 @@ fn verdict_word(verdict: &Verdict) -> String {
 fn member_hashes_line(verdict: &Verdict) -> String {
     let mut line = match verdict.matching_witnesses {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
-        0 => "none compared. The data was compared only with each base backup".to_owned(),
+        0 => "no HashKV from an etcd member was compared. The data was checked only against the base \
+              backups"
+            .to_owned(),
         count => format!(
             "the archive matches {} reported by etcd members, up to revision {}",
             text::count(count, "HashKV value"),

@@ -238,7 +238,7 @@ impl StatusReport<'_> {
         if let SourceKind::Base(base) = &self.source.kind {
             let bytes = text::format_bytes(base.max_size().1);
             let at_most = if !base.is_exactly_base() { "at most " } else { "" };
-            return format!("{at_most}{bytes} of key versions");
+            return format!("{at_most}{bytes} of keys and values");
         }
         let usage = &self.status.report.usage;
         format!(
@@ -293,7 +293,7 @@ impl StatusReport<'_> {
             // The checker validates the page structure, not the contents of values.
             let unproven = match (&self.source.kind, self.digest) {
                 (SourceKind::Snapshot(_), None) => {
-                    "\nthe contents of values are verified only with --verify-hash"
+                    "\nthe values of the keys are verified only with --verify-hash"
                 }
                 _ => "",
             };
@@ -636,14 +636,14 @@ pub(crate) fn compatibility_line(facts: &Facts) -> String {
     };
     let mut line = match facts.marks.written_by() {
         Some(old) if old < Line::V3_4 => {
-            return format!("written by {old}; restoring it is untested");
+            return format!("data written by etcd {old}; restoring it is untested");
         }
-        Some(writer) => format!("written by {writer}; starts on {}", on(Boots::Yes)),
-        None => format!("version not recorded; starts on {}", on(Boots::Yes)),
+        Some(writer) => format!("data written by etcd {writer}; usable with etcd {}", on(Boots::Yes)),
+        None => format!("the data does not record its etcd version; usable with etcd {}", on(Boots::Yes)),
     };
     let refused = on(Boots::No);
     if !refused.is_empty() {
-        line += &format!("; does not start on {refused}");
+        line += &format!("; not usable with etcd {refused}");
     }
     line
 }

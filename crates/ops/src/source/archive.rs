@@ -431,8 +431,8 @@ impl ArchivePoint {
         let (revision, at) = newest_in_log.unwrap_or((facts.last, facts.state_at));
         if !self.is_newest_history {
             return Some(format!(
-                "all changes on the cluster's newer timeline {}, which diverged from this \
-                 timeline and reaches revision {revision} ({})",
+                "all changes in the cluster's other history (the newer timeline {}), which reaches \
+                 revision {revision} ({})",
                 facts.timeline,
                 format_time(at)
             ));
@@ -440,7 +440,7 @@ impl ArchivePoint {
         let count = revision.get().abs_diff(self.revision().get());
         let since = SignedDuration::from_millis(at.0.saturating_sub(self.time().0).max(0));
         let time =
-            if self.is_before_base_time { String::new() } else { format!(" (spanning {since:#})") };
+            if self.is_before_base_time { String::new() } else { format!(" (written over {since:#})") };
         (revision > self.revision()).then(|| {
             format!(
                 "{}{time}; the archive reaches revision {revision} ({})",
@@ -582,7 +582,10 @@ impl ArchivePoint {
             None => {
                 let until = format_time(until.unwrap_or(self.time()).max(self.time()));
                 let next = self.successor_overlap_note(requested, catalog).unwrap_or_default();
-                format!("the archive has no data for this timeline after {until}{next}")
+                format!(
+                    "the backups of the selected history end at {until}, before the requested \
+                     time{next}"
+                )
             }
         }))
     }
@@ -624,7 +627,7 @@ impl ArchivePoint {
             ),
             (true, false) => {
                 let about = if self.is_time_estimated { "about " } else { "" };
-                format!("written {about}{before:#} earlier")
+                format!("which was written {about}{before:#} before that time")
             }
             (false, _) => "the cluster's revision at that time".to_owned(),
         };

@@ -43,7 +43,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
             let describe = |span: &ClusterSpan| {
                 let last_seen = format_time(span.last_seen);
                 format!(
-                    "{} (last seen {last_seen}, at revision {})",
+                    "{} (last backed up {last_seen}, at revision {})",
                     span.cluster, span.last_revision
                 )
             };
@@ -180,7 +180,7 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
             "revision {revision} exists on several timelines, because the cluster was restored"
         ),
         AmbiguityCause::Revision(revision) => {
-            format!("revision {revision} exists in several clusters or timelines")
+            format!("revision {revision} exists in several clusters or histories in this archive")
         }
         AmbiguityCause::CorruptRecord => "a history marker is corrupt, so the archive does not \
              show which of its histories is the real one"
@@ -268,11 +268,11 @@ fn refuse_with_choices(
     let caution = if choices.iter().any(|other| other.span.runs_beside(&best.span)) {
         "Check its cluster ID first: another cluster was backed up at the same time"
     } else {
-        "Check its times first: the recommendation is an estimate from the order, last revisions \
-         and key counts of the candidates"
+        "Check its dates and its number of keys first, because the recommendation is only an \
+         estimate"
     };
     let flag = match best.selector.timeline {
-        Some(_) => ". restore also accepts the timeline ID as --timeline",
+        Some(_) => ". With `restore`, you can also pass the ID after the @ as --timeline",
         None => "",
     };
     failure.remedy(format!(
@@ -290,7 +290,7 @@ fn describe_choice(choice: &Choice) -> String {
         format!(" at revision {}", choice.counted_at)
     };
     format!(
-        "{}cluster {cluster}, {} to {}, last revision {last_revision}, {}{counted}",
+        "backups of {}cluster {cluster} from {} to {}, last revision {last_revision}, {}{counted}",
         if choice.is_restored { "restored " } else { "" },
         format_time(first_seen),
         format_time(last_seen),

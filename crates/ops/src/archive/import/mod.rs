@@ -202,7 +202,7 @@ fn summary_output(archive: &Archive, imported: &[ImportedSet]) -> Output {
         // The end time is known only for data that this run imported.
         let at = if it.is_new { format!(" ({})", format_time(it.at)) } else { String::new() };
         let range =
-            if first == last { first.to_string() } else { format!("all from {first} to {last}") };
+            if first == last { first.to_string() } else { format!("every revision from {first} to {last}") };
         lines.push(("revisions", range + &at));
         lines.push(("cluster", it.base.cluster.to_string()));
     }

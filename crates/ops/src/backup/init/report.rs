@@ -124,7 +124,7 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         ("etcd", plan.cluster_description.clone()),
         ("archive", archive),
         ("files", plan.all_files().map(file).collect()),
-        ("state", format!("will use {}", plan.paths.state.display())),
+        ("state", format!("will keep the agent's working files in {}", plan.paths.state.display())),
         (
             "backup",
             format!(

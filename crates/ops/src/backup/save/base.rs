@@ -193,8 +193,8 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
             context.suggest(ShellCommand::rekindle("archive list").location(location))
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
-            "the cluster's data differs from timeline {timeline}, so this base backup starts a new \
-             timeline. The cluster was restored or rolled back"
+            "the cluster was restored or rolled back: its data differs from its earlier backups \
+             (timeline {timeline}). This base backup starts a new history in the archive"
         )),
     }
 }
@@ -230,7 +230,7 @@ impl SavedBase<'_> {
         };
         let message = format!(
             "the snapshot conflicts with the base backup of revision {older} or with the change \
-             log: {contradiction}. The new base backup was saved in full as a new timeline"
+             log: {contradiction}. The new base backup was saved in full, and starts a new history"
         );
         Some(Failure::new(Code::BadData, message).remedy(
             "find the faulty member: save from each member in turn (list only that member in \
@@ -310,7 +310,7 @@ impl Report for BaseReport<'_> {
             (
                 "size",
                 format!(
-                    "{} of key versions, {} written ({})",
+                    "{} of keys and values; {} written to the archive ({})",
                     text::format_bytes(facts.logical_bytes),
                     text::format_bytes(facts.new_bytes),
                     text::count(self.written.objects, "object")
@@ -332,7 +332,7 @@ impl Report for BaseReport<'_> {
 /// Describes the comparison with the previous base backup.
 fn format_comparison(comparison: &BaseComparison) -> String {
     match comparison {
-        BaseComparison::First => "none: this is the first base backup of its timeline".to_owned(),
+        BaseComparison::First => "none: this history has no earlier base backup to compare with".to_owned(),
         BaseComparison::Unknown { reason } => {
             format!("not compared, so the backup was written in full: {reason}")
         }

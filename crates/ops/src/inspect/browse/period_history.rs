@@ -65,7 +65,7 @@ pub(super) fn run(
         Some(first) => {
             let time = format_time(first.state_at);
             context
-                .warn(format!("the list begins with the first backup of this history, at {time}"));
+                .warn(format!("changes before {time} are not listed, because the backups of this history begin then"));
             points.open(&format!("{}:{}", first.timeline, first.last))?
         }
         None => points.open(since)?,
@@ -196,7 +196,7 @@ impl<'a> Period<'a> {
                 format!("{} ({})", printable(kind.as_bytes()), group_digits(count))
             });
             lines
-                .push(format!("Routine writes, not listed: {}", Vec::from_iter(counts).join(", ")));
+                .push(format!("Routine writes that are not listed, by kind: {}", Vec::from_iter(counts).join(", ")));
         }
         if !revert.is_empty() {
             lines.push("To revert, run the following. Each command prints its plan and asks for confirmation.".to_owned());
@@ -266,8 +266,8 @@ fn groups(list: &ChangeList<'_>) -> impl Iterator<Item = ChangeGroup> {
 fn group_line(group: ChangeGroup) -> String {
     let ChangeGroup { time, until, writes, action, names, managers, fields } = group;
     let mut line = format!("{time}  {action}  {names}");
-    line.extend((!managers.is_empty()).then(|| format!("  by {managers}")));
-    line.extend((!fields.is_empty()).then(|| format!(": {fields}")));
+    line.extend((!managers.is_empty()).then(|| format!("  by client {managers}")));
+    line.extend((!fields.is_empty()).then(|| format!("  (fields: {fields})")));
     line.extend((writes > 1).then(|| format!("  ({} writes until {until})", group_digits(writes))));
     line
 }

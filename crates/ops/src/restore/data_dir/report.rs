@@ -45,11 +45,12 @@ pub(crate) struct PlanFormatter<'a> {
 impl PlanFormatter<'_> {
     pub(crate) fn render(&self) -> String {
         let plan = self.plan;
+        let (id, token) = (&plan.cluster.id, &plan.cluster.token);
         let mut rows = vec![
             ("source", self.source_line()),
             ("revision", self.revision_line()),
             ("etcd", compatibility_line(self.facts)),
-            ("cluster", format!("{} with token {}", plan.cluster.id, plan.cluster.token)),
+            ("cluster", format!("{id} (ID after the restore), with token {token} (initial-cluster-token)")),
             ("members", self.member_lines()),
             ("target", self.target_lines()),
         ];

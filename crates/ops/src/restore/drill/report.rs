@@ -157,7 +157,7 @@ impl DrillResults {
                 format!("matches the HashKV that member {member} reported at revision {revision}")
             }
             None => {
-                "not compared with the cluster: no member hash was recorded for this restore point"
+                "not compared: the archive has no HashKV from an etcd member for this restore point"
                     .to_owned()
             }
         }

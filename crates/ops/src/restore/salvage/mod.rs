@@ -242,7 +242,7 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
         .optional_flag("--spool", options.spool.directory().map(Path::display))
         .optional_flag("--fingerprint", options.keys.fingerprint);
     let restore = match summary.is_restore_equivalent() {
-        true => "restore from the source as shown above, ",
+        true => "restore the original with the command above, ",
         false => "",
     };
     let fill = match options.fill_from.is_empty() {

@@ -266,7 +266,8 @@ impl Summary {
                 .optional_flag("--source-wal-dir", wal_dir)
                 .args(self.is_db_file.then_some("--skip-hash-check"));
             return format!(
-                "The database's structure is intact: a restore from the source gives the same keys.\n\
+                "The database's structure is intact, so you can restore the original directly. It \
+                 has the same keys as a salvaged snapshot.\n\
                  Values have no checksum, so {unchecked}.\n{}",
                 self.restore_advice(command)
             );
@@ -274,7 +275,7 @@ impl Summary {
         let caveat = "A salvaged snapshot cannot be verified against the original.";
         let Some(output) = &self.output else { return format!("{caveat}\n") };
         let command = ShellCommand::rekindle("restore").location(output);
-        format!("{caveat} Keep the source.\n{}", self.restore_advice(command))
+        format!("{caveat} Keep the original.\n{}", self.restore_advice(command))
     }
 
     /// Completes a `restore` command, and says where to run it.

@@ -41,7 +41,7 @@ fn describe_skip(reason: UndoSkip) -> &'static str {
         UndoSkip::NameReused => "Kubernetes has created them again",
         UndoSkip::Lease => "they had a lease, and would never expire if they were restored",
         UndoSkip::Pod => "controllers start these pods again",
-        UndoSkip::Controller => "controllers create them again from the present state",
+        UndoSkip::Controller => "their controllers will create them again",
     }
 }
 
@@ -191,8 +191,8 @@ impl Report<'_> {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  the oldest deletions, and the deleted objects that can grant \
-                 access:\n{lines}    and {} more; --dry-run -w json lists all\n",
+                "  deletion times of the first deleted objects, and of those that can grant \
+                 access:\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
                 group_digits(more)
             ),
         }
@@ -201,24 +201,24 @@ impl Report<'_> {
     fn step_lines(&self) -> String {
         let mut text = format!("Plan for {}:\n", self.target);
         if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
-            text += "  first clear the deleted owners from the garbage collector's cache, with a \
+            text += "  will first clear the deleted owners from the garbage collector's cache, with a \
                 temporary Lease in kube-system (10 to 40 s)\n";
         }
         let with =
             |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));
         let mut created = with(|action| *action == UndoAction::Create);
         if created.any(|item| item.step.state().service_addresses().next().is_some()) {
-            text += "  reserve the IP addresses and node ports of the Services\n";
+            text += "  will reserve the IP addresses and node ports of the Services\n";
         }
         let kinds = count_kinds(with(|action| *action == UndoAction::Create));
         let width = kinds.values().map(|count| group_digits(count).len()).max().unwrap_or_default();
         for (kind, count) in kinds {
             let noun = resource_noun(count, &kind);
-            text += &format!("  create  {:>width$} {noun}\n", group_digits(count));
+            text += &format!("  will create  {:>width$} {noun}\n", group_digits(count));
         }
         text += &self.name_lines();
         if let Some(names) = sample(with(|action| matches!(action, UndoAction::Revive(_)))) {
-            text += &format!("  replace these terminating objects: {names}\n");
+            text += &format!("  will replace these terminating objects: {names}\n");
         }
         let mut skipped: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for item in self.selected().filter(|item| item.share(false) != Share::NameReused) {
@@ -233,7 +233,7 @@ impl Report<'_> {
         }
         for (why, names) in skipped {
             text += &format!(
-                "  skip {}, because {why}:\n    {}\n",
+                "  will skip the following ({} in total), because {why}:\n    {}\n",
                 group_digits(names.len()),
                 name_some(&names)
             );
@@ -264,7 +264,7 @@ impl Report<'_> {
         let mut text = format!("{verb} {returning} of {total}.\n");
         for (count, label) in [
             (count(Share::Existing), "already present"),
-            (count(Share::LeftToController), "left for controllers or clients to create again"),
+            (count(Share::LeftToController), "skipped, for controllers or clients to create again"),
             (self.not_restored(), failed),
         ] {
             text.extend((count > 0).then(|| format!("  {} {label}\n", group_digits(count))));
