@@ -263,7 +263,8 @@ pub enum Error {
     },
     /// A range of the change log that a restore depends on is missing.
     #[error(
-        "gap in the change log: no segment contains revision {missing}, which is required by {base}"
+        "gap in the change log: no segment contains revision {missing}. The base backup {base} \
+         needs that revision"
     )]
     LogMissing {
         /// The name of the affected base backup.
@@ -472,7 +473,9 @@ impl fmt::Display for Contradiction {
                 "does not directly follow the previous key version in the snapshot"
             }
         };
-        write!(f, "key version {} {what}", self.record)
+        let RecordKey { revision, sub, tombstone } = self.record;
+        let change = if tombstone { "deletion" } else { "key version" };
+        write!(f, "the {change} at revision {revision} (sub-revision {sub}) {what}")
     }
 }
 

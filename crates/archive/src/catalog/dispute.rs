@@ -30,9 +30,9 @@ impl fmt::Display for Dispute {
         let Self { timeline, first, disputed_by: by } = self;
         write!(
             f,
-            "the change log of timeline {timeline} may be wrong from revision {first} \
-                   onwards: the next snapshot of the cluster contradicted the change log and \
-                   started timeline {by}"
+            "the change log may be wrong from revision {first} onwards, because the cluster's next \
+             snapshot has different data. The change log is in timeline {timeline}, and the \
+             snapshot is in timeline {by}"
         )
     }
 }

@@ -183,10 +183,9 @@ pub(crate) fn unless_denied<T>(read: Result<T, Error>) -> Result<Option<T>, Erro
     match read {
         Err(Error::Store(error)) if error.kind == StoreErrorKind::Denied => {
             tracing::warn!(
-                "cannot read the deletion marks (the lists of objects that prune will delete). As \
-                 a result, base backups do not reuse the change log, and its segments are not \
-                 merged. Allow this host to read the objects below {}/ (in S3: s3:GetObject). The \
-                 error was: {error}",
+                "cannot read the deletion marks (the lists of objects that prune will delete), so \
+                 backups will use more space. Allow this host to read the objects below {}/ (in \
+                 S3: s3:GetObject). The error was: {error}",
                 names::PRUNE
             );
             Ok(None)

@@ -79,7 +79,7 @@ fn choose_generation(
             object: store.full_name(name),
             kind: StoreErrorKind::Other,
             cause: format!(
-                "this key generation was deleted, and then created again with different keys at {}. Select the \
+                "this key file was deleted, and then created again with different keys at {}. Select the \
                  keys that existed at a given time with --versions-before",
                 format_time(version.created)
             ),

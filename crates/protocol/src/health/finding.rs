@@ -194,8 +194,8 @@ findings! {
     Stale: Urgent, "Backup is out of date";
     /// The kubelet runs a second manifest for etcd.
     StrayManifest: Warning, "etcd has a second manifest";
-    /// A member is running, but refuses the credentials or the status request.
-    Unasked: Urgent, "Member rejects the request";
+    /// A member is running, but the TLS handshake, the login or the status request fails.
+    Unasked: Urgent, "Member cannot be checked";
     /// A restore into the data directory has not finished.
     Unfinished: Urgent, "Restore is not finished";
     /// A member's data was not compared with the others'.

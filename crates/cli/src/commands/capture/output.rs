@@ -403,7 +403,7 @@ impl CaptureReporter {
     ) -> CaptureLine {
         let facts = &written.facts;
         let compared = match &written.comparison {
-            BaseComparison::First => "first base backup of its timeline".to_owned(),
+            BaseComparison::First => "first base backup of this history".to_owned(),
             BaseComparison::Unknown { reason } => format!("written in full: {reason}"),
             BaseComparison::Agreed { older, counts, skips_log } => {
                 let but = match (skips_log, counts.unverified) {
