@@ -58,8 +58,27 @@ pub(crate) fn health_highlights(verdict: Verdict) -> Vec<(String, Tone)> {
     highlights
 }
 
+/// One line for each finding, after its `title`. Neighbours with the same remedy share one line for it. The remedy
+/// that is `shown` already is left out.
+pub(crate) fn findings_text(
+    findings: &[Finding],
+    title: impl Fn(&Finding) -> String,
+    shown: Option<&str>,
+) -> String {
+    let mut out = String::new();
+    for alike in findings.chunk_by(|one, next| one.remedy == next.remedy) {
+        for finding in alike {
+            let (sign, member) = (finding_sign(finding), member_prefix(finding));
+            out += &format!("{sign} {}{member}{}\n", title(finding), finding_text(finding));
+        }
+        let remedy = alike.first().map(|it| &*it.remedy).filter(|remedy| shown != Some(remedy));
+        out.extend(remedy.map(|remedy| format!("   what to do: {remedy}\n")));
+    }
+    out
+}
+
 /// The sign that starts a finding's line.
-pub(crate) fn finding_sign(finding: &Finding) -> &'static str {
+fn finding_sign(finding: &Finding) -> &'static str {
     if finding.severity == Severity::Urgent { "!!" } else { "! " }
 }
 
@@ -73,7 +92,7 @@ pub(crate) fn member_prefix(finding: &Finding) -> String {
 }
 
 /// A finding's description, escaped. Only a list of candidates has lines of its own.
-pub(crate) fn finding_text(finding: &Finding) -> String {
+fn finding_text(finding: &Finding) -> String {
     match finding.name {
         FindingKind::AmbiguousLatest => escape_controls_in_lines(&finding.what).into_owned(),
         _ => escape_controls(&finding.what).into_owned(),
@@ -96,15 +115,7 @@ pub(crate) fn health_text(
         observed.members.iter().map(|member| member_row(member, *leader, history)).collect();
     let lead = unasked.map(|unasked| format!("{NOT_CHECKED}: {}\n", escape_controls(&unasked)));
     let mut out = lead.unwrap_or_default() + &text::table(&COLUMNS, &rows);
-    for finding in findings {
-        let sign = finding_sign(finding);
-        let member = member_prefix(finding);
-        out += &format!(
-            "{sign} {member}{}\n   what to do: {}\n",
-            finding_text(finding),
-            finding.remedy
-        );
-    }
+    out += &findings_text(findings, |_| String::new(), None);
     out.extend(observed.unchecked_notes().map(|note| format!("note: {note}\n")));
     out += &coverage_text(observed).unwrap_or_default();
     let unchecked =

@@ -10,14 +10,13 @@ use super::tokens::Invocation;
 use crate::operator_node::operator_config;
 use crate::terminal::Terminal;
 use rekindle_config::{Cluster, Config};
-use rekindle_ops::access::cluster::{EnvLookup, etcdctl_var};
+use rekindle_ops::access::cluster::{EnvLookup, variables_lead_to};
 use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
 use rekindle_ops::inspect::browse::open::LIVE_SOURCE;
 use rekindle_ops::local_etcd::{LOCAL_ETCD_VAR, is_configured_member};
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_os::url::canonical_address;
 use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
@@ -39,8 +38,6 @@ const OVERRIDING_FLAGS: [&str; 12] = [
 ];
 /// `ETCDCTL_*` variables that a configuration would override.
 const ETCDCTL_VARIABLES: [&str; 4] = ["ENDPOINTS", "CACERT", "CERT", "USER"];
-/// Where the member of a kubeadm node listens for local clients.
-const KUBEADM_ADDRESS: &str = "127.0.0.1:2379";
 /// The usual endings of a snapshot's file name.
 const SNAPSHOT_SUFFIXES: [&str; 6] = [".age", ".db", ".gz", ".snap", ".snapshot", ".zip"];
 /// Other variables that a configuration would override.
@@ -63,7 +60,8 @@ pub(super) fn insert(
     env: EnvLookup<'_>,
 ) -> Result<Option<String>, Failure> {
     let mut omission = Omission::of(invocation);
-    if omission.argument.is_some() && names_missing_file(invocation) {
+    let is_mistyped = omission.argument.is_some() && names_missing_file(invocation);
+    if is_mistyped {
         omission = Omission::default();
     }
     if !applies(invocation, &omission) || env(LOCAL_ETCD_VAR).is_some_and(|which| which == "none") {
@@ -79,6 +77,11 @@ pub(super) fn insert(
         let is_meant =
             flag.is_none() && (needs_file || named_backup(invocation, &omission).is_none());
         let existing = paths.iter().find(|path| Path::new(path).try_exists().unwrap_or(true));
+        if existing.is_some() && is_mistyped && invocation.command == "keys" {
+            let how =
+                "to list a prefix in the configured archive, run `rekindle keys @latest PREFIX`";
+            return Ok(Some(format!("note: the only argument is read as a backup; {how}")));
+        }
         let Some(path) = existing.filter(|_| is_meant) else { return Ok(None) };
         let name = invocation.value("config-cluster").and_then(OsStr::to_str);
         return match Context::new(Arc::new(Terminal)).with_config(Path::new(path), name) {
@@ -127,12 +130,17 @@ fn applies(invocation: &Invocation, omission: &Omission) -> bool {
     row.has(Trait::UsesDefaultConfig)
 }
 
-/// Whether the only argument is more likely a mistyped backup than a key.
+/// Whether the only argument is more likely a mistyped backup than a key. `keys` succeeds for any prefix, so it
+/// would hide a missing backup.
 fn names_missing_file(invocation: &Invocation) -> bool {
     let [only] = &invocation.positionals[..] else { return false };
     let text = only.to_string_lossy();
     let is_snapshot = SNAPSHOT_SUFFIXES.iter().any(|suffix| text.ends_with(suffix));
-    invocation.command != "undo" && (text.contains('@') || is_snapshot)
+    match &*invocation.command {
+        "keys" => true,
+        "undo" => false,
+        _ => text.contains('@') || is_snapshot,
+    }
 }
 
 /// A flag that describes a cluster, a member or a store.
@@ -150,12 +158,7 @@ fn overriding_flag(invocation: &Invocation) -> Option<String> {
 /// A variable that the configuration would override. Those that lead to the cluster's own endpoints do not count,
 /// unless they name a user.
 fn overriding_variable(env: EnvLookup<'_>, cluster: &Cluster) -> Option<String> {
-    let is_own = |endpoint: &str| {
-        let address = canonical_address(endpoint);
-        cluster.endpoints.iter().any(|own| canonical_address(own) == address)
-            || (cluster.manifest.is_some() && address == KUBEADM_ADDRESS)
-    };
-    let is_same = etcdctl_var(env, "ENDPOINTS").is_some_and(|list| list.split(',').all(is_own));
+    let is_same = variables_lead_to(env, cluster);
     let etcdctl = ETCDCTL_VARIABLES.into_iter().filter(|name| !is_same || *name == "USER");
     let etcdctl = etcdctl.flat_map(|name| ["REKINDLE", "ETCDCTL"].map(|it| format!("{it}_{name}")));
     etcdctl
@@ -286,8 +289,10 @@ mod tests {
             (&[SYSTEM], "restore --data-dir /d --yes", None),
             (&[SYSTEM], "archive prune --yes", None),
             (&[SYSTEM], "restore /own --data-dir /d", None),
-            (&[SYSTEM], "keys /missing/snapshot.db", None),
-            (&[SYSTEM], "keys /missing@10m", None),
+            (&[SYSTEM], "keys /missing/archive", None),
+            (&[SYSTEM], "keys @latest /registry", Some("own")),
+            (&[SYSTEM], "history /missing/snapshot.db", None),
+            (&[SYSTEM], "history /missing@10m", None),
             (&[SYSTEM], "undo --help", None),
         ] {
             assert_eq!(chosen(texts, line, "").as_deref(), cluster, "{line}");
@@ -312,6 +317,7 @@ mod tests {
             (one, "undo -n shop --user root", "", "or name the archive"),
             (one, "doctor", "other:2379", "because ETCDCTL_ENDPOINTS may select"),
             (one, "undo -n shop", "localhost:2379", "Using cluster a and archive /a"),
+            (one, "keys /registry", "", "rekindle keys @latest PREFIX"),
             (&two, "doctor", "", "--config-cluster: a, b"),
             ("typo", "recover --all-members", "", "invalid configuration"),
         ] {

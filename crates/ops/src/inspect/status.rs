@@ -638,8 +638,13 @@ pub(crate) fn compatibility_line(facts: &Facts) -> String {
         Some(old) if old < Line::V3_4 => {
             return format!("data written by etcd {old}; restoring it is untested");
         }
-        Some(writer) => format!("data written by etcd {writer}; usable with etcd {}", on(Boots::Yes)),
-        None => format!("the data does not record its etcd version; usable with etcd {}", on(Boots::Yes)),
+        Some(writer) => {
+            format!("data written by etcd {writer}; usable with etcd {}", on(Boots::Yes))
+        }
+        None => format!(
+            "the data does not record its etcd version; usable with etcd {}",
+            on(Boots::Yes)
+        ),
     };
     let refused = on(Boots::No);
     if !refused.is_empty() {

@@ -439,8 +439,11 @@ impl ArchivePoint {
         }
         let count = revision.get().abs_diff(self.revision().get());
         let since = SignedDuration::from_millis(at.0.saturating_sub(self.time().0).max(0));
-        let time =
-            if self.is_before_base_time { String::new() } else { format!(" (written over {since:#})") };
+        let time = if self.is_before_base_time {
+            String::new()
+        } else {
+            format!(" (written over {since:#})")
+        };
         (revision > self.revision()).then(|| {
             format!(
                 "{}{time}; the archive reaches revision {revision} ({})",

@@ -199,7 +199,7 @@ impl AutoRecoveryHost<'_> {
             Step::Fence(epoch) => {
                 self.save_promise(*epoch)?;
                 steps::fence(&self.local, &self.fence_id(*epoch), FENCE_REASON)?;
-                "stopped etcd and moved its data directory aside".to_owned()
+                "stopped etcd, and blocked it from starting on the old data directory".to_owned()
             }
             Step::Vote(epoch) => self.vote(*epoch, contents)?,
             Step::Publish(epoch) => self.publish(*epoch, contents)?,

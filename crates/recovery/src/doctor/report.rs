@@ -1,7 +1,7 @@
 //! The result of a diagnosis, as text and as JSON.
 
 use crate::health::Severity;
-use crate::health_report::{finding_highlights, finding_sign, finding_text, member_prefix};
+use crate::health_report::{finding_highlights, findings_text};
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::report::{Field, Report, Tone};
@@ -68,16 +68,8 @@ impl Report for Diagnosis {
         let mut lead = format!("{}\n", escape_controls(&self.verdict));
         lead.extend(next_step.iter().map(|step| format!("What to do: {step}\n")));
         lead.extend(self.protection.map(|it| format!("Backups: {}.\n", it.summary())));
-        let mut details = String::new();
-        for finding in &self.findings {
-            let Finding { name, remedy, .. } = finding;
-            let (sign, member) = (finding_sign(finding), member_prefix(finding));
-            details +=
-                &format!("{sign} {} ({name}): {member}{}\n", name.title(), finding_text(finding));
-            if next_step.as_ref() != Some(remedy) {
-                details += &format!("   what to do: {remedy}\n");
-            }
-        }
+        let title = |Finding { name, .. }: &Finding| format!("{} ({name}): ", name.title());
+        let mut details = findings_text(&self.findings, title, next_step.as_deref());
         details.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
         let etcd = self.etcd.as_ref().map(|etcd| format!("{}\n", etcd.summary().trim_end()));
         let sections = [lead, details].into_iter().chain(etcd).chain(self.procedure.clone());

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Decision, HistoryEnd, MemberEvidence};
 use rekindle_ops::restore::data_dir::RestoreOptions;
+use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::PointOptions;
 use rekindle_os::advice::Advice;
@@ -228,6 +229,18 @@ pub(super) fn for_each<I: Sync, T: Send>(
     world.concurrently(items.len(), &|at| *results[at].lock() = Some(action(&items[at])));
     let panicked = || Err(Failure::new(Code::Failed, "internal error: a worker thread panicked"));
     results.into_iter().map(|result| result.into_inner().unwrap_or_else(panicked)).collect()
+}
+
+/// The values of all results, or the first failure. The other failures become warnings.
+pub(super) fn all_or_first_failure<T>(
+    ui: &Context,
+    results: impl IntoIterator<Item = Result<T, Failure>>,
+) -> Result<Vec<T>, Failure> {
+    let mut results = results.into_iter();
+    let all = results.by_ref().collect();
+    let others = results.filter_map(Result::err).filter(|it| it.code != Code::Interrupted);
+    others.for_each(|failure| ui.warn(failure.message));
+    all
 }
 
 impl Host {

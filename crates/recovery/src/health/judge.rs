@@ -282,8 +282,9 @@ impl Evaluator {
                 self.add_finding(FindingKind::Unasked, Some(member), message, remedy);
             }
             (Err(why), Err(_)) if observed.is_former_endpoint(member) => {
-                let message =
-                    format!("the endpoint does not respond, and belongs to no member of the cluster: {why}");
+                let message = format!(
+                    "the endpoint does not respond, and belongs to no member of the cluster: {why}"
+                );
                 let remedy = remedy![
                     "remove it from the endpoints. If its host should have a member, run ",
                     Action::ReplaceOther.on(Host::OfMember),

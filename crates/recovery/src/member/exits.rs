@@ -45,7 +45,10 @@ impl LocalMember {
         let exit = self.last_exit().filter(EtcdExit::is_current)?;
         let remedy = match exit.cause_outside_data() {
             Some(cause) => {
-                format!("etcd will exit again unless you fix the cause. To fix it: {}", cause.remedy)
+                format!(
+                    "etcd will exit again unless you fix the cause. To fix it: {}",
+                    cause.remedy
+                )
             }
             None => String::new(),
         };

@@ -254,7 +254,7 @@ fn a_recent_time_warns_only_once_an_idle_capture_has_stopped() {
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "a", "1"));
-    let warning = "the archive has no data for this timeline";
+    let warning = "the backups of the selected history end at";
     let (code, told) = place.plan(jiff::Timestamp::now(), &[]);
     assert!(code == Some(0) && !told.contains(warning), "{told}");
     assert!(told.contains("was last confirmed as current"), "{told}");

@@ -329,7 +329,7 @@ fn the_changes_of_a_period_are_listed_without_values() {
     let listed = history(&[]);
     for part in [
         "created and deleted  configmaps/",
-        "changed  secrets/db -n shop  by script: data.password",
+        "changed  secrets/db -n shop  by client script  (fields: data.password)",
         "deleted  rolebindings",
         "leases (6), status (6)",
         "  rekindle undo ",

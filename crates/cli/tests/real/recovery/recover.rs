@@ -213,7 +213,7 @@ fn unreadable_archive_fails_before_etcd_is_stopped() {
     let words = [&*with_identity, "--from=backup", "--allow-healthy-cluster", &sealed];
     let refused = scene.run(&words);
     assert!(!refused.status.success(), "{}", told(&refused));
-    assert!(!told(&refused).contains("fenced"), "{}", told(&refused));
+    assert!(!told(&refused).contains("stopped etcd"), "{}", told(&refused));
     assert!(scene.hosts.host(0).runs());
     let theirs = scene.run(&["--resume=unattended-x-1", "--rollback"]);
     assert_eq!(theirs.status.code(), Some(4), "{}", told(&theirs));

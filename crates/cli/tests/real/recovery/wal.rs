@@ -109,7 +109,10 @@ fn an_entry_that_only_etcd_can_apply_needs_etcd_or_consent() {
     for source in ["--from=m0", &copy] {
         let refused = exits(4, scene.recover(&[source])).all();
         assert!(refused.contains("is a change of users or roles"), "{refused}");
-        assert!(refused.contains("--allow-wal-loss") && !refused.contains("fenced"), "{refused}");
+        assert!(
+            refused.contains("--allow-wal-loss") && !refused.contains("stopped etcd"),
+            "{refused}"
+        );
     }
     done(scene.recover(&["--from=m0", "--allow-wal-loss"]));
     scene.has(3);

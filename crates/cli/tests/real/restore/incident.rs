@@ -97,6 +97,34 @@ has /app/a one
 }
 
 #[test]
+fn getting_started_guide_works() {
+    let words = [
+        ("/backup", "$PWD"),
+        ("https://10.0.0.1:2379", "http://127.0.0.1:2379"),
+        ("@1m", "@$(date +%FT%T.%NZ)"),
+    ];
+    let [init, agent, check, list, verify, keys, drill, plan, save, status] =
+        code_lines(&read_page("docs/start.md"), "sh", &words).try_into().expect("all are run");
+    run_on_host(&format!(
+        "
+{init} --yes
+mv /etc/rekindle/recovery-key.txt .
+{agent} 2>agent.log &
+until grep -q 'writing to archive' agent.log; do sleep 0.1; done
+{check}
+{list}
+{verify}
+{keys} | grep app
+{drill}
+code=0; {plan} || code=$?; test $code = 4
+{save}
+{status}
+has /app/a one
+"
+    ));
+}
+
+#[test]
 fn short_commands_are_enough_after_init() {
     run_on_host(
         r#"
@@ -104,6 +132,8 @@ rekindle init $PWD/archive --yes --listen=off
 rekindle archive list 2>note; grep "and archive $PWD/archive from /etc/rekindle/config.yaml" note
 rekindle drill
 test "$(rekindle get /app/a)" = one
+rekindle keys @latest /app/ | grep /app/a
+if rekindle keys /missing/archive 2>error; then false; else test $? = 6; fi
 rekindle restore @Latest --data-dir copy --allow-live-peers --yes; test -s copy/member/snap/db
 ETCDCTL_ENDPOINTS=127.0.0.1:1 rekindle archive list
 if ETCDCTL_ENDPOINTS=127.0.0.1:1 rekindle undo --prefix /app/ --yes 2>error; then false; fi

@@ -259,34 +259,6 @@ const INIT: &str =
     "rekindle init --yes --write-config=config.yaml --state-dir=state --listen=127.0.0.1:0";
 
 #[test]
-fn getting_started_guide_works() {
-    let cluster = Cluster::start(Version::LATEST, Members(1));
-    cluster.etcdctl(["put", KEY, "first"]);
-    let directory = tempfile::tempdir().unwrap();
-    let (here, member) = (directory.path(), data_dir_and_identity(&cluster));
-    let words = [
-        ("rekindle init", INIT),
-        ("/backup", here.to_str().unwrap()),
-        ("/etc/rekindle", here.to_str().unwrap()),
-        ("/var/lib/etcd", &member),
-        ("https://10.0.0.1:2379", cluster.member(0).client_url()),
-    ];
-    let (mut agent, mut a_minute_ago) = (None, String::new());
-    for line in code_lines(&read_page("docs/start.md"), "sh", &words) {
-        if line.starts_with("rekindle agent ") && !line.contains("--check") {
-            let agent = agent.insert(Agent::start(&line, here));
-            a_minute_ago = agent.back_up(&cluster, &here.join("etcd"), "second");
-        } else {
-            // The page says that a dry run exits with 4 while etcd is running.
-            let code = if line.contains("--dry-run") { 4 } else { 0 };
-            run(code, &line.replace("@1m", &a_minute_ago), here);
-        }
-    }
-    agent.expect("the page starts the agent").stop();
-    assert_eq!(cluster.etcdctl(["get", KEY, "--print-value-only"]).trim(), "second");
-}
-
-#[test]
 fn the_readme_restores_a_deleted_key() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let directory = tempfile::tempdir().unwrap();

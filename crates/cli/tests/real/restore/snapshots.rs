@@ -31,25 +31,28 @@ fn check_boots_on(from: Version, later: &[Version]) {
 
 #[test]
 fn etcd_3_4_snapshot_starts_on_later_versions() {
-    check_plan(Version::V3_4, "written by 3.4; starts on 3.4, 3.5, 3.6, 3.7");
+    check_plan(Version::V3_4, "data written by etcd 3.4; usable with etcd 3.4, 3.5, 3.6, 3.7");
     check_boots_on(Version::V3_4, &[Version::V3_5, Version::V3_6, Version::V3_7]);
 }
 
 #[test]
 fn etcd_3_5_snapshot_starts_on_later_versions() {
-    check_plan(Version::V3_5, "written by 3.5; starts on 3.5, 3.6, 3.7");
+    check_plan(Version::V3_5, "data written by etcd 3.5; usable with etcd 3.5, 3.6, 3.7");
     check_boots_on(Version::V3_5, &[Version::V3_6, Version::V3_7]);
 }
 
 #[test]
 fn etcd_3_6_snapshot_starts_on_3_7() {
-    check_plan(Version::V3_6, "written by 3.6; starts on 3.6, 3.7");
+    check_plan(Version::V3_6, "data written by etcd 3.6; usable with etcd 3.6, 3.7");
     check_boots_on(Version::V3_6, &[Version::V3_7]);
 }
 
 #[test]
 fn etcd_3_7_snapshot_is_refused_by_3_6_as_reported() {
-    check_plan(Version::V3_7, "written by 3.7; starts on 3.7; does not start on 3.6");
+    check_plan(
+        Version::V3_7,
+        "data written by etcd 3.7; usable with etcd 3.7; not usable with etcd 3.6",
+    );
     let (sites, _) = restored(Version::V3_7);
     let reason = Cluster::with(Version::V3_6).on(sites).start_in_vain();
     // etcd rejects the storage version or, if that was not written yet, the cluster version.

@@ -201,8 +201,11 @@ fn summary_output(archive: &Archive, imported: &[ImportedSet]) -> Output {
         let (first, last) = (it.base.last, it.last_revision);
         // The end time is known only for data that this run imported.
         let at = if it.is_new { format!(" ({})", format_time(it.at)) } else { String::new() };
-        let range =
-            if first == last { first.to_string() } else { format!("every revision from {first} to {last}") };
+        let range = if first == last {
+            first.to_string()
+        } else {
+            format!("every revision from {first} to {last}")
+        };
         lines.push(("revisions", range + &at));
         lines.push(("cluster", it.base.cluster.to_string()));
     }

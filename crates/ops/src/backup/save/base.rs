@@ -332,7 +332,9 @@ impl Report for BaseReport<'_> {
 /// Describes the comparison with the previous base backup.
 fn format_comparison(comparison: &BaseComparison) -> String {
     match comparison {
-        BaseComparison::First => "none: this history has no earlier base backup to compare with".to_owned(),
+        BaseComparison::First => {
+            "none: this history has no earlier base backup to compare with".to_owned()
+        }
         BaseComparison::Unknown { reason } => {
             format!("not compared, so the backup was written in full: {reason}")
         }

@@ -195,8 +195,10 @@ impl<'a> Period<'a> {
             let counts = list.routine.iter().map(|(kind, count)| {
                 format!("{} ({})", printable(kind.as_bytes()), group_digits(count))
             });
-            lines
-                .push(format!("Routine writes that are not listed, by kind: {}", Vec::from_iter(counts).join(", ")));
+            lines.push(format!(
+                "Routine writes that are not listed, by kind: {}",
+                Vec::from_iter(counts).join(", ")
+            ));
         }
         if !revert.is_empty() {
             lines.push("To revert, run the following. Each command prints its plan and asks for confirmation.".to_owned());

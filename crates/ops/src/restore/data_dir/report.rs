@@ -50,7 +50,10 @@ impl PlanFormatter<'_> {
             ("source", self.source_line()),
             ("revision", self.revision_line()),
             ("etcd", compatibility_line(self.facts)),
-            ("cluster", format!("{id} (ID after the restore), with token {token} (initial-cluster-token)")),
+            (
+                "cluster",
+                format!("{id} (ID after the restore), with token {token} (initial-cluster-token)"),
+            ),
             ("members", self.member_lines()),
             ("target", self.target_lines()),
         ];

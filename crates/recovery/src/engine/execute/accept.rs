@@ -161,7 +161,9 @@ impl Executor<'_> {
                 if compact_revision != staged.compact_revision =>
             {
                 format!(
-                    "the member was compacted to revision {compact_revision} after the restore, so its hash cannot be compared"
+                    "the member and the restored data are compacted to different revisions ({} and {}), so their hashes cannot be compared",
+                    compact_revision.max(0),
+                    staged.compact_revision.max(0)
                 )
             }
             Ok(Reply::Hash { hash, .. }) => {
@@ -242,7 +244,9 @@ impl Executor<'_> {
                     "The old data of {} was kept in directories named *.fenced-{id}\n",
                     names.join(", ")
                 ))?,
-                None => self.print(&format!("Any old data was kept in directories named *.fenced-{id}\n"))?,
+                None => self.print(&format!(
+                    "Any old data was kept in directories named *.fenced-{id}\n"
+                ))?,
             }
             if staged.is_kubernetes() {
                 let is_restarted = self.survey.reports().all(|it| it.restarts_control_plane);

@@ -16,7 +16,7 @@ pub(super) use rebuild::rebuild;
 use super::goal::{Goal, Intent, Statement};
 use super::plan::{Expected, Kind, Outcome, Plan, Source, Step};
 use super::survey::{Survey, SurveyedHost};
-use super::world::{HostChange, Note, OnInterrupt, World, for_each};
+use super::world::{HostChange, Note, OnInterrupt, World, all_or_first_failure, for_each};
 use super::{Backup, RecoveryReport, decide};
 use crate::member::data_dir::DataDirState;
 use crate::member::{HostStep, StagedSummary, StateAfterUndo};
@@ -308,7 +308,7 @@ impl Executor<'_> {
     }
 
     fn fence(&mut self) -> Result<(), Failure> {
-        const DONE: &str = "stopped etcd and moved its data directory aside";
+        const DONE: &str = "stopped etcd, and blocked it from starting on the old data directory";
         self.world.on_interrupt(OnInterrupt::RollBack);
         let can_note = self.survey.is_backup_chosen(&self.goal)
             && self.survey.reports().all(|it| it.features.relays);
@@ -364,7 +364,7 @@ impl Executor<'_> {
             [hosts.to_vec(), Vec::new()]
         };
         let released = groups.map(|hosts| for_each(self.world, &hosts, release));
-        released.into_iter().flatten().collect::<Result<(), _>>()?;
+        all_or_first_failure(self.ui, released.into_iter().flatten())?;
         for (at, then) in hosts {
             let host = &mut self.survey.hosts[*at];
             host.report.was_running = None;
@@ -387,7 +387,7 @@ impl Executor<'_> {
             report.inspect(|(done, _)| self.ui.info(format!("{}: {done}", host.name())));
             Ok(reply)
         });
-        replies.into_iter().collect()
+        all_or_first_failure(self.ui, replies)
     }
 
     /// Runs a step on all hosts, and prints `done` for each that succeeds.

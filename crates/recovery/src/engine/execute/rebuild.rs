@@ -3,7 +3,7 @@
 use super::Permit;
 use crate::engine::plan::ApiServers;
 use crate::engine::rebuild::{Observed, Plan, Step};
-use crate::engine::world::{World, for_each};
+use crate::engine::world::{World, all_or_first_failure, for_each};
 use crate::engine::{self, RealWorld, RecoveryReport};
 use crate::etcd_calls::ClusterView;
 use crate::member::rebuild::{AgentStart, AgentState, Files, Progress, Request, Stage};
@@ -91,7 +91,7 @@ impl Rebuild<'_> {
         let replies = for_each(self.world, &requests, |(host, request)| {
             self.world.change_new_host(&Permit(()), host, request)
         });
-        replies.into_iter().collect()
+        all_or_first_failure(self.ui, replies)
     }
 
     fn advance(&mut self, request: impl Fn(usize) -> Option<Request>) -> Result<(), Failure> {

@@ -16,7 +16,8 @@ use std::fmt::Write;
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
 const IF_REJECTED: &str = ". The member will be replaced only if etcd exits";
-const OWN_WRITES: &str = "Any writes that exist only on this member will remain in its old data directory";
+const OWN_WRITES: &str =
+    "Any writes that exist only on this member will remain in its old data directory";
 
 /// The source label of a member's data. Hosts store it, so it must not change.
 pub(crate) fn member_source_label(name: &str) -> String {
@@ -106,7 +107,10 @@ impl Planner<'_> {
             }
             Step::Replace(at) => format!("replace member {}", name(at)),
             Step::SetAside if hosts[0].contents == Some(DataDirState::Empty) => {
-                format!("stop etcd ({}), and keep it from starting on its empty data directory", hosts[0].stops)
+                format!(
+                    "stop etcd ({}), and keep it from starting on its empty data directory",
+                    hosts[0].stops
+                )
             }
             Step::SetAside => format!(
                 "stop etcd ({}) and move its data to {}",

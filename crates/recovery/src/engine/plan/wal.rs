@@ -146,11 +146,20 @@ impl UnappliedWal {
 
     pub(super) fn text(&self) -> String {
         let Self { entries, source_name, rest, etcd } = self;
+        if let (0, Some(Rest { entries: 0, reason }), None) = (entries, rest, etcd) {
+            return format!(
+                "  a part of the WAL of {source_name} cannot be read, and its later entries will be lost \
+                 ({reason}). Add --allow-wal-loss to accept the loss\n"
+            );
+        }
         let (subject, verb) = if *entries == 1 { ("it", "is") } else { ("they", "are") };
         let outcome = match (rest, etcd) {
             (None, _) => format!("{subject} will be applied"),
             (Some(Rest { reason, .. }), Some(etcd)) => {
-                format!("the etcd binary {} will apply the WAL to a copy of the data ({reason})", etcd.display())
+                format!(
+                    "the etcd binary {} will apply the WAL to a copy of the data ({reason})",
+                    etcd.display()
+                )
             }
             (Some(Rest { entries: 0, reason }), None) => format!(
                 "{subject} will be applied, but later entries will be lost ({reason}). Add \

@@ -341,7 +341,7 @@ impl Transport {
             lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).into_owned()))
         });
         let mut decoder = Decoder::default();
-        let (mut last_line, mut failed_at) = (None, None);
+        let (mut last_line, mut failed_at, mut is_shown) = (None, None, run.is_shown);
         let mut checked_at = Instant::now();
         let status = loop {
             match lines.recv_timeout(prompts::POLL_INTERVAL) {
@@ -352,11 +352,16 @@ impl Transport {
                     run.activity.record_output();
                     let line = line.trim_end_matches('\r');
                     decoder.push(line);
-                    if Diagnostic::parse(line).is_none() {
-                        if run.is_shown {
-                            self.context.info(format!("{}: {line}", self.name()));
+                    match Diagnostic::parse(line) {
+                        // The text of the failure follows, and the caller reports it.
+                        Some(Diagnostic::Failure(_)) => is_shown = false,
+                        Some(Diagnostic::Log(_)) => {}
+                        None => {
+                            if is_shown {
+                                self.context.info(format!("{}: {line}", self.name()));
+                            }
+                            last_line = Some(line.to_owned());
                         }
-                        last_line = Some(line.to_owned());
                     }
                 }
                 Err(quiet) => {
@@ -391,14 +396,21 @@ impl Transport {
                 return Err(self.unreachable(&why));
             }
         };
-        if status.success() {
-            return Ok(());
-        }
+        if status.success() { Ok(()) } else { Err(self.explain_exit(status, decoder, last_line)) }
+    }
+
+    /// The failure of a command that has ended with `status`.
+    fn explain_exit(
+        &self,
+        status: ExitStatus,
+        decoder: Decoder,
+        last_line: Option<String>,
+    ) -> Failure {
         if let Some(failure) = decoder.finish() {
             let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
             // The message may already start with the member's name, which is often the host's.
             let prefix = format!("{}: ", self.name());
-            return Err(Failure {
+            return Failure {
                 message: format!(
                     "{prefix}{}",
                     failure.message.strip_prefix(&prefix).unwrap_or(&failure.message)
@@ -407,19 +419,23 @@ impl Transport {
                     advice.map_suggestions(|suggestion| self.host(0).locate(suggestion))
                 }),
                 ..failure
-            });
+            };
         }
-        let why =
-            last_line.filter(|_| status.code().is_some()).unwrap_or_else(|| status.to_string());
+        let why = |silent: &str| {
+            let why = last_line.filter(|_| status.code().is_some());
+            why.unwrap_or_else(|| format!("{silent} ({status})"))
+        };
         match (&self.route, status.code()) {
             // Exit code 255 means that ssh itself failed.
-            (Route::Ssh { .. }, Some(255)) => Err(self.unreachable(&why)),
-            (Route::Ssh { .. }, Some(127)) => {
-                Err(self.failure(why).of_kind(FailureKind::NotFound).remedy(
-                    "install rekindle in that host's PATH, or give its path with --remote-command",
-                ))
+            (Route::Ssh { .. }, Some(255)) => {
+                self.unreachable(&why("ssh could not connect, or lost the connection"))
             }
-            _ => Err(self.failure(why)),
+            (Route::Ssh { .. }, Some(127)) => {
+                self.failure(why("rekindle was not found")).of_kind(FailureKind::NotFound).remedy(
+                    "install rekindle in that host's PATH, or give its path with --remote-command",
+                )
+            }
+            _ => self.failure(why("rekindle stopped without an error message")),
         }
     }
 
@@ -522,7 +538,7 @@ fn remote_program(command: &str) -> ShellCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_ops::runtime::recording::{Answer, RecordingUi};
+    use rekindle_ops::runtime::recording::{Answer, RecordingUi, UiEvent};
 
     fn over_ssh(ssh: &[&str], command: &str) -> Transport {
         let ssh = ssh.iter().map(ToString::to_string).collect();
@@ -584,6 +600,17 @@ mod tests {
             "(while kill -0 $$ 2>/dev/null; do sleep 0.1; done; echo 'error: gone' >&2) & exit 6";
         let failure = over_ssh(&["/bin/sh", "-c", script], "").run(&fence("r"), None).unwrap_err();
         assert_eq!((failure.code, &*failure.message), (Code::NotFound, "h1: gone"));
+    }
+
+    #[test]
+    fn a_failure_is_returned_and_not_forwarded_too() {
+        let json = r#"{"rekindle":"failure","code":4,"message":"busy"}"#;
+        let stderr = format!("stopping\n{json}\nerror: busy");
+        let (ui, context) = RecordingUi::with_context(Answer::No);
+        let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", &stderr], "");
+        let transport = Transport { context, ..transport };
+        assert_eq!(transport.run(&fence("r"), None).unwrap_err().message, "h1: busy");
+        assert_eq!(ui.events(), [UiEvent::Info("h1: stopping".to_owned())]);
     }
 
     #[test]

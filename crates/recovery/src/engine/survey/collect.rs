@@ -4,7 +4,7 @@ use super::compare::relate;
 use super::{Question, Survey, SurveyedHost, is_empty_archive};
 use crate::engine::backup::Backup;
 use crate::engine::goal::{Goal, Intent};
-use crate::engine::world::{DataCopy, Host, World, for_each};
+use crate::engine::world::{DataCopy, Host, World, all_or_first_failure, for_each};
 use crate::etcd_calls::{ClusterView, Query, Reply};
 use crate::member::{HostReport, HostStep, evidence};
 use crate::remedy::input;
@@ -250,12 +250,13 @@ impl Survey {
         if self.archive_may_advance(goal, likely.as_ref(), self.hosts.len() > known_hosts) {
             let delivery = self.deliver_journals(world, ui, goal);
             self.find_backup(world, goal)?;
-            self.unread.extend(
-                delivery
-                    .err()
-                    .map(|it| with_subject("writes that continuous backup buffered on a host \
-                         were not uploaded to the archive", it)),
-            );
+            self.unread.extend(delivery.err().map(|it| {
+                with_subject(
+                    "writes that continuous backup buffered on a host \
+                         were not uploaded to the archive",
+                    it,
+                )
+            }));
         }
         // An ambiguous archive can mean that the members were started empty.
         if let Err(failure @ Failure { kind: FailureKind::Ambiguous, .. }) = &self.backup {
@@ -355,7 +356,7 @@ impl Survey {
             ));
             world.inspect(host, &HostStep::Deliver).map(drop)
         });
-        delivered.into_iter().collect()
+        all_or_first_failure(ui, delivered).map(drop)
     }
 }
 
