@@ -169,7 +169,7 @@ fn needs_sshd_a_killed_recovery_is_rolled_back_by_its_id_alone() {
     done(first.shell("kill -KILL $(cat /run/recover.pid)"));
     let fence = fs::read_to_string(first.path("/var/lib/etcd")).unwrap();
     let id = fence.lines().find_map(|line| line.strip_prefix("Fence: ")).unwrap();
-    recover.wait_for("moved its data directory aside");
+    recover.wait_for("blocked it from starting");
 
     done(first.shell(&format!("rekindle recover --resume {id} --rollback --yes")));
     check_cluster(&nodes, &["/base", "/unsaved"]);
