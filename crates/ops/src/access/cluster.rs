@@ -201,7 +201,7 @@ fn build_config(
     let keeps_certificates = context.has_default_config()
         && configured.is_some_and(|cluster| variables_lead_to(environment, cluster));
     let env = |name: &str| {
-        let is_certificate = ["_CACERT", "_CERT", "_KEY"].iter().any(|it| name.ends_with(it));
+        let is_certificate = ["CERT", "KEY"].iter().any(|it| name.ends_with(it));
         environment(name).filter(|_| configured.is_none() || (keeps_certificates && is_certificate))
     };
     let env: EnvLookup<'_> = &env;

@@ -272,7 +272,7 @@ fn refuse_with_choices(
          estimate"
     };
     let flag = match best.selector.timeline {
-        Some(_) => ". With `restore`, you can also pass the ID after the @ as --timeline",
+        Some(_) => ". With `restore`, you can also pass the timeline ID as --timeline",
         None => "",
     };
     failure.remedy(format!(
