@@ -17,7 +17,7 @@ use super::{Bench, measure};
 pub const LATENCY: Section = Section {
     title: "Write latency during backups",
     method: "One member with a database of 0.8 GB takes 200 puts a second, with real fsync. Its data, the spool and \
-             the encrypted archive share one disk. The jobs run in turn, 4 s apart. The load lasts until a job has ended and \
+             the encrypted archive share one disk. The jobs run in turn, 7 s apart. The load lasts until a job has ended and \
              everything is on the disk. Each figure is the median of the runs, with the maximum in brackets. The \
              ratio is the p99 divided by that during `etcdctl snapshot save`. The discarded snapshot shows etcd's own \
              share, and `dd` that of the disk. `rm` shows the cost of pruning or replacing a snapshot file.",
@@ -27,8 +27,8 @@ pub const LATENCY: Section = Section {
 /// Size of the database, in GB.
 const SIZE: f64 = 0.8;
 const RATE: &str = "200";
-/// A virtual machine returns freed memory to its host 2 s later, which can stall its disk during the next job.
-const PAUSE: Duration = Duration::from_secs(4);
+/// A virtual machine returns freed memory to its host 2 s and 4 s later, which can stall its disk during the next job.
+const PAUSE: Duration = Duration::from_secs(7);
 const PEER: &str = "`etcdctl snapshot save`";
 /// An in-memory file system.
 pub const MEMORY: &str = "/dev/shm";
