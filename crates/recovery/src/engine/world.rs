@@ -271,3 +271,18 @@ impl Host {
         self.locate(command.purpose(action.purpose()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_ops::runtime::recording::{Answer, RecordingUi, UiEvent};
+
+    #[test]
+    fn each_failure_of_several_hosts_is_reported_once() {
+        let (ui, context) = RecordingUi::with_context(Answer::No);
+        let results =
+            [Ok(()), Err(Failure::refused("h2: full")), Err(Failure::refused("h3: busy"))];
+        assert_eq!(all_or_first_failure(&context, results).unwrap_err().message, "h2: full");
+        assert_eq!(ui.events(), [UiEvent::Warning("h3: busy".to_owned())]);
+    }
+}
