@@ -148,8 +148,7 @@ pub(super) fn check_backups(
             && evidence.verification == CheckResult::NotChecked
         {
             notes.push(format!(
-                "the data in archive {} was not checked for corruption, because the configuration \
-                 has no `verify` setting for it",
+                "the data in archive {} was not checked, because `verify` is not configured",
                 archive.place
             ));
         }

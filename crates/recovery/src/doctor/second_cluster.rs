@@ -49,12 +49,9 @@ pub(super) async fn check_second_cluster(
         Side::Other => (
             format!("the cluster is split: {members} {cause}"),
             remedy![
-                &*format!(
-                    "stop etcd on {members} now, so that clients cannot write to it. Then run "
-                ),
+                "stop etcd on that host, because clients may write to it, and run ",
                 Action::ReplaceOther.on(Host::OfMember),
-                " there. If the separated member has the data that you need, do not replace it: \
-                 stop etcd on the other members"
+                " there. To keep that member's data, stop the other members instead"
             ],
         ),
         Side::Both => {
@@ -71,12 +68,9 @@ pub(super) async fn check_second_cluster(
             (
                 format!("the cluster is split: {own} {cause}. Another cluster runs with {members}"),
                 remedy![
-                    &*format!(
-                        "stop etcd on {own} now, so that clients cannot write to it. Then run "
-                    ),
+                    "stop etcd on the separated member, because clients may write to it, and run ",
                     Action::ReplaceSeparated.on(Host::Each),
-                    " on its host. If the separated member has the data that you need, do not \
-                     replace it: stop etcd on the other members"
+                    " on its host. To keep that member's data, stop the other members instead"
                 ],
             )
         }

@@ -202,8 +202,7 @@ impl<'a> Reader<'a> {
     fn warn_of_skipped(&self) {
         if let Some((name, reason)) = self.skipped.last_key_value() {
             self.context.warn(format!(
-                "cannot compare {} with the others to detect a cluster rollback, including {}: \
-                 {reason}",
+                "cannot check {} for a cluster rollback, including {}: {reason}",
                 count(self.skipped.len(), "snapshot"),
                 self.storage.location(name)
             ));

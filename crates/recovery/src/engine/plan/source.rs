@@ -227,10 +227,9 @@ impl Planner<'_> {
                     moved.join(", ")
                 ))
                 .remedy(advice!(
-                    "to restore the newest data at the new addresses, run ",
+                    "restore the newest data at the new addresses with ",
                     from(name).purpose(Action::RecoverMember.purpose()),
-                    ". If the old addresses still reach these hosts, start the members without a \
-                     restore: ",
+                    ". If the old addresses still reach these hosts, run ",
                     from("start").purpose("start the members with their data")
                 ));
                 Objection::from(failure).unless(Statement::From(name.clone()))

@@ -362,8 +362,7 @@ impl<'a> Administrator<'a> {
                 let word = |argument: &Argument| match (argument, &*argument.text()) {
                     (Argument::Literal(word), _) => Some(word.clone()),
                     (_, "HOSTS")
-                        if (is_renumbered
-                            || !failure.message.contains("could not be inspected"))
+                        if (is_renumbered || !failure.message.contains("could not be asked"))
                             && !line.contains(&"--host".to_owned()) =>
                     {
                         Some(hosts.join(","))
