@@ -80,7 +80,7 @@ pub enum Error {
         want: String,
     },
     /// The secret key that decrypts an object is unavailable.
-    #[error("cannot decrypt {object} (key generation {generation}): {why}")]
+    #[error("cannot decrypt {object} (encryption key generation {generation}): {why}")]
     KeyUnavailable {
         /// The object's full path or URL.
         object: String,
@@ -100,8 +100,8 @@ pub enum Error {
     },
     /// The archive is encrypted, but the key file with its secret key is missing.
     #[error(
-        "missing encryption key: archive {place} is encrypted, but its key file is missing from \
-         keys/"
+        "missing encryption key: archive {place} cannot be decrypted, because a file is missing \
+         from its keys/ directory"
     )]
     KeyFileMissing {
         /// The archive's location.
@@ -256,15 +256,14 @@ pub enum Error {
     #[error("internal error: a worker thread panicked; this is a bug in rekindle")]
     Panicked,
     /// An object that a base backup depends on is missing.
-    #[error("missing object {object}: a base backup requires this object")]
+    #[error("missing object {object}: a base backup cannot be restored without this file")]
     Missing {
         /// The full path or URL of the missing object.
         object: String,
     },
     /// A range of the change log that a restore depends on is missing.
     #[error(
-        "gap in the change log: no segment contains revision {missing}. The base backup {base} \
-         needs that revision"
+        "the change log is missing revision {missing}, so the base backup {base} cannot be restored"
     )]
     LogMissing {
         /// The name of the affected base backup.
@@ -523,15 +522,16 @@ impl fmt::Display for KeyUnavailableReason {
                 let open: Vec<_> = open.iter().map(ToString::to_string).collect();
                 write!(
                     f,
-                    "the private keys (--identity) decrypt only these key generations: {}",
-                    open.join(", ")
+                    "the private keys (--identity) work only for backups with encryption key \
+                     generation {}",
+                    open.join(" or ")
                 )
             }
             Self::UnknownGeneration => {
                 f.write_str("the archive has no encryption key with this generation number")
             }
             Self::Missing => f.write_str(
-                "the key file for this key generation is missing from the archive's keys/ \
+                "the file with this encryption key is missing from the archive's keys/ \
                  directory",
             ),
             Self::Corrupt { fault: error } => {

@@ -113,7 +113,7 @@ fn metas() {
     check_damage(
         |b| put_in_metas(b, 8, &1000_u32.to_le_bytes()),
         "not a bbolt database: page 0 at offset 0: invalid page size in the meta page: 1000; \
-         no valid second meta page was found at any page size",
+         the second meta page is also invalid or missing",
     );
     check_damage(
         |b| put_in_metas(b, 8, &4096_u32.to_le_bytes()),
@@ -375,8 +375,9 @@ fn other_file_types_are_identified() {
         (b"x".to_vec(), "a text file"),
     ] {
         let message = open_error(&bytes);
-        let start =
-            format!("not a bbolt database: this looks like {expected}; page 0 at offset 0: ");
+        let start = format!(
+            "not a bbolt database: this looks like {expected}. Details: page 0 at offset 0: "
+        );
         assert!(message.starts_with(&start), "{message}");
     }
 }

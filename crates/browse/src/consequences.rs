@@ -48,7 +48,7 @@ fn classify((change, name, object): &ChangedObject) -> Option<((u8, &'static str
         ("nodes", Created) => ((0, "Nodes that will be missing from the cluster"), None),
         ("nodes", Deleted) => ((1, "deleted Nodes that the cluster will list again"), None),
         ("persistentvolumes", Created) => {
-            ((2, "volumes that Kubernetes will no longer track"), handle())
+            ((2, "PersistentVolumes that Kubernetes will no longer track"), handle())
         }
         ("persistentvolumes", Deleted) => {
             ((3, "deleted volumes that Kubernetes will expect to exist"), handle())
@@ -111,11 +111,11 @@ pub fn describe_consequences(changes: &[ChangedObject]) -> Vec<String> {
     }
     let named = named.into_iter().map(|((_, title), names)| (title.to_owned(), names));
     let counted = counted.into_iter().map(|((is_built_in, change), kinds)| {
-        let subject = if is_built_in { "other objects" } else { "custom resources" };
+        let subject = if is_built_in { "Kubernetes objects" } else { "custom resources" };
         let action = match change {
             LaterChange::Created => "be missing",
             LaterChange::Deleted => "exist again",
-            LaterChange::Modified => "revert",
+            LaterChange::Modified => "revert to their older content",
         };
         let kinds = kinds
             .into_iter()
@@ -170,7 +170,7 @@ mod tests {
         ];
         let want = [
             "Nodes that will be missing from the cluster: new",
-            "volumes that Kubernetes will no longer track: v (vol-1)",
+            "PersistentVolumes that Kubernetes will no longer track: v (vol-1)",
             "deleted load balancers that Kubernetes will expect to exist: shop/web (192.0.2.7)",
             "Jobs that may run again: shop/billing",
             "Secrets that will revert: shop/tls",

@@ -27,12 +27,12 @@ pub fn parse_point_name(text: &str) -> Result<String, String> {
     let is_time = ["todayt", "yesterdayt"].iter().any(|day| {
         text.strip_prefix(day).is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
     });
-    if is_id
-        || is_time
-        || RESERVED.contains(&text)
-        || text.ends_with(".base")
-        || parse_duration(text).is_ok()
-    {
+    if RESERVED.contains(&text) {
+        return Err(format!(
+            "this name is reserved: @{text} already selects a restore point. Choose another name"
+        ));
+    }
+    if is_id || is_time || text.ends_with(".base") || parse_duration(text).is_ok() {
         return Err(
             "this name is reserved, because it looks like a time, a revision or an ID".into()
         );

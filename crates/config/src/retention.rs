@@ -95,7 +95,9 @@ fn limit_warning(keep: &Keep, log: Period) -> Option<String> {
 fn snapshot_retention(job: &Snapshots) -> EffectiveRetention {
     let summary = match job.to.iter().any(|to| is_dated(to)) {
         true => describe(&job.keep),
-        false => "only the newest snapshot, because each run overwrites the file".to_owned(),
+        false => {
+            "only the newest snapshot is kept, because each run overwrites the file".to_owned()
+        }
     };
     EffectiveRetention { subject: format!("snapshots {}", job.name), summary, warning: None }
 }

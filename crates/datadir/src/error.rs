@@ -118,7 +118,7 @@ pub enum Error {
         id: String,
     },
     /// Another operation has fenced the directory.
-    #[error("{} is fenced by operation {id}: Rekindle has blocked this directory, so etcd cannot start on it", path.display())]
+    #[error("Rekindle has blocked {} for the recovery or restore \"{id}\", so etcd cannot start on this directory", path.display())]
     FencedBy {
         /// The fenced path.
         path: PathBuf,

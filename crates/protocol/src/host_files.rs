@@ -82,8 +82,8 @@ impl Gap {
         let host = &self.host;
         match self.kind {
             GapKind::HostNotSaved => format!(
-                "on the host of member {host}, set up Rekindle with this archive and hostFiles. \
-                 If it is already set up, run "
+                "on the host of member {host}, add this archive and the hostFiles setting to \
+                 Rekindle's configuration. Then run "
             ),
             GapKind::FileMissing => format!(
                 "on host {host}, make sure that the file exists, that the agent can read it, and \

@@ -48,7 +48,10 @@ pub(super) fn name_backups(
             record
         }
         Err(why) => {
-            let reason = Some(format!("the backup was saved without a name: {why}"));
+            let reason = Some(format!(
+                "the backup was saved without a name, because the name {:?} could not be stored: {why}",
+                wanted.name
+            ));
             Record { outcome: Outcome::Failed, reason, ..record }
         }
     }
@@ -96,7 +99,7 @@ fn name_in_use(context: &ClusterContext, archive: &Archive, name: &str) -> Strin
     let remove = ShellCommand::rekindle("archive remove-name").location(place).arg(name);
     let remove = remove.args(context.program.without_output_flag().extra_args);
     format!(
-        "archive {place} already has a restore point named {name}. Choose another name, or \
+        "archive {place} already has a restore point named {name:?}. Choose another name, or \
          remove the existing name with `{remove}`"
     )
 }

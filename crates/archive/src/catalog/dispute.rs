@@ -31,8 +31,8 @@ impl fmt::Display for Dispute {
         write!(
             f,
             "the change log may be wrong from revision {first} onwards, because the cluster's next \
-             snapshot has different data. The change log is in timeline {timeline}, and the \
-             snapshot is in timeline {by}"
+             snapshot has different data. They are kept as separate histories: the change log has \
+             timeline ID {timeline}, and the snapshot has timeline ID {by}"
         )
     }
 }

@@ -79,8 +79,9 @@ fn choose_generation(
             object: store.full_name(name),
             kind: StoreErrorKind::Other,
             cause: format!(
-                "this key file was deleted, and then created again with different keys at {}. Select the \
-                 keys that existed at a given time with --versions-before",
+                "this encryption key file was deleted, and then replaced with a different one at {}. \
+                 To use the earlier encryption keys, add --versions-before with a time before the \
+                 deletion",
                 format_time(version.created)
             ),
         }));

@@ -71,7 +71,10 @@ impl NamedPoint {
         }
         Err(Error::Json {
             object: archive.store().full_name(&names::point_name(&self.name)),
-            fault: "the name refers to a base backup that is not in the archive".to_owned(),
+            fault: format!(
+                "the restore point {:?} refers to a base backup that is not in the archive",
+                self.name
+            ),
         })
     }
 

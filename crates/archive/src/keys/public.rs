@@ -206,7 +206,7 @@ pub(crate) fn load_later_generations(
         let before = later.last().unwrap_or(first);
         if generation != before.keys.generation.next() {
             let error = format!(
-                "the previous key generation ({}) is missing from the archive",
+                "the previous encryption key generation ({}) is missing from the archive",
                 before.keys.generation.next()
             );
             return Err(Error::Json { object, fault: error });

@@ -207,7 +207,7 @@ impl fmt::Display for RetentionReason {
             ),
             Self::Postponed => f.write_str("deletion postponed to the next prune"),
             Self::Replaced => f.write_str(
-                "replaced by a copy without the erased keys: run rekindle archive forget again",
+                "replaced by a copy without the erased keys: run `rekindle archive forget` again",
             ),
             Self::Duplicate { .. } => f.write_str("duplicate of another backup"),
             Self::NotRetained => f.write_str("matches no retention rule"),

@@ -187,7 +187,7 @@ impl<'a> Verification<'a> {
                 let reason = format!(
                     "{error}. The change log cannot be restored while this file is unreadable. \
                      The file is a deletion mark: it lists pruned or erased objects. If you \
-                     erased keys with archive forget, erase them again. Then delete the file"
+                     erased keys with `rekindle archive forget`, erase them again. Then delete the file"
                 );
                 let name = object.get(at..).unwrap_or_default().into();
                 self.observed.objects.insert(name, ObjectState::Lost(reason));

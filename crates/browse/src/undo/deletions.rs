@@ -274,7 +274,7 @@ impl DeletionBurst<'_> {
                     (2, format!("{resource}/{} in {namespace}", name.name))
                 }
                 (None, resource) if count == 1 => (2, format!("{resource}/{}", name.name)),
-                (Some(namespace), _) => (2, format!("objects in {namespace}")),
+                (Some(namespace), _) => (2, format!("objects in namespace {namespace}")),
                 (None, resource) => (3, resource.to_owned()),
             })
         };
@@ -288,6 +288,7 @@ impl DeletionBurst<'_> {
             text += " and more";
         }
         let unit = if count == 1 { "object" } else { "objects" };
-        format!("{}, {count} {unit}", printable(text.as_bytes()))
+        let total = if subjects.len() > 1 { " in total" } else { "" };
+        format!("{}, {count} {unit}{total}", printable(text.as_bytes()))
     }
 }

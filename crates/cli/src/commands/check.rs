@@ -13,7 +13,7 @@ use std::io::Write;
 /// Queries all members in parallel for their status, certificate and clock, and sends each a
 /// linearizable read, which needs a quorum.
 ///
-/// The first line names the members that could not be asked, if there are any.
+/// The first line names the members that could not be queried, if there are any.
 ///
 /// Exit codes: 0 no critical problem; 10 available, but with a critical problem; 11 no member that
 /// answers has a quorum; 12 no endpoint is reachable. With --state, a cluster that was reachable in

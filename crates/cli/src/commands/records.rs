@@ -131,7 +131,10 @@ fn configured_records(
     let read = |store: &Store| records::since(store, name, since).map_err(Failure::from);
     let of_archive = |archive: &Archive| match try_open_archive(context, &archive.place, storage)? {
         Some(archive) => read(archive.store()),
-        None => Err(Failure::new(Code::NotFound, format!("{} is not an archive", archive.place))),
+        None => Err(Failure::new(
+            Code::NotFound,
+            format!("cannot read job runs from {}: no archive was found there", archive.place),
+        )),
     };
     let warned = |found: Result<Vec<Record>, Failure>| {
         found.inspect_err(|failure| context.warn(&failure.message)).ok()

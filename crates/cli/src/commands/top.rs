@@ -290,9 +290,9 @@ fn render_screen(clusters: &[ClusterSummary], now: Timestamp, size: TerminalSize
     let standings: Vec<_> = clusters.iter().map(|it| it.standing).collect();
     let width = clusters.iter().map(|it| it.name.chars().count()).max().unwrap_or(0).clamp(7, 32);
     let row = |name: &str, state: &str, newest: &str, proven: &str, takes: &str, wrong: &str| {
-        format!("{name:<width$}  {state:<13}  {newest:<9}  {proven:<9}  {takes:>7}  {wrong}")
+        format!("{name:<width$}  {state:<13}  {newest:<11}  {proven:<9}  {takes:>12}  {wrong}")
     };
-    let head = row("CLUSTER", "STATUS", "NEWEST", "VERIFIED", "RESTORE", "PROBLEM");
+    let head = row("CLUSTER", "STATUS", "LAST BACKUP", "VERIFIED", "RESTORE TIME", "PROBLEM");
     let verdict = match clusters {
         [only] => only.verdict.clone(),
         _ => headline(&standings),
@@ -300,11 +300,11 @@ fn render_screen(clusters: &[ClusterSummary], now: Timestamp, size: TerminalSize
     let mut lines = vec![verdict, format!("{} UTC", format_utc(now)), String::new(), head];
     let room = size.rows.saturating_sub(lines.len() + 1);
     lines.extend(clusters.iter().take(room).map(|it| {
-        let age = |point: Option<&PointSummary>| {
-            point.map_or("none".to_owned(), |it| format_age(it.at, now))
+        let age = |point: Option<&PointSummary>, missing: &str| {
+            point.map_or(missing.to_owned(), |it| format_age(it.at, now))
         };
-        let takes = it.restore_seconds.map_or("-".to_owned(), |time| format!("{time:.1} s"));
-        let (newest, proven) = (age(it.newest.as_ref()), age(it.proofs.first()));
+        let takes = it.restore_seconds.map_or("unknown".to_owned(), |time| format!("{time:.1} s"));
+        let (newest, proven) = (age(it.newest.as_ref(), "none"), age(it.proofs.first(), "not yet"));
         row(&it.name, it.standing.label(), &newest, &proven, &takes, &it.worst_problem())
     }));
     if clusters.len() > room {
@@ -360,10 +360,10 @@ mod tests {
             "1 of 3 clusters cannot be restored now.",
             "2026-12-18 10:00:09 UTC",
             "",
-            "CLUSTER  STATUS         NEWEST     VERIFIED   RESTORE  PROBLEM",
-            r"b        No backup      none       none             -  access\x1b[2J denied",
-            "prod     Warning        9 s ago    2 h ago      6.3 s  one place (and 1 more)",
-            "z        Healthy        9 s ago    none             -",
+            "CLUSTER  STATUS         LAST BACKUP  VERIFIED   RESTORE TIME  PROBLEM",
+            r"b        No backup      none         not yet         unknown  access\x1b[2J denied",
+            "prod     Warning        9 s ago      2 h ago           6.3 s  one place (and 1 more)",
+            "z        Healthy        9 s ago      not yet         unknown",
         ];
         assert_eq!(render(200, 24), want);
     }

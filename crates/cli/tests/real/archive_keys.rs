@@ -8,7 +8,7 @@ use std::process::Output;
 use tempfile::TempDir;
 
 /// Part of the warning about an archive with a single recipient.
-const ONE_RECIPIENT: &str = "only one recipient";
+const ONE_RECIPIENT: &str = "only one private key";
 
 /// A directory to work in.
 struct Desk(TempDir);

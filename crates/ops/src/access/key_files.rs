@@ -58,11 +58,12 @@ pub(crate) fn check_fingerprint(
 ) -> Result<(), Failure> {
     let actual = archive.fingerprint();
     if let Some(expected) = expected.filter(|expected| *expected != actual) {
-        let message =
-            format!("key fingerprint mismatch: the archive has {actual}, expected {expected}");
+        let message = format!(
+            "fingerprint mismatch: the archive's public keys have {actual}, but you expected {expected}"
+        );
         return Err(Failure::refused(message).remedy(
-            "confirm the fingerprint with the archive's administrator: either the keys were \
-             changed, or this is a different archive",
+            "confirm the fingerprint with the archive's administrator: either its encryption \
+             or signing keys were changed, or this is a different archive",
         ));
     }
     Ok(())

@@ -78,8 +78,9 @@ pub(crate) fn warn_of_deleted_newer_backups(
 ) {
     if let Ok(Some(deleted)) = store.deleted_revision_after(base.header.facts.timeline, latest) {
         context.warn(format!(
-            "newer backups were deleted from {}: the latest restore point has revision {latest}, \
-             but older versions exist of backups up to revision {deleted}. To get them back, {}",
+            "newer backups were deleted from {}: the remaining backups end at revision {latest}. \
+             The bucket still keeps the deleted backups, up to revision {deleted}. To get them \
+             back, {}",
             store.location(),
             recovery_advice(context, "archive list", store.location(), store)
         ));
@@ -97,8 +98,9 @@ pub(crate) fn ensure_no_deleted_archive(context: &Context, store: &Store) -> Res
     }
     context.record_store(store, ArchiveUse::NotOpened);
     Err(Failure::refused(format!(
-        "{} holds a deleted archive; choose another prefix, or create a new archive there with \
-         --ignore-deleted-archive (a flag of archive init and archive copy)",
+        "{} holds a deleted archive that can still be recovered. For a new archive, choose \
+         another prefix, or add --ignore-deleted-archive to `rekindle archive init` or \
+         `rekindle archive copy`",
         store.location()
     )))
 }
@@ -110,10 +112,11 @@ fn hidden_objects(store: &Store) -> Option<HiddenObjects> {
 fn describe(store: &Store, hidden: &HiddenObjects) -> String {
     let changed = hidden.deleted + hidden.overwritten;
     format!(
-        "older versions exist in {}: at least {} {} deleted or overwritten",
+        "older versions exist in {}: at least {} {} deleted or overwritten{}",
         store.location(),
         count(changed, "object"),
         if changed == 1 { "was" } else { "were" },
+        if hidden.includes_archive_json { ", including the archive's main file" } else { "" },
     )
 }
 
@@ -125,7 +128,7 @@ fn recovery_advice(context: &Context, read: &'static str, source: &str, store: &
     advice!(
         "read the older versions with ",
         read.purpose("read the deleted and overwritten objects"),
-        " (restore takes the same flag), and recover them with ",
+        " (--old-versions also works with `rekindle restore`). Recover them with ",
         undelete.purpose("recover the deleted and overwritten objects")
     )
 }

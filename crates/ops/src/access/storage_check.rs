@@ -98,7 +98,7 @@ pub(crate) fn ensure_checks_passed(
     let problems: Vec<_> = findings
         .iter()
         .filter_map(|finding| Some((finding.capability, finding.error.as_deref()?)))
-        .map(|(wanted, fault)| format!("\n  {}: {fault}", wanted.name()))
+        .map(|(wanted, fault)| format!("\n  {} failed: {fault}", wanted.description()))
         .collect();
     if problems.is_empty() {
         return Ok(());
@@ -112,9 +112,8 @@ pub(crate) fn ensure_checks_passed(
              single-writer mode:{problems}"
         ))
         .remedy(
-            "if only one host will write to the archive, add --single-writer to `rekindle init`, \
-             `rekindle archive init` or `rekindle archive copy`. Otherwise keep plain snapshots here \
-             with `rekindle save`, or use other storage",
+            "if only one host will write to the archive, create the archive with --single-writer. \
+             Otherwise use other storage, or save only snapshot files here",
         ));
     }
     let needs = match failed.all(|finding| finding.capability.is_for_snapshots()) {

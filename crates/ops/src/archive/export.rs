@@ -327,9 +327,9 @@ impl ExportedSnapshot<'_> {
             let compact = self.compact_revision();
             format!("matches the restore point after compaction at revision {compact}")
         } else if !point.is_exactly_base() {
-            "computed from the archive; no member hash was recorded at this revision".to_owned()
+            "computed from the archive; no HashKV from etcd was recorded at this revision for comparison".to_owned()
         } else if point.base.erased > 0 {
-            "matches the original snapshot without the erased keys".to_owned()
+            "matches the original snapshot, apart from the etcd keys that were erased".to_owned()
         } else {
             "matches the original snapshot".to_owned()
         }

@@ -233,7 +233,7 @@ fn describe_log_rewrite(plan: &ForgetPlan) -> Option<String> {
     let last = plan.segments().map(|it| it.last).max()?;
     Some(format!(
         "{} ({}) will be rewritten without the erased keys",
-        text::count(count, "segment"),
+        text::count(count, "file"),
         text::revision_range(first, last)
     ))
 }
@@ -286,22 +286,23 @@ impl Report for ForgetReport<'_> {
 
     fn text(&self) -> String {
         let Self { forgot, deletable_after: goes, .. } = self;
-        let marked = text::count(forgot.marked, "object");
+        let marked = text::count(forgot.marked, "archive object");
         let bytes = text::format_bytes(forgot.marked_bytes);
         text::key_value_lines(&[
         (
             "erased",
             format!(
-                "from {} and {}",
+                "the matching etcd keys, from {} and {}",
                 text::count(forgot.bases, "restore point"),
-                text::count(forgot.segments, "change log segment")
+                text::count(forgot.segments, "change log file")
             ),
         ),
         (
             "old data",
             format!(
-                "{marked} ({bytes}) will be deleted by the first prune after {goes}, \
-                 unless the bucket still retains the data"
+                "the erased data is still in {marked} ({bytes}). To delete it, run \
+                 `rekindle archive prune` after {goes}. Bucket versioning or Object Lock can keep \
+                 it longer"
             ),
         ),
         (

@@ -127,8 +127,8 @@ fn warn_of_open_permissions(context: &Context, path: &Path) {
 }
 
 /// Warning for an archive with a single recipient.
-pub(super) const SINGLE_RECIPIENT_WARNING: &str = "the archive has only one recipient. If that private key is lost, no backup in the \
-     archive can be restored. Add a second recipient with rekindle archive rekey --add";
+pub(super) const SINGLE_RECIPIENT_WARNING: &str = "only one private key can decrypt this archive. If that key is lost, no backup can be \
+     restored. Add a second key with `rekindle archive rekey ARCHIVE --add PUBLIC_KEY`";
 
 /// Requires an explicit choice between encryption and `--unencrypted`.
 fn require_encryption_choice(options: &ProtectionOptions) -> Result<(), Failure> {
@@ -262,7 +262,7 @@ impl NewKeys {
                 "fingerprint",
                 format!(
                     "{}\nWrite down this fingerprint of the archive's public keys. You can check \
-                     it later with rekindle save --fingerprint.",
+                     it later with `rekindle save ARCHIVE --fingerprint FINGERPRINT`.",
                     archive.fingerprint()
                 ),
             ));
@@ -274,8 +274,8 @@ impl NewKeys {
             rows.push((
                 "important",
                 "Each new private key was tested and decrypts the entire archive. Without a private key, no backup can be restored.\nCopy at least one private key to a safe location away \
-                 from this host.\nThen remove the keys that this host does not need: taking a \
-                 backup requires no private key."
+                 from this host.\nThen delete the private key files from this host, unless it must \
+                 restore or verify backups. Taking a backup requires no private key."
                     .to_owned(),
             ));
         }
@@ -288,7 +288,7 @@ impl NewKeys {
 /// Describes an archive's current recipients and required signers.
 pub(super) fn protection_text(archive: &Archive, recipients: &[Recipient]) -> String {
     let mut lines = vec![match archive.is_encrypted() {
-        true => "encrypted to these recipients:".to_owned(),
+        true => "encrypted with these public keys (recipients):".to_owned(),
         false => "not encrypted".to_owned(),
     }];
     lines.extend(recipients.iter().map(ToString::to_string));

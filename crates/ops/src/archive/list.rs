@@ -90,7 +90,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
         Ok(records) => {
             log.rows.extend(records.valid.iter().map(|it| ("history marker", describe_record(it))));
         }
-        Err(error) => context.warn(format!("cannot show the history markers: {error}")),
+        Err(error) => context.warn(format!("cannot list the earlier restores: {error}")),
     }
     let report = ListReport {
         names: &names,
@@ -131,12 +131,17 @@ fn describe_record(record: &HistoryRecord) -> String {
     };
     let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
     if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
-        text += &format!(". Its data continues from revision {revision} of timeline {timeline}");
+        text += &format!(
+            ". Its data continues from revision {revision} of the backups with timeline ID {timeline}"
+        );
     }
     let given_up = record.given_up.iter().filter_map(|history| Some(history.timeline?.to_string()));
-    match given_up.collect::<Vec<_>>().join(", ") {
+    match given_up.collect::<Vec<_>>().join(" or ") {
         none if none.is_empty() => text,
-        timelines => format!("{text}. Abandoned histories (timeline IDs): {timelines}"),
+        timelines => format!(
+            "{text}.\nThe backups with timeline ID {timelines} may contain abandoned writes, which \
+             this cluster does not have"
+        ),
     }
 }
 
@@ -189,7 +194,7 @@ pub(super) fn summarize_log(catalog: &Catalog<'_>) -> Result<LogSummary, Failure
         };
         rows.push((
             "gap",
-            format!("{revisions} cannot be restored: {reason} (timeline {history})"),
+            format!("{revisions} cannot be restored: {reason} (timeline ID {history})"),
         ));
         gaps.push(LogGap {
             timeline: timeline.to_string(),
@@ -220,10 +225,13 @@ fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String 
     let as_of = until.map_or_else(String::new, |until| format!(", until {until}"));
     let untimed = match unlogged {
         0 => String::new(),
-        1 => "; 1 revision has no timestamp".to_owned(),
-        count => format!("; {} revisions have no timestamps", group_digits(count)),
+        1 => ". 1 revision has no timestamp, so select it by number".to_owned(),
+        count => format!(
+            ". {} revisions have no timestamps, so select them by number",
+            group_digits(count)
+        ),
     };
-    format!("{revisions}{as_of} (timeline {}){untimed}", range.timeline)
+    format!("{revisions}{as_of} (timeline ID {}){untimed}", range.timeline)
 }
 
 /// The last time at which the end of a history's `range` is known to have been current. `spans` has
@@ -258,11 +266,11 @@ fn restart_rows(
         let restarts = text::count(count, "restart");
         let text = match locked {
             Some(failure) => format!(
-                "not compared across {restarts} of continuous backup (timeline {newest}): {}",
+                "not compared across {restarts} of continuous backup (timeline ID {newest}): {}",
                 failure.message
             ),
             None => format!(
-                "not confirmed across {restarts} of continuous backup (timeline {newest}): the \
+                "not confirmed across {restarts} of continuous backup (timeline ID {newest}): the \
                  archive has too little data to compare from before and after the restart"
             ),
         };
@@ -470,12 +478,24 @@ mod tests {
         let timeline = TimelineId([0; 16]);
         for (first, last, unlogged, start, end) in [
             (12, 12, 0, "revision 12", ""),
-            (3, 50, 1, "revisions 3 to 50", "; 1 revision has no timestamp"),
-            (3, 50, 3, "revisions 3 to 50", "; 3 revisions have no timestamps"),
+            (
+                3,
+                50,
+                1,
+                "revisions 3 to 50",
+                ". 1 revision has no timestamp, so select it by number",
+            ),
+            (
+                3,
+                50,
+                3,
+                "revisions 3 to 50",
+                ". 3 revisions have no timestamps, so select them by number",
+            ),
         ] {
             let [first, last] = [first, last].map(|it| Revision::new(it).unwrap());
             let text = range_text(&LogRange { timeline, first, last }, None, unlogged);
-            assert_eq!(text, format!("{start} (timeline {timeline}){end}"));
+            assert_eq!(text, format!("{start} (timeline ID {timeline}){end}"));
         }
     }
 }

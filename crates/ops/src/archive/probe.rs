@@ -94,7 +94,7 @@ impl Report for ProbeReport<'_> {
     fn text(&self) -> String {
         let row = |finding: &ProbeFinding| {
             let result = finding.error.as_deref().unwrap_or("passed");
-            vec![finding.capability.name().to_owned(), result.to_owned()]
+            vec![finding.capability.description().to_owned(), result.to_owned()]
         };
         let checks: Vec<_> = self.probe.findings.iter().map(row).collect();
         let modes = MODES.map(|(mode, label)| {

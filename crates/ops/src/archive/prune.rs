@@ -222,10 +222,13 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
             ),
             (
                 "partial files",
-                format!(
-                    "{} left by an interrupted process will be deleted",
-                    text::count(plan.staged, "file")
-                ),
+                match plan.staged {
+                    0 => "none".to_owned(),
+                    count => format!(
+                        "{} left by an interrupted process will be deleted",
+                        text::count(count, "file")
+                    ),
+                },
             ),
         ])
 }
@@ -335,10 +338,14 @@ impl Report for PruneReport<'_> {
             ("deleted", text::count(done.bases, "restore point")),
             (
                 "marked",
-                format!(
-                    "{} for deletion by a later prune, at least 24 hours from now",
-                    text::count(done.marked, "unused object")
-                ),
+                match done.marked {
+                    0 => "no archive objects for later deletion".to_owned(),
+                    count => format!(
+                        "{} for deletion. Run `rekindle archive prune` again after 24 hours to \
+                         free the space",
+                        text::count(count, "unused archive object")
+                    ),
+                },
             ),
             (
                 "freed",

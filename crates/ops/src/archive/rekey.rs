@@ -131,12 +131,16 @@ impl Report for KeysReport {
 fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     let mut rows = vec![("archive", archive.store().location().to_owned())];
     rows.push(match plan.new_generation {
-        Some(begins) => {
-            ("keys", format!("a new key pair will be created: key generation {begins} will start"))
-        }
+        Some(begins) => (
+            "encryption",
+            format!("future backups will use a new key pair (encryption key generation {begins})"),
+        ),
         None => (
-            "keys",
-            format!("the current key pair (key generation {}) will stay in use", plan.newest),
+            "encryption",
+            format!(
+                "the current key pair (encryption key generation {}) will stay in use",
+                plan.newest
+            ),
         ),
     });
     rows.push((
@@ -154,7 +158,7 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
         if !plan.withheld.is_empty() {
             let closed: Vec<_> = plan.withheld.iter().map(ToString::to_string).collect();
             added += &format!(
-                ", except those of key generation {}, which the given private key cannot decrypt",
+                ", except those of encryption key generation {}, which the given private key cannot decrypt",
                 closed.join(", ")
             );
         }
@@ -174,9 +178,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.new_generation.is_some() {
         rows.push((
             "hosts",
-            "Other hosts will refuse to save to this archive until you confirm the new fingerprint \
-             once with\nrekindle save --fingerprint. Until then, continuous backup buffers changes \
-              on the local disk"
+            "Other hosts cannot save to this archive until you confirm its new encryption key. On \
+             each host, run\n`rekindle save ARCHIVE --fingerprint NEW_FINGERPRINT`. Until then, \
+             continuous backup keeps changes on that host's disk"
                 .to_owned(),
         ));
     }
@@ -200,15 +204,18 @@ fn next_steps(context: &Context, archive: &Archive, has_followed: bool) -> Strin
     if writers.is_empty() {
         text += "If the host runs an agent, add --config with the agent's configuration file.\n";
     }
-    text + "Continuous backup then resumes. A restart is needed only if `rekindle capture` was \
-     started with --fingerprint."
+    text + "Continuous backup then resumes. If `rekindle capture` was started with \
+     --fingerprint, restart it with the new fingerprint."
 }
 
 fn result_text(archive: &Archive, plan: &RekeyPlan, next: Option<String>) -> String {
     let place = archive.store().location();
     let fingerprint = archive.fingerprint();
     let mut rows = vec![
-        ("keys", format!("archive {place} now uses key generation {}", archive.generation())),
+        (
+            "encryption",
+            format!("archive {place} now uses encryption key generation {}", archive.generation()),
+        ),
         ("protection", protection_text(archive, &plan.recipients)),
         ("fingerprint", fingerprint.to_string()),
     ];

@@ -55,10 +55,6 @@ fn ratio(large: u64, small: u64) -> Option<f64> {
     (small > 0).then(|| large as f64 / small as f64)
 }
 
-fn format_ratio(ratio: Option<f64>) -> String {
-    ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.1}"))
-}
-
 /// The contents and storage use of an archive.
 struct StatsReport<'a>(&'a Stats);
 
@@ -130,38 +126,36 @@ impl Report for StatsReport<'_> {
 
     fn text(&self) -> String {
         let Self(stats) = self;
-        let StatsJson { stored, logical, dead, compression, sharing, saved, .. } =
-            stats_json(stats);
+        let StatsJson { stored, logical, dead, compression, saved, .. } = stats_json(stats);
+        let unused = match dead {
+            0 => "none".to_owned(),
+            _ => format!(
+                "about {} of old etcd data that no base backup needs",
+                text::format_bytes(dead)
+            ),
+        };
+        let mut data = match logical {
+            0 => "none stored".to_owned(),
+            _ => format!("{} of keys and values before compression", text::format_bytes(logical)),
+        };
+        if let Some(ratio) = compression.filter(|ratio| *ratio > 1.0) {
+            data += &format!(" (compression makes them {ratio:.1} times smaller)");
+        }
+        let mut bases = match stats.bases_bytes {
+            0 => "none with etcd data".to_owned(),
+            bytes => format!("would take {} if stored separately", text::format_bytes(bytes)),
+        };
+        if let Some(ratio) = saved.filter(|ratio| *ratio > 1.0) {
+            bases += &format!(
+                ". The archive is {ratio:.1} times smaller, because it compresses data and stores \
+                 shared data once"
+            );
+        }
         let lines = [
             ("stored", text::format_bytes(stored)),
-            (
-                "unused",
-                format!(
-                    "about {} is taken up by old key versions that are not part of any base backup",
-                    text::format_bytes(dead)
-                ),
-            ),
-            (
-                "key versions",
-                format!(
-                    "{} before compression (compression ratio {})",
-                    text::format_bytes(logical),
-                    format_ratio(compression)
-                ),
-            ),
-            (
-                "base backups",
-                format!(
-                    "{} in total. Each key version is used {} times on average{}",
-                    text::format_bytes(stats.bases_bytes),
-                    format_ratio(sharing),
-                    saved.filter(|ratio| *ratio > 1.0).map_or_else(String::new, |ratio| {
-                        format!(
-                            ", so the archive is {ratio:.1} times smaller than separate snapshots"
-                        )
-                    })
-                ),
-            ),
+            ("unused", unused),
+            ("etcd data", data),
+            ("base backups", bases),
         ];
         let kinds: Vec<_> = stats.kinds.iter().map(kind_row).collect();
         let ages: Vec<_> = stats.ages.iter().map(age_row).collect();

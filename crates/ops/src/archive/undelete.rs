@@ -136,8 +136,8 @@ fn check(context: &Context, store: &Store, identities: &[Identity]) -> Result<us
 }
 
 fn next_steps(context: &Context, store: &Store, plan: &UndeletePlan) -> String {
-    let mut steps = "\nNext steps:\n  Replace the storage credentials, unless you know that the \
-                     changes were an accident.\n"
+    let mut steps = "\nNext steps:\n  If you do not know who deleted or overwrote the objects, \
+                     replace the storage credentials: they may have been stolen.\n"
         .to_owned();
     if plan.is_archive {
         let verify = ShellCommand::rekindle("archive verify").location(store.location());
@@ -322,7 +322,7 @@ fn reused_name_text(ReusedName { name, kept, other }: &ReusedName) -> String {
         format!("{} (named at {})", quote_for_display(it.backup()), format_time(it.at))
     };
     format!(
-        "The name {name} was given to several backups.\n  It selects:         {}\n  It does not select: {}\n",
+        "The name \"{name}\" was given to several backups.\n  It selects:         {}\n  It does not select: {}\n",
         backup(kept),
         backup(other)
     )
@@ -348,14 +348,14 @@ fn snapshots_text(plan: &UndeletePlan) -> String {
 /// Warns of the erasure and the key change that `--versions-before` undoes.
 fn undone_text(plan: &UndeletePlan) -> String {
     let undone = [
-        (plan.undone_erasure, "forget", "the erased keys become readable again"),
-        (plan.undone_rekey, "rekey", "removed recipients can read new backups again"),
+        (plan.undone_erasure, "forget", "the erased etcd keys become readable again"),
+        (plan.undone_rekey, "rekey", "the removed private keys can decrypt new backups again"),
     ];
     let warning = |(at, command, effect): (Option<Moment>, &str, &str)| {
         Some(format!(
-            "Warning: --versions-before undoes the archive {command} of {}, so {effect}. If you \
-             ran that command yourself, choose a later time, or repeat the command after the \
-             undelete.\n",
+            "Warning: --versions-before also undoes `rekindle archive {command}` (run at {}), so \
+             {effect}. If that change was intended, choose a later time, or run \
+             `rekindle archive {command}` again afterwards.\n",
             format_time(at?)
         ))
     };
@@ -373,7 +373,9 @@ fn change_name(kind: ChangeKind) -> &'static str {
 /// The JSON name of a reason, and its explanation.
 fn omission(reason: Omission) -> (&'static str, &'static str) {
     match reason {
-        Omission::Erased => ("erased", "may contain keys that were erased with archive forget"),
+        Omission::Erased => {
+            ("erased", "may contain etcd keys that `rekindle archive forget` erased")
+        }
         Omission::Incomplete => ("incomplete", "base backups whose data has partly expired"),
         Omission::Revoked => ("revoked", "key files that a key change removed"),
         Omission::Invalid => ("invalid", "no version has valid content"),

@@ -249,8 +249,8 @@ fn verdict_word(verdict: &Verdict) -> String {
 fn member_hashes_line(verdict: &Verdict) -> String {
     let mut line = match verdict.matching_witnesses {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
-        0 => "no HashKV from an etcd member was compared. The data was checked only against the base \
-              backups"
+        0 => "not compared: the archive has no usable HashKV from an etcd member. The restore points \
+              were checked only against the hashes in their own base backups"
             .to_owned(),
         count => format!(
             "the archive matches {} reported by etcd members, up to revision {}",
@@ -279,12 +279,12 @@ fn verdict_text(
         vec![("verdict", verdict_word(verdict)), ("level", level_name(level).to_owned())];
     rows.push(("restore points", points_line(verdict, &intact)));
     if level == VerificationLevel::HashVerified {
-        rows.push(("member hashes", member_hashes_line(verdict)));
+        rows.push(("etcd HashKV", member_hashes_line(verdict)));
     }
     let erased = intact.iter().filter(|point| point.entry.header.facts.has_erased).count();
     if erased > 0 {
         let line = format!(
-            "{} had keys erased by archive forget. Only the remaining data was verified",
+            "`rekindle archive forget` erased etcd keys from {}. Only the remaining data was verified",
             text::count(erased, "restore point")
         );
         rows.push(("erased keys", line));
@@ -407,7 +407,7 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             ))
         }
         Some(FindingKind::Forked) => {
-            let message = "conflicting histories: a timeline contains different data for the same \
+            let message = "conflicting histories: the archive contains different data for the same \
                         revisions";
             Err(Failure::new(Code::BadData, message).remedy(advice!(
                 "run ",

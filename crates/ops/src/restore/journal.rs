@@ -147,9 +147,9 @@ impl Journals {
             let reached = self.deliver_journal(archive, directory, *last)?;
             if reached < *last {
                 let message = format!(
-                    "cannot deliver this host's journal to {}: its revisions after {reached}, up \
-                     to {last}, are corrupt, or may belong to another history than the archive's \
-                     change log",
+                    "cannot upload the etcd writes buffered on this host to {}: the writes after \
+                     revision {reached}, up to {last}, are corrupt, or may belong to another \
+                     history than the archive's change log",
                     archive.store().location()
                 );
                 outcome = Outcome::Stranded(Failure::refused(message).remedy(format!(
@@ -186,7 +186,8 @@ impl Journals {
             match backlog.deliver(&writable, &host, now) {
                 Ok(reached) => {
                     context.info(format!(
-                        "delivered this host's journal to {location}, up to revision {reached}"
+                        "uploaded the etcd writes buffered on this host to {location}, up to \
+                         revision {reached}"
                     ));
                     return Ok(reached);
                 }
@@ -221,8 +222,10 @@ impl Delivery {
                 Outcome::Complete => {}
                 Outcome::Stranded(failure) => self.context.warn(failure.message),
                 Outcome::Unreachable(mut failure) | Outcome::Failed(mut failure) => {
-                    failure.message =
-                        format!("cannot deliver this host's journal: {}", failure.message);
+                    failure.message = format!(
+                        "cannot upload the etcd writes buffered on this host: {}",
+                        failure.message
+                    );
                     if !is_saved || failure.code == Code::Interrupted {
                         return Err(failure);
                     }

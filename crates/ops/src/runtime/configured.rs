@@ -42,7 +42,7 @@ pub fn read_with_text(path: &Path) -> Result<(Config, String), Failure> {
             let _ = write!(message, "\n  {fault}");
         }
         Failure::new(Code::Usage, message)
-            .remedy("correct the file; rekindle agent --reference describes every key")
+            .remedy("correct the file. `rekindle agent --reference` describes every setting")
     })?;
     Ok((config, text))
 }

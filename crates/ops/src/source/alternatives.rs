@@ -4,7 +4,7 @@ use super::point::source_argument;
 use super::staleness::repair_command;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::text::group_digits;
+use crate::runtime::text::count;
 use crate::runtime::time::{format_time, now};
 use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{
@@ -101,12 +101,11 @@ fn intact_point_remedy(
         None => String::new(),
     };
     let restore = format!(
-        "restore {point}, the nearest intact restore point (revision {} from {}). Intact restore \
-         points of this cluster: {} of the other {}{later_hint}. Alternatively, ",
+        "restore {point}, the nearest intact restore point (revision {} from {}). This cluster \
+         has {}{later_hint}. Alternatively, ",
         facts.last,
         format_time(facts.state_at),
-        group_digits(intact.len()),
-        group_digits(of_cluster().count()),
+        count(intact.len(), "intact restore point"),
     );
     advice!(restore, repair)
 }

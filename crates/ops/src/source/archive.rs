@@ -90,13 +90,13 @@ fn warn_of_erased_data(context: &Context, base: &Base, tail: Option<&Tail>, revi
     if tail.is_some_and(|tail| tail.has_erased) {
         context.warn(
             "some key versions in the change log before this restore point were erased \
-             by archive forget",
+             by `rekindle archive forget`",
         );
     }
     if base.erased > 0 {
         context.warn(format!(
-            "archive forget erased {}, so this restore point does not contain all data that the \
-             cluster had at revision {revision}",
+            "`rekindle archive forget` erased {}, so this restore point does not contain all data \
+            that the cluster had at revision {revision}",
             text::count(base.erased, "key version")
         ));
     }
@@ -463,7 +463,8 @@ impl ArchivePoint {
         self.successors.iter().map(|newest| {
             let (cluster, until) = (newest.cluster(), format_time(newest.time()));
             format!(
-                "all data of the later cluster {cluster}, whose newest base backup is from {until}"
+                "all data of a later cluster (ID {cluster}) that followed the selected one; its \
+                 newest base backup is from {until}"
             )
         })
     }
@@ -585,10 +586,7 @@ impl ArchivePoint {
             None => {
                 let until = format_time(until.unwrap_or(self.time()).max(self.time()));
                 let next = self.successor_overlap_note(requested, catalog).unwrap_or_default();
-                format!(
-                    "the backups of the selected history end at {until}, before the requested \
-                     time{next}"
-                )
+                format!("the selected backups end at {until}, before the requested time{next}")
             }
         }))
     }

@@ -108,9 +108,8 @@ pub(super) fn base_before<'a>(
                 return Err(error.into());
             }
             Err(error) => context.warn(format!(
-                "cannot read users and roles from base backup {}, so it is skipped: \
-                 {error}",
-                base.name
+                "skipped an unreadable base backup while looking for the users and roles to \
+                 restore: {error}"
             )),
         }
     }
@@ -188,7 +187,8 @@ fn newest_comparable_base<'a>(
             Err(error) if accepted == Some(UsersSource::Latest) => return Err(error.into()),
             Err(error) => {
                 context.warn(format!(
-                    "cannot compare users and passwords with a later base backup: {error}"
+                    "cannot read a later base backup to check whether users or passwords changed \
+                     after this restore point: {error}"
                 ));
                 unread = Some(error);
             }
@@ -202,7 +202,7 @@ fn newest_comparable_base<'a>(
                  because no later base backup is readable: {error}"
             );
             Err(Failure::refused(message).remedy(
-                advice!("add --accept-auth-from point to restore the users of this restore point anyway, or \
+                advice!("add --accept-auth-from=point to restore the users of this restore point anyway, or \
                  repair the archive from a copy with ", suggest::repair_archive()),
             ).of_kind(FailureKind::RevokedAccess).or_again_with(["--accept-auth-from", "point"], "restore the users of the restore point"))
         }
@@ -256,13 +256,16 @@ fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) 
     let facts = &newest.header.facts;
     let of = match facts.cluster == own {
         true => String::new(),
-        false => format!(" in the later cluster {}", facts.cluster),
+        false => format!(" from a later cluster (ID {})", facts.cluster),
     };
-    Failure::refused(message).remedy(format!(
-        "add --accept-auth-from latest to restore the users, roles and passwords as of {}{of}, or \
-         --accept-auth-from point to use those of this restore point anyway",
-        format_time(facts.state_at)
-    )).of_kind(FailureKind::RevokedAccess)
-    .or_again_with(["--accept-auth-from", "latest"], "restore the users of the latest backup")
-    .or_again_with(["--accept-auth-from", "point"], "restore the users of the restore point")
+    Failure::refused(message)
+        .remedy(format!(
+            "to restore the newest users, roles and passwords (as of {}{of}), add \
+         --accept-auth-from=latest. To use those of this restore point anyway, add \
+         --accept-auth-from=point",
+            format_time(facts.state_at)
+        ))
+        .of_kind(FailureKind::RevokedAccess)
+        .or_again_with(["--accept-auth-from", "latest"], "restore the users of the latest backup")
+        .or_again_with(["--accept-auth-from", "point"], "restore the users of the restore point")
 }

@@ -271,11 +271,16 @@ fn unpack_failure(error: UnpackError, path: &Path) -> Failure {
                 SelectError::Incomplete(_) => Code::BadData,
             };
             Failure::new(code, format!("unpacking {name}: {error}")).remedy(format!(
-                "specify one of these entries as the source (rekindle status shows the revision \
+                "specify one of these entries as the source (`rekindle status` shows the revision \
                  of each):{}",
                 list_databases(path, &databases)
             ))
         }
+        UnpackError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => Failure::new(
+            Code::BadData,
+            format!("unpacking {name}: the file is truncated ({error})"),
+        )
+        .remedy("use another copy of this file, or another backup"),
         error => Failure::new(Code::BadData, format!("unpacking {name}: {error}"))
             .remedy("use another copy of this file, or another backup"),
     }

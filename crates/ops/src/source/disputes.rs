@@ -115,7 +115,7 @@ pub(super) fn check_auth_changes_in_log(
         return Ok(());
     }
     Err(Failure::refused(message).remedy(
-        "add --accept-auth-from point to restore without authentication, then create the users \
-         and run etcdctl auth enable before clients can reach the cluster",
+        "add --accept-auth-from=point to restore without authentication, then create the users \
+         and run `etcdctl auth enable` before clients can reach the cluster",
     ))
 }

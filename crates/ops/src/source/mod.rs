@@ -525,7 +525,9 @@ impl Source {
         let (revision, when) = (base.revision(), base.describe_time());
         let extent = match (base.base_revision, &base.tail) {
             (Some(own), _) => {
-                format!("at revision {own},\n  read only up to revision {revision} ({when})")
+                format!(
+                    "at revision {own},\n  using only the data up to revision {revision} ({when})"
+                )
             }
             (None, Some(_)) => format!(
                 "at revision {} ({}),\n  plus the change log up to revision {revision} ({when})",

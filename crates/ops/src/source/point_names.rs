@@ -51,7 +51,7 @@ impl NameOptions {
 
 fn name_in_use(archive: &Archive, name: &str) -> Failure {
     let remove = ShellCommand::rekindle("archive remove-name").location(archive.store().location());
-    Failure::refused(format!("the archive already has a restore point named {name}")).remedy(
+    Failure::refused(format!("the archive already has a restore point named {name:?}")).remedy(
         advice!(
             "choose another name, or release this one with ",
             remove.arg(name).purpose("remove the name")
@@ -127,6 +127,8 @@ pub fn remove(context: &Context, options: &RemoveNameOptions) -> Result<(), Fail
         )));
     }
     archive.remove_name(name)?;
-    context.info(format!("Removed the name {name}. The next prune may delete its backup."));
+    context.info(format!(
+        "Removed the name {name:?}. The next prune may delete the backup that had this name."
+    ));
     Ok(())
 }

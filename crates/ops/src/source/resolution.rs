@@ -56,15 +56,14 @@ fn report_note(context: &Context, location: &str, note: Note) {
             let earlier: Vec<_> =
                 earlier.iter().map(|selector| source_argument(location, selector)).collect();
             context.warn(format!(
-                "using revision {revision} of the restored cluster {cluster}. For that revision as \
-                 it was before the restore, use {}",
+                "revision {revision} exists both before and after a restore. Using the restored \
+                 cluster {cluster}. For the data from before the restore, use {}",
                 earlier.join(" or ")
             ));
         }
         Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
-            "using revision {revision}, because a recovery restored cluster {cluster} from it, \
-             and that cluster had no backup yet. For the later revisions, which the recovery \
-             discarded, use {}",
+            "using revision {revision}: cluster {cluster} was restored from this revision, and had \
+             no backup of its own yet. For the later revisions that the recovery discarded, use {}",
             source_argument(location, &given_up)
         )),
         Note::Discarded(selector) => context.warn(format!(
@@ -73,7 +72,9 @@ fn report_note(context: &Context, location: &str, note: Note) {
              time, use {}",
             source_argument(location, &selector)
         )),
-        Note::RecordIgnored(reason) => context.warn(format!("ignoring a history marker: {reason}")),
+        Note::RecordIgnored(reason) => context.warn(format!(
+            "ignoring a history marker (a file that records which backups are current): {reason}"
+        )),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
         }
@@ -127,19 +128,20 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
         }
         Reason::Unreadable { count, first_error, readable } => {
             let message = format!(
-                "cannot read {} that may hold the requested restore point; first error: \
-                 {first_error}",
+                "cannot read {} that may hold the requested restore point: {first_error}",
                 text::count(count, "archive object")
             );
             let names = ShellCommand::from(&list).flag("-w", "json");
-            Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(advice!(
-                format!(
-                    "select a base backup by name, for example ARCHIVE@{readable}; to include its \
-                     change log, add :latest, :REVISION or :TIME. "
+            Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(
+                advice!(
+                    format!(
+                        "select a base backup by name, for example ARCHIVE@{readable}. To include \
+                     later changes, use ARCHIVE@NAME:latest. "
+                    ),
+                    names.purpose("list the names of the base backups"),
+                    " shows the names"
                 ),
-                names.purpose("list the names of the base backups"),
-                " shows the names"
-            ))
+            )
         }
     }
 }
@@ -151,7 +153,8 @@ fn no_base_message(selector: &Selector) -> String {
         (None, Position::Time(time)) => format!(" from before {}", format_time(time)),
         (None, Position::Latest | Position::Base) => String::new(),
     };
-    let timeline = selector.timeline.map(|id| format!(" on timeline {id}")).unwrap_or_default();
+    let timeline =
+        selector.timeline.map(|id| format!(" with timeline ID {id}")).unwrap_or_default();
     let cluster = selector.cluster.map(|id| format!(" for cluster {id}")).unwrap_or_default();
     format!("the archive has no base backup{wanted}{timeline}{cluster}")
 }
@@ -174,25 +177,27 @@ pub(super) fn refuse_with_candidates(
 pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguity) -> Failure {
     let message = match ambiguity.cause {
         AmbiguityCause::Clusters => {
-            "the archive has matching backups of several cluster IDs".to_owned()
+            "the archive has backups of several clusters, so you must choose one".to_owned()
         }
         AmbiguityCause::BasesAtRevision(revision) => format!(
-            "revision {revision} exists on several timelines, because the cluster was restored"
+            "revision {revision} exists in several histories, because the cluster was restored"
         ),
         AmbiguityCause::Revision(revision) => {
-            format!("revision {revision} exists in several clusters or histories in this archive")
+            format!(
+                "revision {revision} exists in several versions in this archive, because etcd was restored or replaced"
+            )
         }
-        AmbiguityCause::CorruptRecord => "a history marker is corrupt, so the archive does not \
-             show which of its histories is the real one"
+        AmbiguityCause::CorruptRecord => "the file that records an earlier recovery (history \
+        marker) is corrupt, so the archive does not show which of these backups are current"
             .to_owned(),
         AmbiguityCause::RestoredElsewhere(cluster) => format!(
-            "the archive has matching backups of several cluster IDs. The last one, {cluster}, was \
-             restored on other hosts, and may be only a copy"
+            "the archive has backups of several clusters. The newest cluster, {cluster}, was \
+             restored on other hosts, and may be only a test copy"
         ),
         AmbiguityCause::Forked(Fork { earlier, later, shared, .. }) => format!(
-            "the cluster's newest history (started {}) lacks writes of an earlier one{}: etcd was \
-             started empty or from older data. The earlier history reached revision {}, and the \
-             newest history reached revision {}",
+            "etcd was started empty or from older data: the backups since {} lack writes that \
+             the earlier backups contain{}. The earlier backups end at revision {}, and the newer \
+             backups at revision {}",
             format_time(later.first_seen),
             shared.map(|shared| format!(" after revision {shared}")).unwrap_or_default(),
             earlier.last_revision,
@@ -200,7 +205,7 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         ),
         AmbiguityCause::Overlap { timeline, saved_at, revision, other, later } => {
             let message = format!(
-                "two timelines cover the requested time: {timeline} has revision {revision}, and \
+                "two histories cover the requested time: timeline ID {timeline} has revision {revision}, and \
                  {other} has revision {} from {}",
                 later.revision,
                 format_time(later.at)
@@ -214,23 +219,22 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
                 point_text(&without)
             );
             let candidates = [
-                (with_changes, "the timeline with the later changes".to_owned()),
-                (without, "the newer timeline, which is right if etcd was rolled back".to_owned()),
+                (with_changes, "the history with the later changes".to_owned()),
+                (without, "the newer history, which is right if etcd was rolled back".to_owned()),
             ];
             return refuse_with_candidates(message, candidates).remedy(remedy);
         }
         AmbiguityCause::LongerTimeline { started, last, older, reached, may_be_one_history } => {
             let message = format!(
-                "the cluster's newest timeline (started {}) reached only revision {last}, but an \
-                 older timeline reached revision {reached}: etcd was started empty, or restored \
-                 from older data",
+                "etcd was started empty or from older data: the backups since {} end at revision \
+                 {last}, but earlier backups reach revision {reached}",
                 format_time(started)
             );
             if may_be_one_history {
                 let longer = Selector::in_timeline(older, Position::Latest);
                 let remedy =
                     format!("use {} to get the later changes", source_argument(location, &longer));
-                let candidates = [(longer, "the timeline with the later changes".to_owned())];
+                let candidates = [(longer, "the history with the later changes".to_owned())];
                 return refuse_with_candidates(message, candidates).remedy(remedy);
             }
             message
@@ -260,9 +264,9 @@ fn refuse_with_choices(
     }
     let Some(best) = choices.iter().find(|choice| choice.is_recommended) else {
         return failure.remedy(advice!(
-            "select a restore point with ARCHIVE@CLUSTER:POINT or ARCHIVE@TIMELINE:POINT; ",
+            "run the command again with one of the listed restore points as the source. ",
             list_command(context, location),
-            " shows the IDs"
+            " shows all backups"
         ));
     };
     let caution = if choices.iter().any(|other| other.span.runs_beside(&best.span)) {
@@ -271,13 +275,9 @@ fn refuse_with_choices(
         "Check its dates and its number of keys first, because the recommendation is only an \
          estimate"
     };
-    let flag = match best.selector.timeline {
-        Some(_) => ". With `restore`, you can also pass the timeline ID as --timeline",
-        None => "",
-    };
     failure.remedy(format!(
-        "run the command again with {} in place of the archive and the restore point. \
-         {caution}{flag}",
+        "run the command again with {} as the source, and without other restore point flags. \
+         {caution}",
         source_argument(location, &best.selector)
     ))
 }

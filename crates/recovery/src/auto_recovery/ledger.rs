@@ -97,7 +97,7 @@ impl Ledger {
         let error = probe
             .findings
             .iter()
-            .find_map(|finding| Some((finding.capability.name(), finding.error.as_ref()?)));
+            .find_map(|finding| Some((finding.capability.description(), finding.error.as_ref()?)));
         error.map_or(Ok(()), |(capability, why)| {
             Err(Failure::refused(format!(
                 "cannot use {} to coordinate automatic recovery: {capability}: {why}",

@@ -254,7 +254,7 @@ impl<'a> AutoRecoveryHost<'a> {
         if let Some((id, None)) = self.current_fence()? {
             self.status.publish(
                 Phase::Asks,
-                &format!("this host's data directory is fenced by another operation ({id})"),
+                &format!("another operation ({id}) has blocked this host's data directory"),
                 Some(remedy!["finish or roll back that operation"]),
             );
             return Ok(false);

@@ -72,8 +72,8 @@ pub fn declare_dead(
     let hosts = names.join(", ");
     context.print(&format!(
         "The data on {hosts} will be abandoned, and the cluster will continue without it. etcd must \
-         never start with that data again. Unless `rekindle reconfigure` runs before every start \
-         of etcd, erase the data before you switch these hosts on.\n"
+         never start with that data again. Erase etcd's data on {hosts} before etcd can start \
+         there. You can skip this if `rekindle reconfigure` runs before every start of etcd.\n"
     ))?;
     if !yes {
         context.confirm(&format!("{hosts} will be declared dead (permanently switched off)."))?;
@@ -84,7 +84,9 @@ pub fn declare_dead(
             &DeadDeclaration { reason: reason.to_owned() },
         )?;
     }
-    context.print(&format!("Declared {hosts} dead in recovery attempt {}.\n", epoch.0))
+    context.print(&format!(
+        "Declared {hosts} dead. The current recovery will continue without {hosts}.\n"
+    ))
 }
 
 fn ensure_unreachable(host: &AutoRecoveryHost) -> Result<(), Failure> {
@@ -126,8 +128,9 @@ fn ensure_no_agent_replies(
     }
     let timeout = REPLY_TIMEOUT.min(settings.within.0);
     context.info(format!(
-        "waiting up to {} s to see whether the agents on these hosts respond through the \
-         archive's storage",
+        "checking that no Rekindle agent still runs on {}: waiting up to {} s for a reply in \
+         the archive's storage",
+        names.join(", "),
         timeout.as_secs()
     ));
     let until = Instant::now() + timeout;
@@ -245,9 +248,8 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
             local_state::remember_superseded(context, &replaces);
             empty_start::accept_data(&local.paths.data_dir)?;
             context.print(&format!(
-                "{}: registered cluster {cluster:x} for automatic recovery (recovery attempt \
-                 {}).\n",
-                local.name, epoch.0
+                "{}: automatic recovery now protects cluster {cluster:x}.\n",
+                local.name
             ))
         }
         false => Err(Failure::refused(

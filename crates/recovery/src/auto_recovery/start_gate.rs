@@ -174,7 +174,7 @@ fn start_deferred(local: &LocalMember, failure: Failure) -> Failure {
         local.name, failure.message
     );
     Failure::new(Code::Transient, message).remedy(
-        "wait for the next start of etcd, which repeats this check. If that storage is \
+        "wait. This check runs again each time the service manager restarts etcd. If that storage is \
          permanently lost, remove `autoRecovery` from the configuration",
     )
 }

@@ -95,7 +95,7 @@ fn declare_dead_explains_and_asks_before_it_writes() {
         panic!("{events:?}");
     };
     assert!(plan.starts_with("The data on off will be abandoned"), "{plan}");
-    assert_eq!(result, "Declared off dead in recovery attempt 0.\n");
+    assert_eq!(result, "Declared off dead. The current recovery will continue without off.\n");
 }
 
 #[test]

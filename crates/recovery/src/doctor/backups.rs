@@ -148,7 +148,8 @@ pub(super) fn check_backups(
             && evidence.verification == CheckResult::NotChecked
         {
             notes.push(format!(
-                "the data in archive {} was not checked, because `verify` is not configured",
+                "the data in archive {} was not checked for corruption, because the configuration \
+                 has no `verify` setting for it",
                 archive.place
             ));
         }

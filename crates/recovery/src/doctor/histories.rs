@@ -171,9 +171,11 @@ impl KeySample {
         finding.what +=
             &format!(". The archive has keys that are on {source}, but not on {lacking}");
         finding.remedy = remedy![
-            &*format!("do not replace {source}. Restore the cluster from its data with "),
+            &*format!(
+                "do not replace {source}. Restore the cluster from the data of {source} with "
+            ),
             Action::RecoverDiverged,
-            &*format!(". Writes that only {lacking} applied will be lost")
+            &*format!(". Writes that exist only on {lacking} will be lost")
         ];
         finding.subject = Some(source);
     }

@@ -432,7 +432,7 @@ impl Examination {
         advisor.shortened(match remedy.first_step() {
             Some(first) => advisor
                 .advise(&first, topic)
-                .then(format!(" (see \"{}\" below)", cause.kind.title())),
+                .then(format!(" (see \"{}\" in the full report of doctor)", cause.kind.title())),
             None => advisor.advise(remedy, topic),
         })
     }

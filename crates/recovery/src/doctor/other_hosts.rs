@@ -11,9 +11,9 @@ use std::time::Duration;
 /// Timeout for the answers of all hosts. ssh's own timeout does not cover a login that hangs.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-const REMEDY: &str = "install Rekindle in that host's PATH, and let this user log in there with ssh \
-     without a prompt. If the host needs other settings, add --host, --ssh or --remote-command to \
-     `recover`";
+const REMEDY: &str = "check that `ssh` is installed here and logs in to the member's host without a \
+    prompt, and that `rekindle` is in the PATH there. For other ssh settings, add --host, --ssh or \
+    --remote-command to `recover`";
 
 /// Warns of each unusable host, and of other versions. Tests only a healthy cluster of several members.
 pub(super) fn check_other_hosts(
@@ -43,7 +43,7 @@ pub(super) fn check_other_hosts(
         let finding = match report {
             Ok(report) => check_version(report.version())?,
             Err(failure) => warning(format!(
-                "a recovery would be unable to use the member's host: {}",
+                "Rekindle cannot be run on the member's host ({})",
                 failure.message
             )),
         };

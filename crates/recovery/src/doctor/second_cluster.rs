@@ -49,9 +49,12 @@ pub(super) async fn check_second_cluster(
         Side::Other => (
             format!("the cluster is split: {members} {cause}"),
             remedy![
-                "stop etcd on that host, because clients may write to it, and run ",
+                &*format!(
+                    "stop etcd on {members} now, so that clients cannot write to it. Then run "
+                ),
                 Action::ReplaceOther.on(Host::OfMember),
-                " there. To keep that member's data, stop the other members instead"
+                " there. If the separated member has the data that you need, do not replace it: \
+                 stop etcd on the other members"
             ],
         ),
         Side::Both => {
@@ -68,9 +71,12 @@ pub(super) async fn check_second_cluster(
             (
                 format!("the cluster is split: {own} {cause}. Another cluster runs with {members}"),
                 remedy![
-                    "stop etcd on the separated member, because clients may write to it, and run ",
+                    &*format!(
+                        "stop etcd on {own} now, so that clients cannot write to it. Then run "
+                    ),
                     Action::ReplaceSeparated.on(Host::Each),
-                    " on its host. To keep that member's data, stop the other members instead"
+                    " on its host. If the separated member has the data that you need, do not \
+                     replace it: stop etcd on the other members"
                 ],
             )
         }

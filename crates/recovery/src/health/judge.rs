@@ -103,11 +103,11 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
 pub(crate) fn inconsistency_remedy() -> Remedy {
     remedy![
         "do not replace any member yet, because any of them may have the only complete copy. \
-         Save each member first, as in ",
+         First, save each member to its own file, as in ",
         Action::SaveMember,
-        ". Then compare with the archive: ",
+        ". Second, verify the archive with ",
         Action::ArchiveVerify,
-        " and ",
+        ". Third, find the member that matches the archive: compare each file, as in ",
         Action::Diff
     ]
 }
@@ -132,7 +132,7 @@ fn split_finding(split: &Split) -> Finding {
         };
         remedy![
             rename,
-            ". Then form one cluster from the data of the member to keep with ",
+            ". Then choose the member whose data you want to keep. To form one cluster from it, run ",
             Action::RecoverSplit,
             ". Writes to the other members will be lost"
         ]
@@ -147,7 +147,7 @@ fn split_finding(split: &Split) -> Finding {
     let remedy = remedy![
         "stop the clients, because each cluster keeps its own writes. Save each cluster with ",
         Action::SaveSplit,
-        ". Compare them, as in ",
+        ". Compare the snapshots, as in ",
         Action::DiffSplit,
         repair
     ];
@@ -179,8 +179,8 @@ fn no_quorum_finding(observed: &ObservedCluster, answering: usize) -> Finding {
 }
 
 /// The remedy for members that this client lacks the TLS files to ask.
-const CREDENTIALS_REMEDY: &str = "set --cacert, --cert and --key, or the same keys in the \
-     configuration, to files that all members accept and that this user can read";
+const CREDENTIALS_REMEDY: &str = "set --cacert, --cert and --key (or the matching settings in the \
+    configuration). All members must accept these files, and this user must be able to read them";
 
 /// The remedy for a CORRUPT alarm that names `member`.
 fn corruption_remedy(observed: &ObservedCluster, member: Option<u64>) -> Remedy {
@@ -293,7 +293,7 @@ impl Evaluator {
                 self.add_finding(FindingKind::Down, Some(member), message, remedy);
             }
             (Err(_), Err(why)) if member.is_listed() && best.lacks_credentials => {
-                let message = format!("the member could not be asked: {why}");
+                let message = format!("cannot query the member: {why}");
                 let remedy = remedy![
                     "check the member's certificate and its trusted CA. If they are correct, ",
                     CREDENTIALS_REMEDY
@@ -389,7 +389,7 @@ impl Evaluator {
             remedy![
                 "run ",
                 Action::DefragmentAll,
-                " if much of the database is unused. Otherwise, find the client that writes the \
+                " if much of the database is unused (etcdctl endpoint status shows the size in use). Otherwise, find the client that writes the \
                  most, or raise --quota-backend-bytes"
             ]
         };
@@ -404,7 +404,7 @@ impl Evaluator {
         let (names, errors): (Vec<_>, Vec<_>) =
             unchecked.filter_map(|it| Some((it.label(), it.credentials_error()?))).unzip();
         let Some(why) = errors.first() else { return };
-        let message = format!("{} could not be asked: {why}", names.join(", "));
+        let message = format!("cannot query {}: {why}", names.join(", "));
         let finding = Finding::new(FindingKind::Unasked, message, CREDENTIALS_REMEDY);
         self.add(None, Finding { severity: Severity::Warning, ..finding });
     }

@@ -19,7 +19,7 @@ impl ObservedCluster {
         } else {
             return None;
         };
-        Some(format!("{who} could not be asked"))
+        Some(format!("{who} could not be queried"))
     }
 
     /// Why each member to which no endpoint leads was not checked, escaped for a terminal. A

@@ -79,7 +79,9 @@ pub(super) fn read_frames<E>(
     cut: impl Fn(io::Error) -> E,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let incomplete = || io::Error::new(io::ErrorKind::UnexpectedEof, "the data is incomplete");
+    let incomplete = || {
+        io::Error::new(io::ErrorKind::UnexpectedEof, "only part of the transferred data arrived")
+    };
     let mut greeting = Vec::new();
     let mut start = input.by_ref().take(GREETING_BYTES_MAX);
     while !greeting.ends_with(MAGIC) {

@@ -423,8 +423,8 @@ fn replaced_data(local: &LocalMember) -> Option<Obstacle> {
         local.name,
         path.display()
     );
-    let remedy = "if that data is newer than the data that this plan uses, run `rekindle recover \
-         --all-members` on that host, with that directory as the source";
+    let remedy = "if that directory has writes that you need, run `rekindle recover --all-members \
+                  DIR` on that host, with that directory as DIR";
     (revision > 1).then(|| Obstacle::new(message, &remedy.into(), false))
 }
 

@@ -153,7 +153,7 @@ pub(crate) fn decide_start(
 ) -> StartDecision {
     match (local, answer) {
         (LocalData::Fenced(id), _) => StartDecision::Refuse(
-            format!("the data directory is fenced by operation {id}"),
+            format!("the unfinished operation {id} has blocked the data directory"),
             remedy!["finish or roll back that operation"],
         ),
         (
@@ -243,9 +243,9 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
         )),
         ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
         ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
-            "this host has lost its data ({gone} of {all} hosts reported that so far). etcd will \
-             not start until the other members are available, or until all hosts report that \
-             they lost their data"
+            "this host has lost its data ({gone} of {all} hosts have reported data loss so far). \
+             etcd will not start until the other members are available. If all hosts report \
+             data loss, the backup will be restored"
         )),
     }
 }

@@ -187,7 +187,7 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
         StartDecision::Wait(why) => {
             let message = format!("{}: {why}", local.name);
             let remedy = remedy![
-                "wait for the next start of etcd, which repeats this check. If the other hosts \
+                "wait. This check runs again each time the service manager restarts etcd. If the other hosts \
                  will not return, run ",
                 Action::Recover
             ];

@@ -98,7 +98,7 @@ impl Rendezvous {
             point.revision
         );
         Err(Failure::new(Code::Transient, message)
-            .remedy("wait for the next start of etcd, which repeats this check"))
+            .remedy("wait. This check runs again each time the service manager restarts etcd"))
     }
 
     /// Publishes a note about the state of `member`'s data to all hosts that use this archive.

@@ -26,7 +26,7 @@ fn new_root_password(context: &Context, request: &Request) -> Result<Option<Stri
     match credentials(context)? {
         Some((ROOT, password)) => Ok(Some(password)),
         _ => Err(Failure::refused(
-            "cannot set root's password: the restore does not log in as root with a password",
+            "spec.resetRootPassword needs a login as root with a password, but this restore does not log in as root with one",
         )
         .remedy(
             "create a new EtcdRestore with spec.etcd.username set to root, and with that password \
@@ -72,7 +72,7 @@ pub(super) fn ensure_can_verify(
         ));
     };
     let Some(user) = found.users.iter().find(|user| user.name == name.as_bytes()) else {
-        return Err(refuse(&format!("the backup has no user {name}")));
+        return Err(refuse(&format!("user \"{name}\" does not exist in that backup")));
     };
     if !user.has_root_role {
         return Err(refuse(&format!("user {name} lacks the root role in that backup")));
@@ -86,7 +86,9 @@ pub(super) fn ensure_can_verify(
     if is_replaced || is_valid() {
         return Ok(());
     }
-    let failure = refuse(&format!("user {name} has another password in that backup"));
+    let failure = refuse(&format!(
+        "the password of user \"{name}\" in that backup differs from the one in the Secret"
+    ));
     Err(if name == ROOT {
         failure.remedy(
             "set spec.resetRootPassword to true, so that root has its current password after the \

@@ -61,7 +61,11 @@ pub(super) fn verify(
     let retry = Retry { context, started: Instant::now(), timeout };
     context.calls()?.wait(async {
         retry.until("every member responds", async || identify(&targets, expected).await).await?;
-        retry.until("the hashes match", async || compare_hashes(&targets, expected).await).await?;
+        retry
+            .until("every member's HashKV matches", async || {
+                compare_hashes(&targets, expected).await
+            })
+            .await?;
         retry.until("every member accepts a write", async || write(&targets).await).await
     })
 }

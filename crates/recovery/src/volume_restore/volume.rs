@@ -111,7 +111,7 @@ impl<'a> Volume<'a> {
         if let Some(fence) = self.fence_to_roll_back()? {
             fence.close(&RealDisk).map_err(explain)?;
         }
-        context.info(format!("{}: the restored data is not in place", self.name));
+        context.info(format!("{}: the data directory does not hold the restored data", self.name));
         Ok(())
     }
 

@@ -82,6 +82,26 @@ impl StoreCapability {
         }
     }
 
+    /// The test of this capability, in words for people.
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Create => "writing a test object",
+            Self::CreateIfAbsent => "writing without overwriting (create if absent)",
+            Self::ReadAfterWrite => "reading a new object",
+            Self::Ranges => "reading part of an object",
+            Self::Listing => "listing objects",
+            Self::Remove => "deleting an object",
+            Self::Metadata => "reading an object's size and date",
+            Self::MissingObjects => "requesting an object that does not exist",
+            Self::EmptyObjects => "writing and reading an empty object",
+            Self::ListingFromName => "listing objects after a given name",
+            Self::ObjectLock => "protecting an object with object lock",
+            Self::Overwrite => "overwriting an object",
+            Self::ConditionalReads => "reading an object only if it is unchanged",
+            Self::MultipartUpload => "uploading in parts (multipart upload)",
+        }
+    }
+
     /// Whether only plain snapshots require this capability. An archive can take and restore
     /// backups without it.
     pub fn is_for_snapshots(self) -> bool {

@@ -191,7 +191,7 @@ impl Selection {
         }
         for ReusedName { name, kept, other } in self.reused_names() {
             tracing::warn!(
-                "the name {name} was given to several backups. The name selects {}, not {}",
+                "several backups are named \"{name}\". Rekindle uses {}, and not {}",
                 kept.backup().escape_debug(),
                 other.backup().escape_debug()
             );

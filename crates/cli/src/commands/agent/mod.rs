@@ -345,7 +345,7 @@ fn report_backup_results(records: &[Record]) -> Result<(), Failure> {
                 Outcome::Away => Code::Transient,
                 _ => Code::Failed,
             };
-            Err(Failure::new(code, format!("backup job {}: {why}", record.job)))
+            Err(Failure::new(code, format!("backup job {:?} failed: {why}", record.job)))
         }
     }
 }

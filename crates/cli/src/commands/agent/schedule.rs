@@ -32,12 +32,27 @@ pub(super) fn describe(
     text += &format_columns(continuous.into_iter().chain(jobs));
     text += "\n  Retention\n";
     let retention = cluster.retention().into_iter();
-    Ok(text + &format_columns(retention.map(|it| (format!("    {}", it.subject), it.summary))))
+    Ok(text + &format_columns(retention.map(|it| (quote_name(&it.subject), it.summary))))
 }
 
-/// The job's name. The jobs `base` and `base-ARCHIVE` are labelled with what they do.
-fn label(job: &Job) -> &str {
-    if job.name == "base" || job.name.starts_with("base-") { "base backup" } else { &job.name }
+/// Indents a subject such as `archive main`, and quotes its name.
+fn quote_name(subject: &str) -> String {
+    let (kind, name) = subject.split_once(' ').unwrap_or((subject, ""));
+    format!("    {kind} {name:?}")
+}
+
+/// What the job does, followed by its name unless it is a base backup.
+fn label(job: &Job) -> String {
+    let action = match job.name.split('-').next() {
+        Some("base") => return "base backup".to_owned(),
+        Some("snapshot") => "save a snapshot",
+        Some("prune") => "delete old backups",
+        Some("verify") => "verify backups",
+        Some("drill") => "test a restore",
+        Some("files") => "save host files",
+        _ => return job.name.clone(),
+    };
+    format!("{action} (job {})", job.name)
 }
 
 fn describe_job(context: &Context, cluster: &Cluster, job: &Job) -> String {

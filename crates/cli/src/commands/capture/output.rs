@@ -386,7 +386,7 @@ impl CaptureReporter {
                 let text = format!(
                     "{} cannot be restored from {archive} in this timeline. The changes \
                      were not written in time: etcd compacted them, or the journal (local buffer) \
-                     dropped them. Another timeline may have them. To see the gaps, run `{}`",
+                     dropped them. Another history in the archive may have them. To see the gaps, run `{}`",
                     text::revision_range(group_digits(first), group_digits(last)),
                     ShellCommand::rekindle("archive list").location(&archive),
                 );

@@ -35,7 +35,9 @@ fn wrong_settings_fail_only_the_strict_check() {
     };
     let passed = check("  archives:", &snapshots("s3://backup/snapshots/%F.db"), &["--strict"]);
     assert!(passed.status.success(), "{}", told(&passed));
-    for expected in ["prune-main", "next run 2", "window: 7d", "snapshots s", "    base backup  "] {
+    for expected in
+        ["prune-main", "next run 2", "window: 7d", "snapshots \"s\"", "    base backup  "]
+    {
         assert!(told(&passed).contains(expected), "{expected}: {}", told(&passed));
     }
 
@@ -48,12 +50,12 @@ fn wrong_settings_fail_only_the_strict_check() {
         (&servers.etcd_ca.path().display().to_string(), &other_ca, "etcd"),
         ("keys #1/etcd-password", "wrong", "etcd"),
         (&format!("user: \"{ROOT_USER}\""), "user: reader", "etcd"),
-        ("s3://backup/", "s3://missing/", "archive main"),
-        ("keys #1/aws-secret-access-key", "wrong", "archive main"),
-        (&servers.bucket.endpoint_url, &closed, "archive main"),
-        (&servers.store_ca.path().display().to_string(), &other_ca, "archive main"),
-        ("keys #1/identity.txt", "other.txt", "archive main"),
-        ("  archives:", &snapshots("s3://missing/%F.db"), "snapshots s"),
+        ("s3://backup/", "s3://missing/", "archive \"main\""),
+        ("keys #1/aws-secret-access-key", "wrong", "archive \"main\""),
+        (&servers.bucket.endpoint_url, &closed, "archive \"main\""),
+        (&servers.store_ca.path().display().to_string(), &other_ca, "archive \"main\""),
+        ("keys #1/identity.txt", "other.txt", "archive \"main\""),
+        ("  archives:", &snapshots("s3://missing/%F.db"), "snapshots \"s\""),
         ("state: 1", "wrong/state", "state directory"),
         ("127.0.0.1:0", &taken.local_addr().unwrap().to_string(), "dashboard"),
     ];

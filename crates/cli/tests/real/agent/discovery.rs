@@ -103,7 +103,7 @@ fn unusable_advertised_urls_fail_no_backup_and_raise_no_alert() {
     assert_eq!(column(&checked["members"], "unchecked"), json!([true, true, false]));
     assert_eq!(checked["next"]["decision"], "nothing");
     let text = done(["check", "--config", &config]);
-    assert!(text.starts_with("not checked: m0, m1 could not be asked\n"), "{text}");
+    assert!(text.starts_with("not checked: m0, m1 could not be queried\n"), "{text}");
     assert!(text.contains("\npartly checked: 1 of 3") && !text.contains("healthy"), "{text}");
     let (code, deep) = run(&["check", "--config", &config, "--deep"]);
     assert_eq!(code, 10);

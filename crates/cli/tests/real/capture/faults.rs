@@ -254,7 +254,7 @@ fn a_recent_time_warns_only_once_an_idle_capture_has_stopped() {
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");
     place.wait_until_it_has(put(&cluster, "a", "1"));
-    let warning = "the backups of the selected history end at";
+    let warning = "the selected backups end at";
     let (code, told) = place.plan(jiff::Timestamp::now(), &[]);
     assert!(code == Some(0) && !told.contains(warning), "{told}");
     assert!(told.contains("was last confirmed as current"), "{told}");
@@ -650,7 +650,7 @@ fn goes_back(is_followed: bool) {
     assert!(plan.contains("newer timeline") && plan.contains(now), "{plan}");
     let output = rekindle(["hashkv", &place.at(before)]).output().unwrap();
     assert_eq!(output.status.code(), Some(4));
-    assert!(String::from_utf8(output.stderr).unwrap().contains("--timeline"));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("(recommended)"));
 }
 
 /// An interrupt stops capture while a member accepts requests but never answers.

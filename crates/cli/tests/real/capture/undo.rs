@@ -145,7 +145,7 @@ fn a_busy_cluster_with_another_history_is_refused() {
         let (point, endpoints) = (place.at(revision), endpoints(&cluster));
         let refusal =
             failed(4, ["undo", &point, "--endpoints", &endpoints, "--prefix", prefix, "--yes"]);
-        assert!(refusal.contains("this history"), "{refusal}");
+        assert!(refusal.contains("does not belong to the selected backups"), "{refusal}");
     };
     refuses("/app/");
     refuses("/app/orders/");

@@ -114,7 +114,7 @@ fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
     let lines: Vec<_> = result.lines().collect();
     assert!(
         lines[0].contains("were NOT restored")
-            && lines[1].contains("volume old")
+            && lines[1].contains("volume \"old\"")
             && lines[2].contains("password"),
         "{result}"
     );
@@ -177,7 +177,7 @@ fn owners_are_written_after_the_collector_has_deleted_the_lease() {
     let (leases, deadline) = ("leases/kube-system/rekindle-", Instant::now() + DEADLINE);
     let start = || {
         let mut undo = Logged::start(rekindle(scene.undo(&["-n=shop", "--yes"])));
-        undo.wait_for("first clear the deleted owners");
+        undo.wait_for("first stop the garbage collector");
         while scene.get(leases).is_empty() {
             assert!(poll_again(deadline));
         }
@@ -329,7 +329,7 @@ fn the_changes_of_a_period_are_listed_without_values() {
     let listed = history(&[]);
     for part in [
         "created and deleted  configmaps/",
-        "changed  secrets/db -n shop  by client script  (fields: data.password)",
+        "changed  secrets/db -n shop  (client: script)  (fields: data.password)",
         "deleted  rolebindings",
         "leases (6), status (6)",
         "  rekindle undo ",
@@ -416,6 +416,6 @@ fn the_late_deletion_of_a_dependent_leads_to_its_owner() {
     assert!(plan.contains("Will restore 2 of 2 objects"), "{plan}");
 
     let listed = exits(0, ["history", scene.place.archive().to_str().unwrap(), "--since=1h"]);
-    assert!(listed.stderr.contains("the backups of this history begin"), "{}", listed.stderr);
+    assert!(listed.stderr.contains("restore point begin then"), "{}", listed.stderr);
     assert!(listed.stdout.contains("deleted  secrets/owned -n shop"), "{}", listed.stdout);
 }

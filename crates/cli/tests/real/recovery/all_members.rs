@@ -86,7 +86,7 @@ fn a_host_that_cannot_be_asked_does_not_count_as_lost() {
     scene.hosts.iter().take(2).for_each(Host::lose);
     for flags in [&["--dry-run"][..], &[]] {
         let text = exits(4, recover(&scene, flags)).all();
-        assert!(text.contains("the host of m2 could not be asked"), "{text}");
+        assert!(text.contains("the host of m2 could not be inspected"), "{text}");
         assert!(text.contains("--all-members --exclude-member m2"), "{text}");
     }
     let text = done(recover(&scene, &["--all-members", "--exclude-member=m2"]));
@@ -167,7 +167,7 @@ fn the_configuration_sets_the_revision_bump() {
 fn refuses_until_chosen(scene: &Scene, reason: &str, flag: &str) {
     exits(4, recover(scene, &["--all-members", "--dry-run"]));
     let text = exits(4, recover(scene, &["--all-members"])).all();
-    assert!(text.contains("another source may be newer") && text.contains(reason), "{text}");
+    assert!(text.contains("or member may have newer data") && text.contains(reason), "{text}");
     done(pasted(&format!("{} --yes", advised(&text, flag)), scene.path("").as_ref()));
 }
 

@@ -64,13 +64,14 @@ fn check_messages(version: Version, older: Option<Version>) {
              echo x | dd of=$W bs=1 seek=${at%:*} conv=notrunc",
             "its WAL is corrupt",
         ),
-        (&emptied, "the other members know it had"),
+        (&emptied, "a member that had data"),
     ];
     let joining = downgrade
         .iter()
         .map(|older| format!("{older}; {emptied}' --initial-cluster-state=existing'"));
     let downgrades = Vec::from_iter(joining.chain(downgrade.clone()));
-    let downgrades = downgrades.iter().map(|change| (&**change, "older than its data"));
+    let downgrades =
+        downgrades.iter().map(|change| (&**change, "older than the version that wrote its data"));
     for (change, cause) in cases.into_iter().chain(downgrades) {
         let Host { name, peer_url, client_url, data_dir, .. } = host;
         let script = format!(

@@ -196,7 +196,7 @@ fn a_recovery_succeeds_without_its_record() {
     let (archive, blocker) = (scene.path("archive"), scene.path("archive/records"));
     std::os::unix::fs::symlink(scene.path("unmounted/records"), &blocker).unwrap();
     let printed = exits(0, recover(&scene, &[&scene.path("archive@3"), ANYWAY])).all();
-    assert!(printed.contains("cannot write a history marker"), "{printed}");
+    assert!(printed.contains("cannot record this recovery in the archive"), "{printed}");
     scene.has(2);
 
     fs::remove_file(blocker).unwrap();
@@ -204,7 +204,7 @@ fn a_recovery_succeeds_without_its_record() {
     save_on_host(&scene, &archive);
     let listed = done(rekindle(["archive", "list", &archive]));
     assert_eq!(listed.matches("was restored").count(), 1, "{listed}");
-    assert!(!listed.contains("Abandoned"), "{listed}");
+    assert!(!listed.contains("abandoned writes"), "{listed}");
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn the_hosts_get_their_data_first_and_the_leader_stops_last() {
     );
     log_steps(&scene, &cases);
     let text = done(scene.go_back("r1"));
-    assert!(text.contains("will restore, stop etcd"), "{text}");
+    assert!(text.contains("will restore into a temporary directory, stop etcd"), "{text}");
     assert!(text.contains("3 of 3 members report this HashKV"), "{text}");
     assert_eq!(steps(&scene), ["stage", "fence", "open", "finish"]);
     assert_eq!(fs::read_to_string(format!("{stopped}.before")).unwrap(), "\n\n");
@@ -84,7 +84,7 @@ fn without_room_or_with_a_released_host_etcd_stops_first() {
         |sed: &str| format!("m1*' on-host look '*) /bin/sh -c \"$1\" | sed '{sed}'; exit;;");
     log_steps(&scene, &report("s/\"spareBytes\":[0-9]*/\"spareBytes\":1/"));
     let text = done(scene.go_back("r1"));
-    assert!(text.contains("because m1 lacks at least"), "{text}");
+    assert!(text.contains("because m1 needs at least"), "{text}");
     assert_eq!(steps(&scene), ["fence", "stage", "open", "finish"]);
     scene.has(5);
 
@@ -100,7 +100,7 @@ fn a_bad_transfer_stops_no_member() {
     let scene = Scene::new(3).with_later_writes();
     for (filter, code, why) in [
         ("sed s/value/valuX/", 3, "m1: checksum mismatch"),
-        ("head -c 9000", 1, "the data is incomplete"),
+        ("head -c 9000", 1, "only part of the transferred data arrived"),
     ] {
         log_steps(&scene, &format!("m1*' on-host stage '*) {filter} | /bin/sh -c \"$1\"; exit;;"));
         let text = failed(code, scene.go_back("r1"));

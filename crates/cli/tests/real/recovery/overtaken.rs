@@ -46,7 +46,7 @@ fn a_member_does_not_join_it_until_the_user_has_decided() {
     scene.hosts.take_down(0, Host::lose);
     let replace = || on_first_host(&scene, &["replace", "--dry-run"]);
     let refusal = failed(4, replace());
-    assert!(refusal.contains("lacks writes of its backup"), "{refusal}");
+    assert!(refusal.contains("has writes that the running cluster lacks"), "{refusal}");
     done(replace().arg("--accept-loss"));
     save_conflicting(&scene);
     failed(4, replace());

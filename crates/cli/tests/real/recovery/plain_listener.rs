@@ -134,7 +134,10 @@ fn the_other_members_are_checked_and_replaced() {
     for (command, start) in [("check", "not checked: "), ("doctor", "Partly checked")] {
         let text = done(rekindle([command]).args(&without_files).env("PATH", "/nonexistent"));
         let first = text.lines().next().unwrap();
-        assert!(first.starts_with(start) && first.contains("m1, m2 could not be asked"), "{text}");
+        assert!(
+            first.starts_with(start) && first.contains("m1, m2 could not be queried"),
+            "{text}"
+        );
     }
 
     hosts.take_down(2, Host::lose);

@@ -114,7 +114,7 @@ fn prefers_surviving_disk_to_older_backup() {
     )
     .all();
     // The restored cluster has another ID, but continues the history of this backup.
-    assert!(text.contains("will be lost (keys: 4 created)"), "{text}");
+    assert!(text.contains("will be lost (etcd keys changed by these writes: 4 created)"), "{text}");
     scene.has(5);
 }
 
@@ -249,7 +249,7 @@ fn never_recovers_from_cluster_started_empty() {
     // A time may select the empty timeline, so it causes a warning.
     let mut by_time = rekindle(["restore", &archive, "--to-time=1ms", "--dry-run", "--data-dir"]);
     let warned = told(&by_time.arg(scene.path("data")).output().unwrap());
-    assert!(warned.contains("warning: the cluster's newest timeline"), "{warned}");
+    assert!(warned.contains("warning: etcd was started empty or from older data"), "{warned}");
     let text =
         exits(0, scene.recover(&[&format!("{archive}@{further}"), "--allow-healthy-cluster"]))
             .all();

@@ -329,7 +329,7 @@ fn a_new_root_password_is_refused_unless_the_restore_sets_it() {
         assert!(matches!(jobs.run(Task::Plan, 0), Outcome::Planned { .. }));
         jobs.kill();
         for (user, password, resets, refusal) in [
-            ("nobody", "any", false, "the backup has no user nobody"),
+            ("nobody", "any", false, "user \"nobody\" does not exist"),
             ("app", "its-own", false, "lacks the root role"),
             ("app", "its-own", true, "does not log in as root"),
             ("root", "generated", false, "set spec.resetRootPassword to true"),

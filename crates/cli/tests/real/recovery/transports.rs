@@ -13,7 +13,10 @@ fn a_connection_that_cannot_carry_the_database_fails_in_the_plan() {
     ] {
         scene.script("lie", wrapper);
         let refusal = failed(4, scene.go_back("r1").arg("--dry-run"));
-        assert!(refusal.contains("cannot carry a database: m0"), "{wrapper}: {refusal}");
+        assert!(
+            refusal.contains("cannot transfer the database over ssh: m0"),
+            "{wrapper}: {refusal}"
+        );
     }
     scene.script("lie", "echo Welcome; exec /bin/sh -c \"$1\" 2>/dev/null");
     done(scene.go_back("r1"));

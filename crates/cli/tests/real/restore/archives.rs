@@ -147,7 +147,7 @@ fn restored_cluster_lacks_erased_keys() {
         let table = done(["archive", "list", place]);
         assert!(table.contains("no result, keys erased"), "{table}");
         let verdict = done(["archive", "verify", "--level", "proven", place]);
-        assert!(verdict.contains("1 restore point had keys erased"), "{verdict}");
+        assert!(verdict.contains("erased etcd keys from 1 restore point"), "{verdict}");
         let status = rekindle(["status", place]).output().unwrap();
         assert!(status.status.success());
         let warning = String::from_utf8(status.stderr).unwrap();
@@ -342,8 +342,8 @@ fn corrupt_archive_is_refused_without_leftovers() {
         told
     };
     for (kind, when_gone) in [
-        ("pack", ".pack: a base backup requires this object"),
-        ("seg", "no segment contains revision"),
+        ("pack", ".pack: a base backup cannot be restored without this file"),
+        ("seg", "the change log is missing revision"),
     ] {
         let mut objects = files(&archive);
         objects.retain(|path| path.extension().unwrap() == kind);

@@ -217,7 +217,7 @@ fn removed_recipient_reads_only_older_backups() {
     };
     let before = sealed.fingerprint();
     let plan = done(rekey(&[&removed, "--dry-run"]));
-    for printed in ["generation 2 will start", "can still decrypt all existing base backups"] {
+    for printed in ["will use a new key pair", "can still decrypt all existing base backups"] {
         assert!(plan.contains(printed), "{plan}");
     }
     assert_eq!(sealed.fingerprint(), before, "a plan touches nothing");
@@ -250,6 +250,6 @@ fn removed_recipient_reads_only_older_backups() {
     done(of(object, "other"));
     done(of("latest", "one"));
     let told = failed(4, of("latest", "other"));
-    assert!(told.contains("(key generation 2)"), "{told}");
+    assert!(told.contains("(encryption key generation 2)"), "{told}");
     assert!(told.contains("was removed before this backup was written"), "{told}");
 }

@@ -81,7 +81,7 @@ fn restore_needs_auth_choice_if_successor_enabled_auth() {
     save(&after, &[&root]);
     let told = failed(4, restore(&[]));
     assert!(
-        told.contains("authentication was disabled") && told.contains("in the later cluster"),
+        told.contains("authentication was disabled") && told.contains("from a later cluster"),
         "{told}"
     );
     // The users must come from the successor, because this cluster's own backups have none.
@@ -103,7 +103,7 @@ fn restore_does_not_regrant_revoked_access() {
     let sites = Sites::new(Members(1));
     let told = failed(4, restore(&sites, open, &[]));
     assert!(told.contains("authentication was disabled"), "{told}");
-    assert!(told.contains("--accept-auth-from latest"), "{told}");
+    assert!(told.contains("--accept-auth-from=latest"), "{told}");
     let told = failed(4, restore(&sites, closed, &[]));
     assert!(told.contains("user eve"), "{told}");
     assert!(!only(&sites).data_dir().exists());
@@ -189,7 +189,7 @@ fn users_of_later_source_base_count_as_newer() {
         words.into_iter().chain([more]).flatten().map(ToString::to_string).collect::<Vec<_>>()
     };
     let told = failed(4, recover(&[]));
-    assert!(told.contains("--accept-auth-from latest"), "{told}");
+    assert!(told.contains("--accept-auth-from=latest"), "{told}");
     done(recover(&["--accept-auth-from", "latest"]));
     assert!(folder.join("m1/member/snap/db").exists());
 }
@@ -213,7 +213,7 @@ fn unreadable_latest_base_has_no_auth_fallback() {
     assert!(!only(&sites).data_dir().exists());
     // Without the newest base backup, revoked access cannot be ruled out.
     let told = failed(4, restore_alone(&archive, &sites, &[&to]));
-    assert!(told.contains("--accept-auth-from point"), "{told}");
+    assert!(told.contains("--accept-auth-from=point"), "{told}");
     assert!(!only(&sites).data_dir().exists());
     done(restore_alone(&archive, &sites, &[&to, "--accept-auth-from=point"]));
 }

@@ -213,7 +213,7 @@ fn corruption_error_names_intact_restore_point() {
     export.args(["archive", "export", latest]).arg(target.dir().join("exported.db"));
     for command in [&mut restore(latest), &mut export] {
         let told = failed(3, command);
-        assert!(told.contains("Intact restore points of this cluster: 1 of the other 1"), "{told}");
+        assert!(told.contains("This cluster has 1 intact restore point"), "{told}");
         assert!(told.contains("restore point (revision 2 from "), "{told}");
         assert!(told.contains(&format!("rekindle archive repair {latest} --from")), "{told}");
     }

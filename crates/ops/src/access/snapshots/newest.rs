@@ -202,7 +202,8 @@ impl<'a> Reader<'a> {
     fn warn_of_skipped(&self) {
         if let Some((name, reason)) = self.skipped.last_key_value() {
             self.context.warn(format!(
-                "cannot check {} for a cluster rollback, including {}: {reason}",
+                "cannot compare {} with the others to detect a cluster rollback, including {}: \
+                 {reason}",
                 count(self.skipped.len(), "snapshot"),
                 self.storage.location(name)
             ));

@@ -90,8 +90,8 @@ fn examine<'a>(
         let Some(stored) = storage.inspect(name, earlier)? else { continue };
         let Some(lineage) = stored.lineage else {
             context.warn(format!(
-                "cannot check snapshot {} for a cluster rollback: the file is corrupt, \
-                 compressed, or was encrypted by another program",
+                "cannot compare snapshot {} with the others to detect a cluster rollback: the \
+                 file is corrupt, compressed, or was encrypted by another program",
                 storage.location(name)
             ));
             continue;

@@ -377,7 +377,7 @@ impl ImportedSnapshots {
             lines.push((
                 "host files",
                 format!(
-                    "{} of static pod manifests and certificates. To restore the files, use {how}",
+                    "{} of static pod manifests and certificates. To restore the files, run `{how}`",
                     text::count(self.file_sets, "backup")
                 ),
             ));

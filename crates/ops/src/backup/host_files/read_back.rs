@@ -72,12 +72,15 @@ pub fn gap_advice(context: &Context, location: &str, gap: &Gap) -> Advice {
 /// The result of a check, with a line for each part that was not done.
 pub(crate) fn summary(check: &HostFilesCheck) -> String {
     let verdict = match (check.gaps.len(), &check.unread) {
-        (0, Some(why)) => return format!("not checked: {why}"),
+        (0, Some(why)) => return format!("the saved files were not checked: {why}"),
         (0, None) if check.objects.is_empty() => "no host has saved files".to_owned(),
         (0, None) => {
-            format!("no gap in the newest files of {}", count(check.objects.len(), "host"))
+            format!(
+                "no problem found in the newest files of {}",
+                count(check.objects.len(), "host")
+            )
         }
-        (gaps, _) => format!("{} in the saved files", count(gaps, "gap")),
+        (gaps, _) => format!("{} in the saved files", count(gaps, "problem")),
     };
     let parts = check.unread.iter().chain(&check.not_checked);
     parts.fold(verdict, |text, why| format!("{text}\nnot checked: {why}"))

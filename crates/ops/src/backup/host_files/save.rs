@@ -215,21 +215,13 @@ impl Report for SavedFilesReport<'_> {
     fn text(&self) -> String {
         let Self { found: CollectedFiles { files, .. }, certificates, saved, check } = self;
         let soonest = certificates.iter().min_by_key(|certificate| certificate.not_after);
-        let word = match &saved.unchanged_since {
-            Some(since) => format!("unchanged since {since}"),
-            None => "saved".to_owned(),
+        let paths = text::count(files.entries.len(), "path");
+        let subject = format!("the files of host \"{}\" ({paths})", files.host);
+        let result = match &saved.unchanged_since {
+            Some(since) => format!("not saved again: {subject} are unchanged since {since}"),
+            None => format!("saved {subject}"),
         };
-        let mut rows = vec![
-            (
-                "files",
-                format!(
-                    "{word}: {} of host {}",
-                    text::count(files.entries.len(), "path"),
-                    files.host
-                ),
-            ),
-            ("object", saved.name.clone()),
-        ];
+        let mut rows = vec![("files", result), ("object", saved.name.clone())];
         if let Some(Certificate { path, subject, not_after }) = soonest {
             let days =
                 text::count(not_after.duration_since(Timestamp::now()).as_hours() / 24, "day");

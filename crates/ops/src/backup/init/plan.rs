@@ -159,8 +159,8 @@ impl SetupPlan {
         let identity = self.paths.identity();
         if identity.exists() && !self.paths.recovery_key().exists() {
             context.warn(format!(
-            "{} exists, but {} has no archive, so init will create a separate one. To join the \
-             archive of another host, give a location that both hosts reach: a bucket or a shared mount",
+            "the private key file {} already exists, but {} has no archive. `rekindle init` will \
+             create a new archive. To share another host's archive instead, specify its bucket or shared mount",
             identity.display(),
             self.location
         ));

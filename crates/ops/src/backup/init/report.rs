@@ -115,7 +115,8 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         false => "will keep the existing backups, which the agent verifies",
     };
     let mut schedule =
-        "continuous backup, and a daily base backup, verification, prune and drill".to_owned();
+        "continuous backup\ndaily: a base backup, a check of the backups, deletion of expired backups \
+         and a test restore".to_owned();
     if plan.host_files {
         schedule +=
             "\nbackup of this node's certificates, manifests and keys for encryption at rest";

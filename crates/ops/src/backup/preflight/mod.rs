@@ -169,7 +169,7 @@ fn start_cluster_checks(
     let etcd = move || check_etcd(&cluster::check(&own_context, &own)?).map(CheckSuccess::from);
     let mut checks = vec![RunningCheck::start("etcd".to_owned(), etcd)];
     for archive in cluster.archives.iter().cloned() {
-        let subject = format!("archive {}", archive.name);
+        let subject = format!("archive \"{}\"", archive.name);
         let writer = AgentWriter::new(path, config, cluster, &archive);
         let context = context.clone();
         let ledger = cluster.auto_recovery.as_ref().map(|settings| settings.archive.clone());
@@ -179,7 +179,8 @@ fn start_cluster_checks(
     }
     for job in &cluster.snapshots {
         for to in &job.to {
-            let (subject, job, to) = (format!("snapshots {}", job.name), job.clone(), to.clone());
+            let (subject, job, to) =
+                (format!("snapshots \"{}\"", job.name), job.clone(), to.clone());
             let context = context.clone();
             checks.push(RunningCheck::start(subject, move || {
                 storage::check_destination(&context, &job, &to)

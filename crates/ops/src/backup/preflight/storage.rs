@@ -169,7 +169,11 @@ fn write_test_object(
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     let name = format!("probe/check-{}-{}-{count}", now().0, std::process::id());
-    write(&name)?;
+    write(&name).map_err(|error| {
+        let mut failure = Failure::from(error);
+        failure.message = format!("cannot write a test object: {}", failure.message);
+        failure
+    })?;
     match store.remove_unless_retained(&name) {
         Err(fault) if must_delete => return Err(fault.into()),
         Err(fault) => context.warn(format!("cannot delete the test object: {fault}")),

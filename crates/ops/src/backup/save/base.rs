@@ -150,7 +150,7 @@ impl ArchiveTarget {
         }
         let spools = host_spools(context, Some(self.spool.directory()));
         if let Err(error) = self.archive.record_origin(&spools, &written.facts) {
-            context.warn(format!("cannot write a history marker to the archive: {error}"));
+            context.warn(format!("cannot update the archive's list of restores: {error}"));
         }
         let is_kept = self.allows_history_loss;
         if is_kept {
@@ -158,7 +158,7 @@ impl ArchiveTarget {
                 return Ok(Err(error.into()));
             }
             context.info(
-                "The cluster's current data is kept. Earlier histories remain in the archive.",
+                "The cluster continues with its current data. Its earlier backups remain in the archive.",
             );
         }
         Ok(Ok((
@@ -194,7 +194,7 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
             "the cluster was restored or rolled back: its data differs from its earlier backups \
-             (timeline {timeline}). This base backup starts a new history in the archive"
+             (timeline ID {timeline}). This backup starts a new history in the archive; the earlier backups are kept"
         )),
     }
 }
@@ -233,8 +233,8 @@ impl SavedBase<'_> {
              log: {contradiction}. The new base backup was saved in full, and starts a new history"
         );
         Some(Failure::new(Code::BadData, message).remedy(
-            "find the faulty member: save from each member in turn (list only that member in \
-             --endpoints), and compare the results of `rekindle hashkv`. If the cluster was \
+            "find the faulty member: for each member, run `rekindle save --endpoints=MEMBER FILE` \
+             and `rekindle hashkv FILE`. Compare the hashes at the same revision. If the cluster was \
              restored from another backup, no action is needed",
         ))
     }
@@ -333,14 +333,15 @@ impl Report for BaseReport<'_> {
 fn format_comparison(comparison: &BaseComparison) -> String {
     match comparison {
         BaseComparison::First => {
-            "none: this history has no earlier base backup to compare with".to_owned()
+            "skipped: there is no earlier base backup of this data to compare with".to_owned()
         }
         BaseComparison::Unknown { reason } => {
-            format!("not compared, so the backup was written in full: {reason}")
+            format!("not compared with the previous backup, and written in full: {reason}")
         }
         BaseComparison::Agreed { older, counts, .. } => {
             let mut text = format!(
-                "consistent with the base backup of revision {older}; {} already stored, {} new",
+                "this backup is consistent with the base backup of revision {older}; {} already \
+                 stored, {} new",
                 text::count(counts.known, "key version"),
                 group_digits(counts.new)
             );

@@ -54,8 +54,8 @@ impl ObjectTarget {
                 text.trim_end_matches('/')
             );
             Failure::usage(message).remedy(
-                advice!("add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db, or create an archive at \
-         an empty prefix with ", suggest::create_archive()),
+                advice!("to save a snapshot, add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db. \
+         To create an archive instead, choose an empty prefix and run ", suggest::create_archive()),
             )
         })?;
         let store = options.store.open(context, &place)?;
@@ -78,8 +78,8 @@ impl ObjectTarget {
                 return error.into();
             }
             let message = format!(
-                "refusing to overwrite {}: the object exists, and this host could not read it to \
-                 check for a rollback",
+                "refusing to overwrite {}: the object exists, and this host cannot read it to \
+                 check whether it has data that the new snapshot lacks",
                 self.url
             );
             Failure::refused(message)

@@ -180,7 +180,7 @@ fn describe_other_histories(
     };
     let shown = others.iter().take(MAX_HISTORIES_SHOWN).map(describe);
     let rest =
-        (others.len() > MAX_HISTORIES_SHOWN).then(|| "another timeline of the archive".into());
+        (others.len() > MAX_HISTORIES_SHOWN).then(|| "another history of the archive".into());
     let choices = shown.chain(rest).reduce(|first, next| advice!(first, " or ", next))?;
     Some(advice!(
         "the archive has other histories, from before or after a restore or rollback, which \

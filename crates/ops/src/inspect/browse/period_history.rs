@@ -65,7 +65,7 @@ pub(super) fn run(
         Some(first) => {
             let time = format_time(first.state_at);
             context
-                .warn(format!("changes before {time} are not listed, because the backups of this history begin then"));
+                .warn(format!("changes before {time} are not listed, because the backups that lead to the selected restore point begin then"));
             points.open(&format!("{}:{}", first.timeline, first.last))?
         }
         None => points.open(since)?,
@@ -268,7 +268,7 @@ fn groups(list: &ChangeList<'_>) -> impl Iterator<Item = ChangeGroup> {
 fn group_line(group: ChangeGroup) -> String {
     let ChangeGroup { time, until, writes, action, names, managers, fields } = group;
     let mut line = format!("{time}  {action}  {names}");
-    line.extend((!managers.is_empty()).then(|| format!("  by client {managers}")));
+    line.extend((!managers.is_empty()).then(|| format!("  (client: {managers})")));
     line.extend((!fields.is_empty()).then(|| format!("  (fields: {fields})")));
     line.extend((writes > 1).then(|| format!("  ({} writes until {until})", group_digits(writes))));
     line

@@ -86,9 +86,9 @@ pub(super) fn ensure_consistent_bump(
     match plan.bump {
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_explicit => {
             let message = format!(
-                "the default revision bump is too small: clients could miss changes. The archive \
-                 or a data directory on this host already reached revision {highest}. Adding {} \
-                 to revision {} does not exceed it by a safe margin",
+                "the default revision bump is too small: clients could miss changes. The cluster \
+                 had already reached revision {highest}, and the restored cluster must start well \
+                 above that. The default adds only {} to revision {}",
                 group_digits(DEFAULT_BUMP),
                 plan.revision
             );

@@ -29,7 +29,7 @@ pub fn describe(context: &Context, point: &ArchivePoint) -> Vec<String> {
     };
     let lines =
         describe_objects(context, point, &changed).unwrap_or_else(|| describe_keys(&changed));
-    let heading = format!("later changes in the change log, up to revision {}:", changed.to);
+    let heading = format!("effects of losing the later changes, up to revision {}:", changed.to);
     [heading].into_iter().chain(lines.into_iter().map(|line| format!("  {line}"))).collect()
 }
 

@@ -114,8 +114,9 @@ impl Quota {
                 text::format_bytes(DEFAULT_QUOTA)
             )),
             Self::Assumed if has_nospace(facts) && !history.is_live_only() => Some(
-                "the cluster had reached its database size quota. Unless you raised the quota, \
-                 add --compact. Add --quota-backend-bytes to check that the restored database fits"
+                "the cluster had reached its database size quota. Add --compact to make the \
+                 restored database smaller. If you raised the quota, pass the new value with \
+                 --quota-backend-bytes instead"
                     .to_owned(),
             ),
             Self::Assumed if has_long_history(history) => Some(

@@ -88,8 +88,8 @@ impl PlanFormatter<'_> {
                 match self.history.is_live_only() {
                     true => "only the current version of each key will be restored".to_owned(),
                     false => format!(
-                        "old key versions will start at revision {revision}, because the cluster \
-                         had compacted older revisions"
+                        "revisions before {revision} will not be readable, because the cluster had \
+                         compacted them"
                     ),
                 },
             ));
@@ -213,8 +213,8 @@ impl PlanFormatter<'_> {
         if let Some((data_dir, seen)) = self.newer_data_dir() {
             warnings.push(format!(
                 "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
-                 You can keep the newer data if etcd still starts on it. Check the directory with \
-                 {}",
+                 If etcd still starts with this directory, you may not need to restore. Check the \
+                 directory with `{}`",
                 plan.revision,
                 ShellCommand::rekindle("status").location(&data_dir)
             ));

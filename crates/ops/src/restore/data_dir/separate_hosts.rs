@@ -47,8 +47,9 @@ pub(super) fn check(
                  members would not form one cluster. On this host, it currently selects revision \
                  {revision}"
             );
-            let mut remedy =
-                format!("on every host, replace the relative time with --to-revision {revision}");
+            let mut remedy = format!(
+                "on every host, remove the relative time, and add --to-revision {revision}"
+            );
             if !source.is_temporary() {
                 remedy += &format!(" --timeline {}", base.entry.header.facts.timeline);
             }

@@ -213,7 +213,7 @@ fn prepare_etcd(
         binary.ensure_runs_probes()?;
     }
     context.warn(format!(
-        "{}, so the drill only checks the restored files. Use --etcd to name the etcd binary",
+        "the drill only checks the restored files, because {}. Use --etcd to name the etcd binary",
         binary.missing_reason().unwrap_or_default()
     ));
     Ok(None)

@@ -156,9 +156,11 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
         && (options.manager.is_some()
             || (options.until.is_some() && options.way == PutBackMethod::Manifest))
     {
-        return Err(Failure::usage(
-            "--manager requires --as api, and --until requires --as api or --as raw",
-        ));
+        return Err(Failure::usage(if options.manager.is_some() {
+            "--manager works only with --as api and --until"
+        } else {
+            "--until works only with --as api or --as raw"
+        }));
     }
     if options.what.is_empty() && !options.filter.is_set() && !reverts_objects {
         return Err(Failure::usage("no objects to restore were specified").remedy(

@@ -160,9 +160,14 @@ impl Report<'_> {
     pub(super) fn finish(&self, result: Result<(), Failure>) -> Result<(), Failure> {
         let is_restored = |item: &Item| item.outcome == Some(Outcome::Restored);
         let lost: Vec<_> = self.omissions(is_restored).keys().map(|it| it.name).collect();
-        if !lost.is_empty() {
+        if lost == [super::omissions::REVISIONS.name] {
+            self.context.info(
+                "the restored keys have new revision numbers, and their earlier versions were not \
+                 restored",
+            );
+        } else if !lost.is_empty() {
             self.context.info(format!(
-                "restored, but without these parts of the original: {}",
+                "the restored objects or keys do not keep these parts of the originals: {}",
                 lost.join(", ")
             ));
         }

@@ -242,19 +242,18 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
         .optional_flag("--spool", options.spool.directory().map(Path::display))
         .optional_flag("--fingerprint", options.keys.fingerprint);
     let restore = match summary.is_restore_equivalent() {
-        true => "restore the original with the command above, ",
+        true => "You can also restore the original without salvaging it. ",
         false => "",
     };
     let fill = match options.fill_from.is_empty() {
         true => "add --fill-from with a backup or another member's data directory",
         false => "add another --fill-from copy that has the missing data",
     };
-    Failure::refused("data is lost or uncertain, so the snapshot was not written").remedy(advice!(
+    let message = "the snapshot was not written, because some data may be missing or outdated";
+    Failure::refused(message).remedy(advice!(
         "if the other members are healthy, run ",
         suggest::replace_member(),
-        format!(
-            " instead, which loses nothing. Otherwise {restore}{fill}, or accept the loss with "
-        ),
+        format!(" instead, which loses nothing. If not, {fill}. {restore}To accept the loss, run "),
         context
             .suggest(command)
             .arg("--accept-loss")

@@ -67,7 +67,7 @@ fn text_names_the_loss_and_the_next_command() {
     ] {
         assert!(text.contains(part), "{part} in {text}");
     }
-    assert!(text.starts_with("Salvaged 40 keys, but data is lost or uncertain.\n"), "{text}");
+    assert!(text.starts_with("Salvaged 40 keys, but some data may be missing"), "{text}");
     assert_eq!(text.matches("verified").count(), 1);
     let command =
         "rekindle restore 'out file.db' --bump-revision 1000000000 --mark-compacted --local-etcd\n";
@@ -88,7 +88,7 @@ fn keys_that_the_output_lacks_are_called_missing() {
         ..Report::default()
     };
     let text = Summary { output: None, ..summary(report) }.text();
-    assert!(text.starts_with("Not salvaged: 5 keys can be recovered"), "{text}");
+    assert!(text.starts_with("Nothing was written yet: 5 keys can be recovered"), "{text}");
     let section = |heading| text.split("\n\n").find(|part| part.starts_with(heading)).unwrap();
     assert!(section("Missing").ends_with("1 key\n  lost"), "{text}");
     assert!(section("May have been changed").ends_with("1 key\n  old"), "{text}");

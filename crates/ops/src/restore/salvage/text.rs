@@ -95,13 +95,13 @@ impl Summary {
         let report = &self.report;
         let keys = count(report.keys, "key");
         let loss = match report.missing_keys {
-            0 => "data is lost or uncertain".to_owned(),
+            0 => "some data may be missing, outdated or corrupt (see below)".to_owned(),
             keys => format!("data is lost, including {} that the WAL names", count(keys, "key")),
         };
         match (&self.output, report.has_loss()) {
             (Some(_), false) => format!("Salvaged {keys}. No loss was found.\n"),
             (Some(_), true) => format!("Salvaged {keys}, but {loss}.\n"),
-            (None, _) => format!("Not salvaged: {keys} can be recovered, but {loss}.\n"),
+            (None, _) => format!("Nothing was written yet: {keys} can be recovered, but {loss}.\n"),
         }
     }
 
@@ -209,7 +209,8 @@ impl Summary {
 
     fn wal(&self) -> String {
         let Some(wal) = &self.report.wal else {
-            return "none read: writes that are only in a WAL are not included (see --wal-dir)"
+            return "not read: recent writes that had not reached the database are not recovered.\n\
+                    If the member's WAL is in another directory, set --wal-dir"
                 .into();
         };
         let (applied, not_applied) = (group_digits(wal.applied), group_digits(wal.not_applied));
@@ -257,7 +258,10 @@ impl Summary {
     fn conclusion(&self) -> String {
         if self.is_restore_equivalent() {
             let unchecked = match self.fills.is_empty() {
-                true => "only a second copy (--fill-from) can reveal corruption in them",
+                true => {
+                    "corrupt values may go unnoticed. To compare them, add --fill-from with a \
+                         backup or another member's data directory"
+                }
                 false => "a value may still be corrupt unless another copy confirms it",
             };
             let wal_dir = self.wal_dir.as_ref().filter(|_| self.is_data_dir);

@@ -39,8 +39,8 @@ impl Collector<'_> {
     /// Clears the cache. Fails if a controller manager runs and may still have the old entries.
     pub(super) fn reset(&self) -> Result<(), Failure> {
         self.context.info(
-            "waiting until the Kubernetes garbage collector has dropped the deleted \
-            owners from its cache",
+            "making sure that the Kubernetes garbage collector will not delete the restored \
+            objects again",
         );
         let renewal =
             || Ok::<_, Failure>(self.get(&self.key_of(LEADER))?.map(|it| it.entry.mod_revision));
@@ -101,9 +101,9 @@ impl Collector<'_> {
             self.create_through_api(&key, &object).map_err(|failure| match failure.code {
                 Code::Interrupted => failure,
                 _ => refusal(&format!(
-                    "Leases are encrypted at rest, so only the Kubernetes API can reach the garbage collector: {}",
+                    "cannot create a temporary Lease through the Kubernetes API (needed because Leases are encrypted at rest): {}",
                     failure.message
-                ), "set KUBECONFIG to an administrator's kubeconfig of this cluster. Otherwise, "),
+                ), "set KUBECONFIG to an administrator's kubeconfig of this cluster, and run the command again. If you have none: "),
             })?;
             let Some(created) = self.get(&key)? else { return Ok(key) };
             (value, revision) = (created.value().to_vec(), created.entry.mod_revision);
@@ -141,8 +141,8 @@ impl Collector<'_> {
 fn refusal(why: &str, first_choice: &str) -> Failure {
     Failure::refused(format!("{why}. The garbage collector could delete the restored objects again"))
         .remedy(format!(
-            "{first_choice}restart the controller manager (kube-controller-manager) on every control-plane node, which \
-             also clears the collector's cache. Then run the command again with --skip-gc-reset"))
+            "{first_choice}restart the controller manager (kube-controller-manager) on every control-plane node, and \
+             then run the command again with --skip-gc-reset"))
         .or_again_with(["--skip-gc-reset"], "undo the deletion after a restart of the controller manager")
 }
 

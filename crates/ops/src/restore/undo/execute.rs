@@ -179,9 +179,9 @@ impl<'a> Undo<'a> {
             return Ok(());
         };
         Err(Failure::new(Code::Failed, unchecked).remedy(
-            "run the command again with --encryption-config to check the Services, which already \
-             exist. With KMS, check that `kubectl get services -A` shows no address or node port \
-             twice",
+            "the Services already exist. To check their addresses, run the command again with \
+             --encryption-config. If you use KMS, check by hand instead: `kubectl get services -A` \
+             must show no IP address or node port twice",
         ))
     }
 }

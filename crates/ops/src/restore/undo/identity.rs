@@ -82,9 +82,9 @@ fn compare_history(
         && keys_agree(source, cluster, prefix)?
         && had_deleted_version(cluster, prefix, found)?;
     Ok((!is_same).then(|| {
-        "this history of the archive: the cluster's keys or revision do not match the backup. If \
-         the cluster was restored, wait until continuous backup has saved it, or give the \
-         restored point as ARCHIVE@POINT"
+        "the selected backups: the cluster's etcd keys or revision do not match them. If the \
+         cluster was restored, wait until continuous backup has saved it, or specify the restore \
+         point that it was restored from (ARCHIVE@POINT)"
             .to_owned()
     }))
 }

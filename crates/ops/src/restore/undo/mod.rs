@@ -185,8 +185,8 @@ fn open_current(
             );
             if options.yes && !options.dry_run && (options.until.is_none() || options.whole_burst) {
                 return Err(Failure::refused(message).remedy(
-                    "start continuous backup, or remove --yes and check the plan, or give --until \
-                     TIME without --whole-burst",
+                    "run the command without --yes, and check the plan. To include the later \
+                     deletions, start continuous backup first",
                 ));
             }
             context.warn(message);

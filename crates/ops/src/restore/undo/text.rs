@@ -97,7 +97,8 @@ impl Report<'_> {
         let mut text = format!("{title}\n");
         for item in urgent {
             let volume = item.step.state().allocations().first().map(|it| printable(it.as_bytes()));
-            let volume = volume.map(|name| format!(" (the deleted claim had the volume {name})"));
+            let volume =
+                volume.map(|name| format!(" (the deleted claim was bound to volume \"{name}\")"));
             text += &format!("  {}{}\n", item.name, volume.unwrap_or_default());
         }
         text.extend(sample(others.iter().copied()).map(|names| format!("  {names}\n")));
@@ -191,8 +192,8 @@ impl Report<'_> {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times of the first deleted objects, and of those that can grant \
-                 access:\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
+                "  deletion times (only the earliest objects, and objects that grant access, such \
+                 as RoleBindings):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
                 group_digits(more)
             ),
         }
@@ -201,8 +202,8 @@ impl Report<'_> {
     fn step_lines(&self) -> String {
         let mut text = format!("Plan for {}:\n", self.target);
         if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
-            text += "  will first clear the deleted owners from the garbage collector's cache, with a \
-                temporary Lease in kube-system (10 to 40 s)\n";
+            text += "  will first stop the garbage collector from deleting the objects again \
+                (creates a temporary Lease in kube-system; 10 to 40 s)\n";
         }
         let with =
             |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));
@@ -264,7 +265,10 @@ impl Report<'_> {
         let mut text = format!("{verb} {returning} of {total}.\n");
         for (count, label) in [
             (count(Share::Existing), "already present"),
-            (count(Share::LeftToController), "skipped, for controllers or clients to create again"),
+            (
+                count(Share::LeftToController),
+                "skipped (controllers or clients are expected to create these again)",
+            ),
             (self.not_restored(), failed),
         ] {
             text.extend((count > 0).then(|| format!("  {} {label}\n", group_digits(count))));
@@ -278,9 +282,8 @@ impl Report<'_> {
                 })
                 .collect();
             text += &format!(
-                "  {} outside the selection, deleted in the same incident and still missing ({}):\n    {}\n\
+                "  Also deleted in this incident and still missing, but not selected: {}\n    {}\n\
                  To restore those too, run:\n  {command}\n",
-                group_digits(outside().count()),
                 kinds.join(", "),
                 sample(outside()).unwrap_or_default(),
             );

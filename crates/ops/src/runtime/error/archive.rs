@@ -126,7 +126,7 @@ fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
         K::InvalidLocation => {
             "specify a local path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
         }
-        K::InvalidOption => "correct or remove this setting in the flags or the configuration",
+        K::InvalidOption => "correct the storage flag or setting that the error describes",
         K::WrongSecret => {
             "check that AWS_SECRET_ACCESS_KEY belongs to the access key, and that no proxy changes \
              the requests"
@@ -302,7 +302,9 @@ impl Failure {
             {
                 let remove = ShellCommand::rekindle("archive remove-name").location(archive);
                 corrupt_archive(message).remedy(advice!(
-                    "restore the name from a copy of the archive with ",
+                    format!(
+                        "the file of the restore point name {name:?} is corrupt. Repair it with "
+                    ),
                     suggest::repair_archive(),
                     ", or remove the name with ",
                     remove.arg(name).purpose("remove the name")
@@ -402,9 +404,9 @@ fn explain_key_error(error: &Error) -> Option<(Code, Advice)> {
         Error::InvalidKeyFile { .. } => (
             Code::BadData,
             advice!(
-                "recover the key object from a copy of the archive with ",
+                "repair the archive's encryption key file from a copy with ",
                 suggest::repair_archive(),
-                ", or use another recipient's private key"
+                ", or pass another private key of this archive with --identity"
             ),
         ),
         Error::KeyMismatch { .. } | Error::Unendorsed { .. } => (
@@ -494,7 +496,7 @@ mod tests {
             (K::Unsupported, "s3", "archive probe", "--single-writer"),
             (K::NoConditionalWrites, "s3", "--single-writer", "--sse"),
             (K::EncryptionUnsupported, "s3", "--sse", "--single-writer"),
-            (K::InvalidOption, "s3", "this setting", "BUCKET"),
+            (K::InvalidOption, "s3", "flag or setting", "BUCKET"),
             (K::InvalidEnvironment, "s3", "AWS_PROFILE", "BUCKET"),
             (K::CredentialProcess, "s3", "credential_process", "GOOGLE"),
             (K::NoCredentials, "s3", "AWS_ACCESS_KEY_ID", "AZURE"),

@@ -125,11 +125,11 @@ impl Importer<'_> {
         if self.cluster.is_none() && self.archive.history_records()?.valid.iter().any(has_replaced)
         {
             return Err(Failure::refused(format!(
-                "cannot tell the cluster of {}: it has the members of cluster {cluster}, but a \
-                 restore had replaced that cluster before this backup was taken",
+                "cannot tell which cluster {} is from: its members match cluster {cluster}, but \
+                 the backup was taken after a restore replaced that cluster",
                 source.path.display()
             ))
-            .remedy("add --cluster-id with the ID that `rekindle archive list` shows for the cluster of that time"));
+            .remedy("use `rekindle archive list` to find the cluster that was running when the backup was taken, and pass its ID as --cluster-id"));
         }
         if let Some(end) = self.archive.log_end(cluster)?.filter(|end| end.last > own.revision()) {
             let message = format!(
@@ -158,8 +158,9 @@ impl Importer<'_> {
         let prepared = prepare_base(&request, &backend)?;
         if !prepared.status().is_sound() {
             let message = format!("snapshot {} is corrupt", source.path.display());
-            return Err(Failure::new(Code::BadData, message)
-                .remedy("use an older backup; run rekindle status on this snapshot for details"));
+            return Err(Failure::new(Code::BadData, message).remedy(
+                "use an older backup; run `rekindle status` on this snapshot for details",
+            ));
         }
         Ok((prepared.publish(now())?.facts, true))
     }

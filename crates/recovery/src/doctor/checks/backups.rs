@@ -280,10 +280,10 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     if let Some(why) = &archive.ambiguity {
         let message = format!("a restore from {place} requires a choice: {why}");
         let remedy = remedy![
-            "name one of these restore points when you restore. With `recover`, also add \
-             --unless-newer, so that newer data on a member is kept. ",
+            "pass one of these restore points to the restore command. With `recover`, \
+             add --unless-newer to keep newer data on a member. ",
             Action::ArchiveList,
-            " shows them all. Use a separate archive for each cluster that runs at the same time"
+            " lists all restore points. Clusters that run at the same time need separate archives"
         ];
         add(FindingKind::AmbiguousLatest, message, remedy);
     }

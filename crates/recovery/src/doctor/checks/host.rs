@@ -181,7 +181,7 @@ fn check_membership(
 
 fn fence_finding(dir: &DataDirFacts, id: &str) -> Finding {
     let path = &dir.path;
-    let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
+    let message = format!("the unfinished operation {id} has blocked {path}, so etcd cannot start");
     Finding::new(FindingKind::Fenced, message, finish_remedy(dir, id)).about(id)
 }
 

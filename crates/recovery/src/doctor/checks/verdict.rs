@@ -89,7 +89,7 @@ fn without_outage(findings: &[Finding], observed: &ObservedCluster, state: &str)
     if let Some((finding, why)) = unreached.zip(rejection(observed)) {
         let remedy = remedy!["check --endpoints, --cacert, --cert, --key and --user"];
         return Verdict {
-            summary: format!("Critical: the members could not be asked: {why}"),
+            summary: format!("Critical: the members could not be checked: {why}"),
             cause: Some(Finding { remedy, ..finding.clone() }),
         };
     }
@@ -161,7 +161,8 @@ fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String 
     } else if total == 0 && is_only_member {
         "the cluster's only member is down".to_owned()
     } else if total == 0 || observed.may_serve_undetected() {
-        "the members could not be asked, so the state of the cluster is unknown".to_owned()
+        "the members could not be checked from this host, so the state of the cluster is unknown"
+            .to_owned()
     } else if total - down < quorum {
         let stopped = voters.filter(|it| it.is_down() && observed.proof(it).is_some()).count();
         let cause = if total - stopped < quorum {
@@ -206,7 +207,7 @@ mod tests {
     fn a_member_that_could_not_be_asked_is_not_down() {
         for (signs, is_only_member, want) in [
             ("--?", false, "the quorum is lost, because 2 of 3 voting members are down, and m2"),
-            ("-??", false, "1 of 3 voting members is down, and m1, m2 could not be asked"),
+            ("-??", false, "1 of 3 voting members is down, and m1, m2 could not be queried"),
             ("-zz", false, "the state of the cluster is unknown, because m1, m2 do not answer"),
             ("--z", false, "the quorum is lost, because 2 of 3 voting members are down"),
             ("", false, "the state of the cluster is unknown"),

@@ -216,9 +216,9 @@ impl Executor<'_> {
         let name = &self.survey.hosts[0].name;
         let accepted = match &blindness {
             Some(why) => Ok(format!(
-                "{recovered}: etcd runs on every host, and the cluster serves requests.\nThis \
-                 client cannot check the members or try a write: {why}\nIf the cluster was \
-                 restored, it has the users and passwords of the backup.\n"
+                "{recovered}: etcd runs on every host, and the cluster serves requests.\nRekindle \
+                 cannot check the members or try a write: {why}\nA restored cluster has the users \
+                 and passwords from the time of the backup. Use those with --user.\n"
             )),
             None if matches!(plan.kind, Kind::Replace) => self
                 .test_write()
@@ -300,7 +300,7 @@ impl Executor<'_> {
             Err(failure) if failure.code == Code::Interrupted => Err(failure),
             Err(failure) => {
                 let message = format!(
-                    "the members have their previous data, but no member could be confirmed as available: {}",
+                    "the members have their previous data, but no member was seen serving requests\n{}",
                     failure.message
                 );
                 Err(Failure::new(Code::Failed, message)

@@ -68,8 +68,9 @@ impl Executor<'_> {
     /// Reports that the host's etcd has exited with its own data. Fails if a new member would exit too.
     pub(super) fn ensure_replacement_can_help(&self, at: usize) -> Result<(), Failure> {
         let name = &self.survey.hosts[at].name;
-        let kept =
-            format!("{name} keeps its data, because a replacement would fail for the same reason");
+        let kept = format!(
+            "{name} was not replaced, because a new member would fail for the same reason. Its data is kept"
+        );
         match self.last_exit(at).filter(|exit| exit.is_within(self.since_start())) {
             Some(exit) if exit.cause_outside_data().is_some() => {
                 return Err(exit.failure(name).append(&kept));

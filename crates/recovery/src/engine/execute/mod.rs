@@ -120,7 +120,7 @@ impl Executor<'_> {
                 match plan.kind {
                     Kind::Rollback => (self.restart_advice(&plan).iter())
                         .fold(failure, |failure, advice| failure.append(advice))
-                        .with_progress("the rollback has not finished. Run the same command again"),
+                        .with_progress("the rollback has not finished. Fix the error, then run the same command again"),
                     Kind::Replace => failure,
                     _ => Failure { unchanged: false, ..failure },
                 }

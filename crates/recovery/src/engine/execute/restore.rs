@@ -92,7 +92,7 @@ impl Executor<'_> {
         let why = if initial_cluster != self.survey.initial_cluster() {
             "the members have changed"
         } else if stopped.iter().any(|old| old.staged != self.staged) {
-            "a host has lost the restored data"
+            "the temporary copy of the restored data is missing on a host"
         } else if !self.is_bump_enough(plan.expected.revision, highest) {
             "the cluster's revision has grown, so a larger revision bump is needed"
         } else {

@@ -194,7 +194,7 @@ impl Planner<'_> {
                 if was_available && self.has_left_archive()? =>
             {
                 format!(
-                    "cannot tell which data is correct: {name} lacks writes of the backup. The cluster \
+                    "cannot tell which data is correct: {name} lacks writes that the backup has. The cluster \
                  was started empty or from older data"
                 )
             }
@@ -262,8 +262,8 @@ impl Planner<'_> {
         let mut text = String::new();
         let is_rollback = matches!(draft.kind, Kind::Rollback) && self.survey.is_activated();
         if is_rollback && draft.losses.is_empty() {
-            text +=
-                "  no data could be compared, so all writes of the recovered cluster may be lost\n";
+            text += "  the current data could not be compared with the old data, so all writes made \
+                 since the recovery may be lost\n";
         }
         for loss in &draft.losses {
             let (name, kept) = (self.copy_name(loss.copy), self.copy_name(loss.kept));
@@ -296,7 +296,8 @@ impl Planner<'_> {
             if let Some(saved) = loss.comparison.surplus[1].as_ref().filter(|_| is_choice) {
                 let verb = if loss.copy == CopyId::Backup { "restoring" } else { "keeping" };
                 let saved = describe(saved, &format!("of {kept}"));
-                let _ = writeln!(text, "  {verb} {name} instead would lose {saved}");
+                let _ =
+                    writeln!(text, "  for comparison: {verb} {name} instead would lose {saved}");
             }
         }
         text
@@ -329,9 +330,13 @@ fn keys(surplus: &Surplus) -> String {
         counts.map(|(count, word)| format!("{} {word}", group_digits(*count))).collect();
     match (counts.join(", "), top_kinds(kinds)) {
         (counts, _) if counts.is_empty() => counts,
-        (counts, kinds) if kinds.is_empty() => format!(" (keys: {counts})"),
+        (counts, kinds) if kinds.is_empty() => {
+            format!(" (etcd keys changed by these writes: {counts})")
+        }
         (counts, kinds) => {
-            format!(" (keys: {counts}; Kubernetes objects created or deleted: {kinds})")
+            format!(
+                " (etcd keys changed by these writes: {counts}; Kubernetes objects created or deleted: {kinds})"
+            )
         }
     }
 }

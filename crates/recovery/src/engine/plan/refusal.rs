@@ -76,9 +76,9 @@ impl Refusal {
             let command =
                 self.stated.same_command().purpose("continue with all of the suggested flags");
             remedy = advice!(
-                "if you accept all of the following, run ",
+                "to accept all the risks listed here, run ",
                 command,
-                ". For the first problem: ",
+                ". To solve only the first problem: ",
                 remedy
             );
         }
@@ -96,7 +96,7 @@ pub(crate) fn still_down(survey: &Survey, goal: &Goal) -> Option<Objection> {
         reasons.join("\n")
     );
     let reach =
-        "run this command again when the hosts are reachable with ssh, or give their destinations";
+        "run this command again when the hosts are reachable with ssh, or give their ssh addresses";
     let failure = Failure::new(Code::Failed, message);
     (!names.is_empty()).then(|| Planner { survey, goal }.without_hosts(failure, reach, names))
 }
@@ -159,7 +159,7 @@ impl Planner<'_> {
         if let Some(evidence) = self.live_quorum()? {
             let remedy = Advice::from(
                 "repair the network if this host is cut off from those members. Otherwise make their \
-                 hosts reachable with ssh, or give their destinations with --host",
+                 hosts reachable with ssh, or give their ssh addresses with --host",
             );
             let failure = objection.failure.clone().append(&evidence);
             *objection = failure.remedy(remedy.describing([goal.with_named_hosts()])).into();
@@ -195,7 +195,7 @@ impl Planner<'_> {
              may keep accepting writes, or have newer data\n{}",
             reasons.join("\n")
         ));
-        let reach = "make these hosts reachable with ssh, or give their destinations";
+        let reach = "make these hosts reachable with ssh, or give their ssh addresses";
         self.without_hosts(failure, reach, labels(&hosts))
     }
 
@@ -216,7 +216,7 @@ impl Planner<'_> {
         source: &str,
         member: Option<&str>,
     ) -> Objection {
-        const DISCARD: &str = ". To continue without those writes, add --accept-loss";
+        const DISCARD: &str = ". To continue and lose the writes that the cluster lacks, repeat your command with --accept-loss";
         let goal = self.goal;
         let discard_purpose = "continue without those writes";
         let discard = ShellCommand::again().arg("--accept-loss").purpose(discard_purpose);

@@ -227,9 +227,10 @@ impl Planner<'_> {
                     moved.join(", ")
                 ))
                 .remedy(advice!(
-                    "restore the newest data at the new addresses with ",
+                    "to restore the newest data at the new addresses, run ",
                     from(name).purpose(Action::RecoverMember.purpose()),
-                    ". If the old addresses still reach these hosts, run ",
+                    ". If the old addresses still reach these hosts, start the members without a \
+                     restore: ",
                     from("start").purpose("start the members with their data")
                 ));
                 Objection::from(failure).unless(Statement::From(name.clone()))

@@ -119,7 +119,7 @@ impl Planner<'_> {
             ),
             Step::AddLearner => format!("add {} as a learner", hosts[0].peer_urls.join(",")),
             Step::Join { has_data: false, .. } => format!(
-                "start etcd with an empty data directory ({}) and --initial-cluster-state=existing",
+                "start etcd ({}) with an empty data directory and --initial-cluster-state=existing",
                 hosts[0].starts
             ),
             Step::Join { has_data: true, .. } | Step::PutBack(_) => {
@@ -311,7 +311,7 @@ impl Planner<'_> {
         if !omitted.is_empty() {
             let _ = writeln!(
                 text,
-                "  excluded members: {}. Their data was not inspected, and etcd must never start \
+                "  excluded members: {}. Their old data was not inspected, and etcd must never start \
                  with that data again",
                 Vec::from_iter(omitted).join(", ")
             );
@@ -339,15 +339,15 @@ impl Planner<'_> {
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
             let _ = writeln!(
                 text,
-                "  etcd will stop before the restore, because {name} lacks at least {} of the free \
-                 space that is needed to restore while etcd still runs",
+                "  etcd will stop before the restore, because {name} needs at least {} more free \
+                 space to restore while etcd still runs",
                 format_bytes(missing)
             );
         }
         let (before, after) = if survey.prepares(goal) {
-            text += "  the cluster will serve requests until every host has the restored data. Its writes \
-                     until then will be lost too\n";
-            ("restore, ", "")
+            text += "  the current cluster will serve requests until every host has the restored data. \
+                     Writes during that time will be lost\n";
+            ("restore into a temporary directory, ", "")
         } else {
             ("", "restore, ")
         };
@@ -375,7 +375,9 @@ impl Planner<'_> {
                     .to_owned();
             }
             Some(false) => "the revision will not be bumped, so",
-            None => "the revision will be bumped only for Kubernetes data. With other data,",
+            None => {
+                "the revision will be bumped only if this etcd holds Kubernetes data. With other data,"
+            }
         };
         format!(
             "  {rule} clients that watch keys (such as APISIX or Patroni) can miss changes. Restart them \
@@ -477,7 +479,7 @@ impl Planner<'_> {
         if host.evidence().is_some_and(|own| own.revision > 1) {
             let finding = match draft.losses.first().map(|loss| loss.comparison.relation) {
                 Some(Relation::Ahead | Relation::Forked { .. }) => {
-                    "This member has writes that the cluster lacks. "
+                    "This member has writes that the cluster lacks, and they will not be copied to it. "
                 }
                 Some(Relation::Unknown) => {
                     "This member's last writes could not be compared with the cluster. "
@@ -504,8 +506,8 @@ impl Planner<'_> {
             };
             let action = match host.was_running {
                 _ if self.stays_stopped(host) => {
-                    "has no old data. etcd will be stopped, and must not start \
-                     again with its data. Replace the member afterwards"
+                    "has no data from before the recovery. etcd will be stopped. Do not start it \
+                     again. Run `rekindle replace` on this host afterwards"
                         .to_owned()
                 }
                 None if host.is_prepared => {
@@ -514,7 +516,7 @@ impl Planner<'_> {
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
                     "will {first}move the old data back. etcd will stay stopped, because that \
-                     data does not belong to the cluster"
+                     data is not from the cluster that the other members return to"
                 ),
                 Some(true) => format!(
                     "will {first}move the old data back and start etcd with its earlier settings"

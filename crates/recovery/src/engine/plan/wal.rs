@@ -166,7 +166,7 @@ impl UnappliedWal {
                  --allow-wal-loss to accept the loss"
             ),
             (Some(Rest { entries, reason }), None) => format!(
-                "{} will be lost ({reason}). Add --etcd FILE to apply the whole WAL, or \
+                "of these, {} will be lost ({reason}). Add --etcd FILE (an etcd binary) to apply the whole WAL, or \
                  --allow-wal-loss to accept the loss",
                 count(entries, "entry")
             ),

@@ -54,7 +54,10 @@ impl Deadlines {
         let state = activity.0.lock();
         let is_silent = state.heard_at.elapsed() >= self.silence;
         if is_silent && (self.expects_heartbeats || state.has_heartbeat) {
-            return Some(format!("no reply for {} s", self.silence.as_secs()));
+            return Some(format!(
+                "no reply for {} s from the Rekindle process on that host",
+                self.silence.as_secs()
+            ));
         }
         let is_stalled = state.progress_at.is_some_and(|at| at.elapsed() >= self.stall);
         is_stalled.then(|| format!("the step has made no progress for {} s", self.stall.as_secs()))

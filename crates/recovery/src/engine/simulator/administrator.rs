@@ -362,7 +362,8 @@ impl<'a> Administrator<'a> {
                 let word = |argument: &Argument| match (argument, &*argument.text()) {
                     (Argument::Literal(word), _) => Some(word.clone()),
                     (_, "HOSTS")
-                        if (is_renumbered || !failure.message.contains("could not be asked"))
+                        if (is_renumbered
+                            || !failure.message.contains("could not be inspected"))
                             && !line.contains(&"--host".to_owned()) =>
                     {
                         Some(hosts.join(","))

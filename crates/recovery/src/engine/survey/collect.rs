@@ -252,8 +252,8 @@ impl Survey {
             self.find_backup(world, goal)?;
             self.unread.extend(delivery.err().map(|it| {
                 with_subject(
-                    "writes that continuous backup buffered on a host \
-                         were not uploaded to the archive",
+                    "a host may have buffered etcd writes that \
+                     were not uploaded to the archive",
                     it,
                 )
             }));

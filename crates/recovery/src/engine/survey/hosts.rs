@@ -209,7 +209,7 @@ impl Survey {
                 Ok(found) if found.1.data.as_ref().is_some_and(is_other) => self.add_host(found),
                 Ok(_) => {}
                 Err(failure) => self.doubts.push(format!(
-                    "the former member {} may have other data, but its host could not be asked ({})",
+                    "the former member {} may have other data, but its host could not be inspected ({})",
                     peer.label(),
                     failure.message
                 )),

@@ -41,9 +41,9 @@ impl Survey {
         };
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(
-                "if most members lose their data later, they may form an empty cluster. The \
-                 members will not have the IDs that etcd computes, because {reason}. Set \
-                 initial-cluster-state to existing on {}",
+                "members that lose their data later may start a new, empty cluster. Set \
+                 initial-cluster-state to existing on {} after the recovery to prevent this. \
+                 (Cause: {reason})",
                 names.join(", ")
             )
         })

@@ -147,7 +147,7 @@ impl UnreachedHost {
     pub(super) fn describe(&self) -> String {
         let member = self.member.as_ref().map(|voter| format!(" of {}", voter.label()));
         let member = member.unwrap_or_default();
-        format!("the host{member} could not be asked ({})", self.failure.message)
+        format!("the host{member} could not be inspected ({})", self.failure.message)
     }
 }
 

@@ -1,14 +1,14 @@
 //! The table of etcd's fatal messages. Pure.
 
 /// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
-pub(crate) const V2_REMEDY: &str = "run etcd 3.5 on every member. With --enable-v2, copy the v2 keys that you need. \
-     Then delete all v2 keys, directories, users and roles (with ETCDCTL_API=2, etcdctl has ls \
-     and rm -r). Restart each member once on 3.5, without --enable-v2 and with \
-     --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. Remove that \
-     flag again, and upgrade";
+pub(crate) const V2_REMEDY: &str = "(1) run etcd 3.5 on every member. (2) With --enable-v2, copy the v2 keys that you need. \
+     (3) Delete all v2 keys, directories, users and roles (with ETCDCTL_API=2, etcdctl has ls \
+     and rm -r). (4) Restart each member once on 3.5, without --enable-v2 and with \
+     --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. (5) Remove \
+    --snapshot-count=1. (6) Upgrade etcd";
 
 pub(super) const FULL_DISK_REMEDY: &str = "enlarge the disk, or remove files that are not \
-     etcd's. etcd needs 128 MB. Never delete a file in etcd's `member` directory";
+     etcd's. etcd needs 128 MB of free space. Never delete a file in etcd's `member` directory";
 
 /// Where a cause is, which decides what can cure it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,9 +78,9 @@ static CAUSES: [ExitCause; 11] = [
             "incompatible with current running cluster",
         ],
         origin: Origin::Outside,
-        summary: "its version is older than its data or its cluster",
-        remedy: "install the newer etcd version again. To downgrade, follow etcd's own procedure on the \
-                 running cluster",
+        summary: "its version is older than the version that wrote its data or that the cluster runs",
+        remedy: "install the newer etcd version again (a downgrade works only on a running cluster, \
+                 with etcd's own procedure)",
     },
     ExitCause {
         phrases: &["custom content in v2store", "illegal v2store content", "disallowed v2 WAL"],
@@ -139,7 +139,7 @@ static CAUSES: [ExitCause; 11] = [
     ExitCause {
         phrases: &["tocommit(", "has already been bootstrapped"],
         origin: Origin::Data,
-        summary: "it has lost data that the other members know it had",
+        summary: "its data is missing or outdated, but the cluster knows it as a member that had data",
         remedy: REPAIR,
     },
 ];

@@ -64,8 +64,8 @@ impl Scene<'_> {
         ensure!(listed.contains("-n ci and "), "the builds are not listed: {listed}");
         print!("{listed}");
         let patches = [
-            "by client kubectl-set  (fields: spec.template.spec.containers[good].image",
-            "by client kubectl-patch  (fields: data.mode",
+            "(client: kubectl-set)  (fields: spec.template.spec.containers[good].image",
+            "(client: kubectl-patch)  (fields: data.mode",
         ];
         ensure!(listed.lines().count() <= 25 && patches.iter().all(|patch| listed.contains(patch)));
         let revert = words(listed.lines().last().context("no command")?)?;

@@ -124,7 +124,9 @@ impl Assignment<'_> {
                 result.not_checked.push(format!("the host of member {host}: {why}"));
                 continue;
             }
-            let mut message = format!("the host of member {host} has saved no files");
+            let mut message = format!(
+                "the archive has no certificates or configuration files from the host of member {host}"
+            );
             if !anonymous.is_empty() {
                 message += &format!(", unless it is one of these: {anonymous}");
             }

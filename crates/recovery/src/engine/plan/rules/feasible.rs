@@ -96,14 +96,17 @@ fn hosts_can_receive(planner: Planner<'_>, source: &Source) -> Result<(), Stop> 
         return Ok(());
     }
     let refuse = |why: &str| {
-        let failure = Failure::refused(format!("the ssh command cannot carry a database: {why}"));
+        let failure = Failure::refused(format!("cannot transfer the database over ssh: {why}"));
         Err(Stop::from(failure.remedy(
             "remove -t and -n from --ssh, and make its wrappers pass standard input and output \
              unchanged. If sudo needs a terminal, turn off its `requiretty` for this user",
         )))
     };
     if let Some(host) = survey.hosts.iter().find(|host| host.has_terminal) {
-        return refuse(&format!("{}: the connection has a terminal", host.host.name()));
+        return refuse(&format!(
+            "{}: the ssh session uses a terminal (TTY), which corrupts binary data",
+            host.host.name()
+        ));
     }
     let remote =
         survey.select(|host| !host.host.is_local() && host.features.accepts(&HostStep::Echo));
@@ -338,7 +341,7 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         if planner.is_true(Question::Superseded(old.cluster))? {
             let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
-                "cannot roll back {id}: automatic recovery has registered the recovered cluster, \
+                "cannot roll back {id}: automatic recovery now accepts only the recovered cluster, \
                  so the agents would stop the old cluster"
             ));
             return Err(failure

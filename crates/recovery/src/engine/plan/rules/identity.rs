@@ -77,14 +77,14 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     {
         let rollback = planner.rollback_command(&goal.id);
         let failure = Failure::refused(format!(
-            "recovery {} restores {chosen}, but this command does not select that backup",
+            "recovery {} was started with the backup {chosen}, but this command does not select that backup",
             goal.id
         ));
         let statement = Statement::Backup(chosen.clone());
         let resume =
             goal.stating(&statement).same_command().purpose(Action::RecoverResume.purpose());
         let remedy = advice!(
-            "resume the recovery on the host that started it. Or, if this host can read that backup, run ",
+            "resume the recovery on the host that started it. To resume here (this host must be able to read that backup), run ",
             resume,
             ". To roll it back, run ",
             rollback
@@ -189,8 +189,8 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
         cluster.id.unwrap_or_default()
     ))
     .remedy(
-        "give the endpoints of this member's cluster with --endpoints. If the host is meant to leave its \
-         cluster and join that one, add --accept-loss",
+        "give the endpoints of this member's cluster with --endpoints. To move this host to the cluster at the \
+         current endpoints and stop using its data, add --accept-loss",
     );
     Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
 }

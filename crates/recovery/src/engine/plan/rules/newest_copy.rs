@@ -170,7 +170,7 @@ fn lacks_archived_writes(planner: Planner<'_>) -> Result<Option<Objection>, Stop
     }
     let Some(left) = left else { return Ok(None) };
     let failure = Failure::refused(format!(
-        "the cluster lacks writes of its backup, which ends at revision {}. The cluster was started \
+        "the backup (up to revision {}) has writes that the running cluster lacks. The cluster was started \
          empty or from older data, and has accepted other writes since",
         left.revision
     ));
@@ -370,7 +370,7 @@ fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection 
         }
         Lead::History => {
             let failure = Failure::refused(format!(
-                "{source} has committed writes that the other members lack. They may have been started \
+                "{source} has committed writes that the other members lack. Those members may have been started \
                  empty or from older data"
             ));
             planner.keep_or_discard(failure, &source, Some(&host.name))
@@ -419,12 +419,12 @@ fn no_source_may_be_newer(planner: Planner<'_>, source: &Source) -> Result<(), S
     }
     let fix = survey.unread.iter().find_map(|failure| failure.remedy.clone());
     let failure = Failure::refused(format!(
-        "acknowledged writes could be lost, because another source may be newer\n{}",
+        "acknowledged writes could be lost, because another backup or member may have newer data\n{}",
         reasons.join("\n")
     ))
     .remedy(advice!(
-        fix.unwrap_or_else(|| "recover that data first".into()),
-        ". To restore without it, run ",
+        fix.unwrap_or_else(|| "fix the errors above and run this command again".into()),
+        ". To restore without the newer data, run ",
         command.purpose("recover the cluster from the source in the plan")
     ));
     Err(Objection { statement, ..failure.into() }.into())

@@ -136,7 +136,7 @@ fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
         return Ok(());
     }
     let failure = Failure::refused(format!(
-        "the hosts of these members were not found: {}",
+        "these members of the cluster are on none of the hosts in this recovery: {}",
         names.join(", ")
     ));
     Err(planner.without_hosts(failure, "add the hosts of these members", names).into())
@@ -169,8 +169,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
             failure = failure.append(
                 "a member's data was found at a new address, but the old machine does not answer \
-                 and may still be running. Use --exclude-member to confirm that the old machine \
-                 is off. The new host will still be recovered",
+                 and may still be running. If the old machine is off, add --exclude-member. This \
+                 excludes only the old machine, not the host at the new address",
             );
         } else if absent.iter().any(|voter| survey.hosts.iter().any(|it| it.name == voter.name)) {
             let urls: Vec<_> = absent.iter().map(|voter| voter.peer_urls.join(",")).collect();
@@ -182,8 +182,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
             failure = failure.append(
-                "the data directories and the backup show several possible member lists, so \
-                 Rekindle checks each list",
+                "the data directories and the backup list different members. Any of these \
+                 members may still be running",
             );
         }
         if !goal.options.lost.excluded.is_empty()

@@ -31,8 +31,9 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
                 .describing([restore.purpose(Action::RecoverNewest.purpose())]);
         return Err(Objection { failure: objection.failure.remedy(restore), ..objection }.into());
     }
-    let failure =
-        Failure::refused(format!("the cluster is serving requests (revision {revision})"));
+    let failure = Failure::refused(format!(
+        "cannot recover while the cluster is serving requests (revision {revision})"
+    ));
     if survey.cluster.is_split && goal.all_members() {
         let failure = failure
             .append("its members follow different leaders. Some may have formed a second cluster")
@@ -174,8 +175,8 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
         Service::Unavailable => return Ok(()),
     };
     let failure = Failure::refused(format!(
-        "{state}: a rollback would remove all writes made since the recovery. The current data \
-         would be moved aside"
+        "{state}. After a rollback, the writes made since the recovery would exist only in a \
+         renamed data directory"
     ))
     .remedy(format!("add {flag} to roll back anyway"))
     .or_again_with([flag], Action::RecoverRollback.purpose());

@@ -16,7 +16,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         Kind::Restore(Source::Backup(backup)) => {
             let Some(why) = planner.newer_backup(backup, Boots::No) else { return Ok(()) };
             Err(Failure::refused(format!("etcd would not start: {why}"))
-                .remedy("install the newer etcd version on all hosts, or restore a backup from before the upgrade")
+                .remedy("install the backup's etcd version on all hosts, or restore a backup that was taken with the installed version")
                 .into())
         }
         // Before 3.6, etcd starts on a restore of newer data.

@@ -68,7 +68,7 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let without = goal.same_command().args(names.iter().map(|name| flag("exclude-member", name)));
     let remedy = advice!(
         failure.remedy.clone().unwrap_or_default(),
-        ". If the host is permanently switched off, run ",
+        ". If the host is permanently switched off, continue with ",
         without.purpose("recover without these members")
     );
     Err(Objection::from(failure.remedy(remedy)).unless(Statement::Exclude(names)).into())
@@ -95,7 +95,7 @@ fn records_are_readable(planner: Planner<'_>) -> Result<(), Stop> {
 /// The data that another operation has moved aside would count as lost.
 fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objection {
     let failure = Failure::refused(format!(
-        "{} is fenced by another operation that has not finished ({id}), so its etcd cannot start",
+        "another operation that has not finished ({id}) has blocked etcd from starting on {}",
         host.name
     ));
     if id.starts_with(auto_recovery::FENCE_PREFIX) {
@@ -133,10 +133,13 @@ fn without_coordinator(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> A
     if names.is_empty() {
         return Advice::default();
     }
-    let text = format!(". If the host of {} is permanently switched off, run ", names.join(", "));
+    let text = format!(
+        ". If the host of {} is permanently switched off, continue with ",
+        names.join(", ")
+    );
     let backup = host.backup_of_fence.clone().map(Statement::Backup);
     let stated = goal.stating(&Statement::Exclude(names));
     let stated = backup.iter().fold(stated, |goal, backup| goal.stating(backup));
     let [resume, rollback] = stated.resume_or_rollback(id);
-    advice!(text, resume, " or ", rollback)
+    advice!(text, resume, ", or roll back with ", rollback)
 }
