@@ -18,6 +18,7 @@ use rekindle_etcd::restore::{Bump, Source, copy};
 use rekindle_os::directory::{Directory, Owner, split};
 use rekindle_os::fs::{close, is_unsupported};
 use rekindle_os::gentle::WorkFile;
+use rekindle_os::removal::OldFile;
 use std::fs::{File, TryLockError};
 use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -275,8 +276,8 @@ impl<'a> NewSnapshot<'a> {
         if let Some(file) = &mut self.file {
             file.sync().at("syncing", &self.part)?;
         }
-        // Others may open and remove a published file, so it must never be truncated.
-        self.work = None;
+        // Others may open and remove a published file, so it is no longer a work file.
+        let old = self.work.take().and_then(|_| OldFile::open(path));
         let mut renamed = rename(self.disk, &self.part);
         // Some SMB servers do not rename a file that is open.
         let refusals = [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied];
@@ -288,7 +289,9 @@ impl<'a> NewSnapshot<'a> {
         renamed.at("creating", path)?;
         self.owns_part = false;
         let parent = parent(path);
-        self.disk.sync_directory(&parent).at("syncing", &parent)
+        self.disk.sync_directory(&parent).at("syncing", &parent)?;
+        old.into_iter().for_each(OldFile::free);
+        Ok(())
     }
 }
 

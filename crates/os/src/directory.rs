@@ -10,13 +10,14 @@
 
 use crate::fs::{Durability, close, ignore_unsupported};
 use crate::gentle::{STEP_BYTES, WriteLimit, is_on_local_disk, uncache};
+use crate::removal::OldFile;
 use crate::user::User;
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RenameFlags, Uid};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -151,18 +152,19 @@ impl Directory {
         Ok(rustix::fs::unlinkat(&self.descriptor, name, AtFlags::empty())?)
     }
 
-    /// Like [`Self::remove_file`], for one of many files. After a large file it waits for the disk, so that the
-    /// space of all files is not freed at once. See [`crate::gentle`].
+    /// Like [`Self::remove_file`], for a routine job. It waits for the disk after a large file, and frees a
+    /// larger one in steps. See [`crate::gentle`].
     ///
     /// # Errors
     /// The file cannot be removed.
     pub fn remove_file_gently(&self, name: &OsStr) -> io::Result<()> {
         let found = rustix::fs::statat(&self.descriptor, name, AtFlags::SYMLINK_NOFOLLOW);
+        let old = OldFile::open_in(self, name);
         self.remove_file(name)?;
         let is_large =
             found.is_ok_and(|it| usize::try_from(it.st_size).is_ok_and(|size| size >= STEP_BYTES));
-        if is_large && is_on_local_disk(&self.descriptor) {
-            let _ = self.sync();
+        if is_large && is_on_local_disk(self) && self.sync().is_ok() {
+            old.into_iter().for_each(OldFile::free);
         }
         Ok(())
     }
@@ -288,6 +290,12 @@ impl Directory {
             Err(Errno::PERM | Errno::ACCESS) => Ok(()),
             changed => ignore_unsupported(changed.map_err(io::Error::from)),
         }
+    }
+}
+
+impl AsFd for Directory {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.descriptor.as_fd()
     }
 }
 

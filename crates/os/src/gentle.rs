@@ -22,7 +22,7 @@ pub(crate) const STEP_BYTES: usize = 1 << 20;
 /// Number of steps after which the writer waits for the disk.
 const STEPS_PER_SYNC: u64 = 4;
 /// Number of bytes that are freed at once. A file system may tell the disk to discard them.
-const FREED_BYTES: u64 = 4 << 20;
+pub(crate) const FREED_BYTES: u64 = 4 << 20;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The types of ext4, XFS, Btrfs, ZFS, F2FS, bcachefs and OverlayFS (statfs(2)).
 const LOCAL_TYPES: [i128; 7] =
@@ -151,8 +151,8 @@ impl Write for LimitedWriter<'_> {
     }
 }
 
-/// Frees the space of a file that has no name left. A process that still reads it finds it empty, so this is only
-/// for files that are private to a job.
+/// Frees the space of a file that has no name left. A process that still reads it finds it empty, so a file that
+/// others can open needs [`crate::removal`].
 pub fn free_if_unlinked(file: &File) {
     let Some(found) = file.metadata().ok().filter(|found| found.nlink() == 0) else { return };
     let steps = if is_on_local_disk(file) { found.len() / FREED_BYTES } else { 0 };

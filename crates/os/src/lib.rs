@@ -16,6 +16,7 @@ pub mod hosts;
 pub mod panics;
 pub mod priority;
 pub mod reload;
+pub mod removal;
 pub mod text;
 pub mod url;
 pub mod user;

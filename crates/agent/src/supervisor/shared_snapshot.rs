@@ -28,6 +28,9 @@ impl SharedSnapshot {
     /// Removes the group's snapshot.
     pub(super) fn end(&mut self) {
         self.is_used = false;
+        for entry in self.directory.read_dir().into_iter().flatten().flatten() {
+            let _ = rekindle_os::removal::remove_gently(&entry.path());
+        }
         let _ = std::fs::remove_dir_all(&self.directory);
     }
 

@@ -20,7 +20,7 @@ pub const LATENCY: Section = Section {
              the encrypted archive share one disk. The jobs run in turn, 7 s apart. The load lasts until a job has ended and \
              everything is on the disk. Each figure is the median of the runs, with the maximum in brackets. The \
              ratio is the p99 divided by that during `etcdctl snapshot save`. The discarded snapshot shows etcd's own \
-             share, and `dd` that of the disk. `rm` shows the cost of pruning or replacing a snapshot file.",
+             share, and `dd` that of the disk. `rm` shows the cost of freeing a file at once.",
     columns: &["While this runs", "p99 of a put", "Slowest put", "Ratio", "Duration"],
 };
 
@@ -73,7 +73,7 @@ impl Bench<'_> {
         let archive = self.in_folder(&format!("cost-{number}"), true);
         self.init(&archive)?;
         let (programs, endpoint) = (self.programs, &*server.endpoint());
-        // A deletion would stall the next job, so the files stay until the round ends.
+        // A deletion would stall the next job, so each file is kept, with its job's number as its date.
         let (path, old) = (self.store.kept("snapshot.db"), self.store.kept("snapshots"));
         fs::create_dir(&old)?;
         let (file, rekindle) = (&*path.display().to_string(), &*programs.rekindle);
@@ -84,6 +84,13 @@ impl Bench<'_> {
             "oflag=direct",
         ];
         let drill = ["drill", &archive.place, "--etcd", &programs.etcd, "--spool", &archive.spool];
+        let dated = |job: usize| old.join(format!("202001{job:02}.db")).display().to_string();
+        let prune = [
+            "prune-snapshots",
+            &old.join("%Y%m%d.db").display().to_string(),
+            "--keep-last=1",
+            "--yes",
+        ];
         let mut round = Vec::new();
         for (name, words) in [
             ("nothing", line("sleep", &["5"])),
@@ -95,13 +102,18 @@ impl Bench<'_> {
             ),
             (PEER, line(&programs.etcdctl, &["snapshot", "save", file, "--endpoints", endpoint])),
             ("`save` to a file", line(rekindle, &["save", file, "--endpoints", endpoint])),
+            ("`prune-snapshots` of one file", line(rekindle, &prune)),
+            (
+                "`save` that replaces a file",
+                line(rekindle, &["save", &dated(6), "--endpoints", endpoint]),
+            ),
             ("the first base backup", archive.save(rekindle, endpoint)),
             ("a later base backup", archive.save(rekindle, endpoint)),
             ("a drill", archive.reading(rekindle, &drill)),
         ] {
             round.push((name, self.under_puts(server, &words)?));
             if path.exists() {
-                fs::rename(&path, old.join(round.len().to_string()))?;
+                fs::rename(&path, dated(round.len()))?;
             }
         }
         let mut capture = self.capture(server, &archive.files, &[])?;

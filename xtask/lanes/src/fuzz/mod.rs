@@ -28,7 +28,7 @@ committed inputs in fuzz/seeds/TARGET and the corpus of earlier runs in fuzz/cor
 is a failure, and so is an input that takes more than 10 s or 512 MiB.
 
 --asan enables the address sanitizer, which is about seven times slower. Use it for targets that
-call C libraries. Rekindle's own code has no `unsafe`, so the sanitizer finds nothing there.",
+call C libraries. Rekindle's decoders have no `unsafe`, so the sanitizer finds nothing there.",
     run,
 };
 

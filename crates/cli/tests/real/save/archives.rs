@@ -1,10 +1,10 @@
 //! Saving base backups to an archive.
 
-use crate::harness::{BINARY, CleanEnv, Printed, bare, done, endpoints, exits, failed};
+use crate::harness::{Printed, bare, done, endpoints, exits, failed};
 use crate::save::command::Target;
+use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members};
-use rekindle_testkit::{Version, tool};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -272,22 +272,4 @@ fn prune_deletes_old_points_after_confirmation() {
     assert_eq!(prune(&daily).0, 1);
     let told = failed(2, archive(&["prune", "--keep-within=soon"], &place).arg("--yes"));
     assert!(told.contains("invalid duration"), "{told}");
-}
-
-/// Data that waits for the disk delays etcd's next fsync. The kernel counts what is deleted while it still waits.
-#[test]
-fn a_staged_snapshot_does_not_pile_up_in_front_of_the_disk() {
-    let cluster = Cluster::start(Version::LATEST, Members(1));
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let script = r#"
-for key in $(seq 20); do head -c 1000000 /dev/urandom | "$1" put $key --endpoints "$2" >&2; done
-"$0" archive init archive --unencrypted >&2
-"$0" save archive --spool spool --endpoints "$2" >&2
-"$0" save - --spool spool --endpoints "$2" >/dev/null
-sed -n 's/cancelled_write_bytes: //p' /proc/$$/io"#;
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-ec", script, BINARY]).arg(tool("etcd-3.6", "etcdctl")).arg(endpoints(&cluster));
-    shell.clean_env().env("REKINDLE_LOCAL_ETCD", "none").current_dir(directory.path());
-    let waiting: u64 = done(shell).trim().parse().unwrap();
-    assert!(waiting < 12_000_000, "{waiting}");
 }

@@ -4,6 +4,7 @@
 mod archives;
 mod clusters;
 mod command;
+mod disk_use;
 mod errors;
 mod etcdctl;
 mod faults;

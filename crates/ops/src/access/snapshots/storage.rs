@@ -12,7 +12,8 @@ use rekindle_config::units::KEPT_INFIX;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Facts, Lineage};
 use rekindle_os::directory::{Directory, split};
-use rekindle_os::fs::{Durability, remove_if_exists, write_atomic};
+use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_os::removal::remove_gently;
 use rekindle_protocol::exit::Code;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -170,7 +171,9 @@ impl Storage {
     /// retention policy or hold protects the object.
     pub(crate) fn remove(&self, name: &str) -> Result<bool, String> {
         match self {
-            Self::Files => remove_if_exists(name).map(|()| true).map_err(|error| error.to_string()),
+            Self::Files => {
+                remove_gently(name.as_ref()).map(|()| true).map_err(|error| error.to_string())
+            }
             Self::Objects(store) => {
                 store.remove_unless_retained(name).map_err(|error| error.to_string())
             }
