@@ -45,12 +45,16 @@ impl Connector {
     /// Like [`Self::explain_loss`], for a gRPC connection, which may also have gone to a peer port.
     pub(crate) async fn explain_lost_call(&self) -> Option<Error> {
         let trace = Arc::clone(&self.latest.lock().unwrap_or_else(PoisonError::into_inner).trace);
-        let is_peer_port = async {
+        let peer_port = async {
             let probing = timeout(self.timeouts.dial, peer::is_peer_port(&self.endpoint, self));
-            !trace.has_received_http2() && probing.await == Ok(true)
+            if !trace.has_received_http2() && probing.await == Ok(true) {
+                return Err(Error::PeerPort { endpoint: self.endpoint.clone() });
+            }
+            Ok(())
         };
-        let (tls, is_peer_port) = tokio::join!(self.explain_loss(), is_peer_port);
-        is_peer_port.then(|| Error::PeerPort { endpoint: self.endpoint.clone() }).or(tls)
+        // A peer port sends no TLS alert, so waiting for one would exceed the caller's timeout.
+        let found = tokio::try_join!(async { Ok(self.explain_loss().await) }, peer_port);
+        found.map_or_else(Some, |(tls, ())| tls)
     }
 
     /// Returns a TLS error if a TLS problem explains the loss of the most recent connection.

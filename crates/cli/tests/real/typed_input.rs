@@ -3,7 +3,7 @@
 use crate::harness::{BINARY, CleanEnv, bare, done, endpoints, exits, failed};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
-use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use rekindle_testkit::stores::Minio;
 use std::ffi::OsStr;
 use std::fs;
@@ -174,4 +174,17 @@ fn a_wrong_endpoint_gets_its_cause() {
     let split = failed(2, ["check", "--endpoints", &format!("{client},"), &client]);
     assert!(split.contains("space after a comma"), "{split}");
     done(["save", &file, "--endpoints", &format!("{peer}, {client}")]);
+}
+
+#[test]
+fn a_health_check_names_a_peer_port_with_tls() {
+    for version in Version::OLDEST_AND_LATEST {
+        let sites = Sites::new(Members(1));
+        let url = sites.iter().next().unwrap().peer_url().replace("http:", "https:");
+        let setup = Cluster::with(version).on(sites).flag("--peer-auto-tls");
+        let _cluster = setup.flag(format!("--listen-peer-urls={url}")).start();
+        let check = ["check", "--endpoints", &url, "--insecure-skip-tls-verify"];
+        let printed = exits(12, check).all();
+        assert!(printed.contains("is the peer port"), "{version}: {printed}");
+    }
 }
