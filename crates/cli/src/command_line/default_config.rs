@@ -59,7 +59,7 @@ pub(super) fn insert(
     paths: &[&str],
     env: EnvLookup<'_>,
 ) -> Result<Option<String>, Failure> {
-    let mut omission = Omission::of(invocation);
+    let (row, mut omission) = (Row::of(&invocation.command), Omission::of(invocation));
     let is_mistyped = omission.argument.is_some() && names_missing_file(invocation);
     if is_mistyped {
         omission = Omission::default();
@@ -77,7 +77,7 @@ pub(super) fn insert(
         let is_meant =
             flag.is_none() && (needs_file || named_backup(invocation, &omission).is_none());
         let existing = paths.iter().find(|path| Path::new(path).try_exists().unwrap_or(true));
-        if existing.is_some() && is_mistyped && invocation.command == "keys" {
+        if existing.is_some() && is_mistyped && row.has(Trait::AcceptsAnyKey) {
             let how =
                 "to list a prefix in the configured archive, run `rekindle keys @latest PREFIX`";
             return Ok(Some(format!("note: the only argument is read as a backup; {how}")));
@@ -97,8 +97,8 @@ pub(super) fn insert(
             }
         };
     };
-    let connects = Row::of(&invocation.command).has(Trait::ChangesCluster)
-        || invocation.positionals.iter().any(|it| it == LIVE_SOURCE);
+    let connects =
+        row.has(Trait::ChangesCluster) || invocation.positionals.iter().any(|it| it == LIVE_SOURCE);
     let variable = overriding_variable(env, &cluster).filter(|_| connects || !needs_file);
     if let Some(other) = flag.or(variable) {
         let why = format!(
@@ -130,17 +130,13 @@ fn applies(invocation: &Invocation, omission: &Omission) -> bool {
     row.has(Trait::UsesDefaultConfig)
 }
 
-/// Whether the only argument is more likely a mistyped backup than a key. `keys` succeeds for any prefix, so it
-/// would hide a missing backup.
+/// Whether the only argument is more likely a mistyped backup than a key.
 fn names_missing_file(invocation: &Invocation) -> bool {
     let [only] = &invocation.positionals[..] else { return false };
     let text = only.to_string_lossy();
     let is_snapshot = SNAPSHOT_SUFFIXES.iter().any(|suffix| text.ends_with(suffix));
-    match &*invocation.command {
-        "keys" => true,
-        "undo" => false,
-        _ => text.contains('@') || is_snapshot,
-    }
+    Row::of(&invocation.command).has(Trait::AcceptsAnyKey)
+        || (invocation.command != "undo" && (text.contains('@') || is_snapshot))
 }
 
 /// A flag that describes a cluster, a member or a store.

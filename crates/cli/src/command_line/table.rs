@@ -5,9 +5,9 @@ use ArchiveArgument::{
     Second,
 };
 use Trait::{
-    ChangesCluster, ConnectsByConfig, ConnectsOnlyToLiveSource, IgnoresFingerprint, IgnoresFormat,
-    IgnoresIdentity, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions, TakesNoPoint,
-    UsesDefaultConfig, Writes,
+    AcceptsAnyKey, ChangesCluster, ConnectsByConfig, ConnectsOnlyToLiveSource, IgnoresFingerprint,
+    IgnoresFormat, IgnoresIdentity, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions,
+    TakesNoPoint, UsesDefaultConfig, Writes,
 };
 
 const BACK_UP: &str = "Back up";
@@ -83,7 +83,7 @@ pub(super) const COMMANDS: &[Row] = &[
         .traits(&[UsesDefaultConfig, ResemblesLiveQuery]),
     Row::listed("keys", INSPECT, "List the keys in a backup or a cluster")
         .archive(BeforeOptionalKey)
-        .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource, ResemblesLiveQuery]),
+        .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource, ResemblesLiveQuery, AcceptsAnyKey]),
     Row::listed("get", INSPECT, "Print a value or a Kubernetes object")
         .archive(BeforeOptionalKey)
         .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource]),
@@ -195,6 +195,8 @@ pub(super) enum Trait {
     TakesNoPoint,
     /// It repairs or inspects a cluster, or reads its backups. See [`super::default_config`].
     UsesDefaultConfig,
+    /// It succeeds for any key, so its only argument is a backup. Otherwise it would hide a missing backup.
+    AcceptsAnyKey,
     /// It may write to a running cluster.
     ChangesCluster,
     /// With `--endpoints`, its result could be mistaken for that of the running cluster.
