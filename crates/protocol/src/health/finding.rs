@@ -205,7 +205,7 @@ findings! {
     /// An archive has not been fully verified recently.
     Unproven: Warning, "Archive was not verified recently";
     /// No endpoint is reachable.
-    Unreached: Urgent, "No endpoint is reachable";
+    Unreached: Urgent, "Cluster does not answer";
     /// Rekindle cannot verify a member's certificate.
     UnsupportedAlgorithm: Warning, "Certificate cannot be verified";
     /// The member has v2 data on which etcd 3.6 does not start.

@@ -82,10 +82,15 @@ fn run(world: &dyn World, ui: &Context, mut goal: Goal) -> Result<RecoveryReport
 
 /// Plans the replacement of this host's member in `cluster`, and changes nothing. The host's settings and
 /// permissions are left out, because `doctor` has findings of its own for them.
-fn preview_replacement(world: &dyn World, goal: &Goal, cluster: ClusterView) -> Replacement {
+fn preview_replacement(
+    world: &dyn World,
+    ui: &Context,
+    goal: &Goal,
+    cluster: ClusterView,
+) -> Replacement {
     let planned = Survey::of_this_host(world, goal, cluster).and_then(|mut survey| {
         survey.assume_hosts_are_fit();
-        Ok((decide(world, &mut survey, goal)?, survey))
+        Ok((decide(world, ui, &mut survey, goal)?, survey))
     });
     let (objections, survey) = match planned {
         Ok((Ok(_), _)) => return Replacement::Possible,
@@ -106,6 +111,7 @@ fn preview_replacement(world: &dyn World, goal: &Goal, cluster: ClusterView) -> 
 /// Runs the planner, and adds to the survey each fact that it asks for.
 fn decide(
     world: &dyn World,
+    ui: &Context,
     survey: &mut Survey,
     goal: &Goal,
 ) -> Result<Result<Plan, Box<Refusal>>, Failure> {
@@ -113,7 +119,7 @@ fn decide(
         match plan::plan(survey, goal) {
             Ok(plan) => return Ok(Ok(plan)),
             Err(NoPlan::Refused(refusal)) => return Ok(Err(refusal)),
-            Err(NoPlan::Ask(question)) => survey.ask(world, goal, question)?,
+            Err(NoPlan::Ask(question)) => survey.ask(world, ui, goal, question)?,
         }
     }
 }

@@ -231,16 +231,23 @@ pub(super) fn for_each<I: Sync, T: Send>(
     results.into_iter().map(|result| result.into_inner().unwrap_or_else(panicked)).collect()
 }
 
-/// The values of all results, or the first failure. The other failures become warnings.
+/// The values of all results, or the first failure. The other failures become warnings, with
+/// their remedy if it is a different one.
 pub(super) fn all_or_first_failure<T>(
     ui: &Context,
     results: impl IntoIterator<Item = Result<T, Failure>>,
 ) -> Result<Vec<T>, Failure> {
     let mut results = results.into_iter();
-    let all = results.by_ref().collect();
-    let others = results.filter_map(Result::err).filter(|it| it.code != Code::Interrupted);
-    others.for_each(|failure| ui.warn(failure.message));
-    all
+    results.by_ref().collect::<Result<_, _>>().inspect_err(|first| {
+        for other in results.filter_map(Result::err).filter(|it| it.code != Code::Interrupted) {
+            match other.remedy_text() {
+                remedy if remedy.is_empty() || remedy == first.remedy_text() => {
+                    ui.warn(other.message);
+                }
+                remedy => ui.warn(format!("{}. To fix this, {remedy}", other.message)),
+            }
+        }
+    })
 }
 
 impl Host {
@@ -280,9 +287,12 @@ mod tests {
     #[test]
     fn each_failure_of_several_hosts_is_reported_once() {
         let (ui, context) = RecordingUi::with_context(Answer::No);
-        let results =
-            [Ok(()), Err(Failure::refused("h2: full")), Err(Failure::refused("h3: busy"))];
+        let failures =
+            [("h2: full", "free space"), ("h3: full", "free space"), ("h4: busy", "wait")];
+        let failures = failures.map(|(why, remedy)| Err(Failure::refused(why).remedy(remedy)));
+        let results = [Ok(())].into_iter().chain(failures);
         assert_eq!(all_or_first_failure(&context, results).unwrap_err().message, "h2: full");
-        assert_eq!(ui.events(), [UiEvent::Warning("h3: busy".to_owned())]);
+        let others = ["h3: full", "h4: busy. To fix this, wait"];
+        assert_eq!(ui.events(), others.map(|it| UiEvent::Warning(it.to_owned())));
     }
 }

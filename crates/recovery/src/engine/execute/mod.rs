@@ -189,7 +189,7 @@ impl Executor<'_> {
 
     /// Plans from the present survey. With `shows_draft`, a refusal follows the draft that it is about.
     fn plan(&mut self, goal: &Goal, shows_draft: bool) -> Result<Plan, Failure> {
-        decide(self.world, &mut self.survey, goal)?.or_else(|refusal| {
+        decide(self.world, self.ui, &mut self.survey, goal)?.or_else(|refusal| {
             refusal.text.iter().filter(|_| shows_draft).try_for_each(|text| self.print(text))?;
             Err(refusal.into_failure(|remedy| self.advise(remedy)))
         })

@@ -147,7 +147,7 @@ impl RealWorld {
             return Replacement::Refused;
         }
         match Self::new(context, &goal, Some(local.clone()), client.disconnected()) {
-            Ok(world) => engine::preview_replacement(&world, &goal, cluster),
+            Ok(world) => engine::preview_replacement(&world, context, &goal, cluster),
             Err(failure) => Replacement::Unknown(failure.message),
         }
     }

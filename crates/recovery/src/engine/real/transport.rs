@@ -16,7 +16,9 @@ use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
 use rekindle_os::hosts::LOCAL_HOST;
-use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
+use rekindle_protocol::diagnostics::{
+    Decoder, Diagnostic, ERROR_PREFIX, REMEDY_PREFIX, TRANSIENT_LINE,
+};
 use rekindle_protocol::exit::Code;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::Serialize;
@@ -342,7 +344,7 @@ impl Transport {
         });
         let mut decoder = Decoder::default();
         let (mut last_line, mut failed_at, mut is_shown) = (None, None, run.is_shown);
-        let mut checked_at = Instant::now();
+        let (mut checked_at, mut unshown) = (Instant::now(), Vec::new());
         let status = loop {
             match lines.recv_timeout(prompts::POLL_INTERVAL) {
                 Ok(line) if line.trim_end_matches('\r').ends_with(HEARTBEAT) => {
@@ -357,8 +359,13 @@ impl Transport {
                         Some(Diagnostic::Failure(_)) => is_shown = false,
                         Some(Diagnostic::Log(_)) => {}
                         None => {
-                            if is_shown {
-                                self.context.info(format!("{}: {line}", self.name()));
+                            unshown.extend(is_shown.then(|| format!("{}: {line}", self.name())));
+                            // The caller reports the error with which the output ends.
+                            if ![ERROR_PREFIX, REMEDY_PREFIX, TRANSIENT_LINE]
+                                .iter()
+                                .any(|it| line.starts_with(it))
+                            {
+                                unshown.drain(..).for_each(|line| self.context.info(line));
                             }
                             last_line = Some(line.to_owned());
                         }
@@ -396,6 +403,9 @@ impl Transport {
                 return Err(self.unreachable(&why));
             }
         };
+        if status.success() || !is_shown {
+            unshown.into_iter().for_each(|line| self.context.info(line));
+        }
         if status.success() { Ok(()) } else { Err(self.explain_exit(status, decoder, last_line)) }
     }
 
@@ -605,12 +615,15 @@ mod tests {
     #[test]
     fn a_failure_is_returned_and_not_forwarded_too() {
         let json = r#"{"rekindle":"failure","code":4,"message":"busy"}"#;
-        let stderr = format!("stopping\n{json}\nerror: busy");
-        let (ui, context) = RecordingUi::with_context(Answer::No);
-        let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", &stderr], "");
-        let transport = Transport { context, ..transport };
-        assert_eq!(transport.run(&fence("r"), None).unwrap_err().message, "h1: busy");
-        assert_eq!(ui.events(), [UiEvent::Info("h1: stopping".to_owned())]);
+        for end in [&format!("{json}\nerror: busy"), "error: busy\nwhat to do: wait"] {
+            let stderr = format!("error: no such unit\nstopping\n{end}");
+            let (ui, context) = RecordingUi::with_context(Answer::No);
+            let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", &stderr], "");
+            let transport = Transport { context, ..transport };
+            assert_eq!(transport.run(&fence("r"), None).unwrap_err().message, "h1: busy");
+            let shown = ["h1: error: no such unit", "h1: stopping"];
+            assert_eq!(ui.events(), shown.map(|it| UiEvent::Info(it.to_owned())));
+        }
     }
 
     #[test]

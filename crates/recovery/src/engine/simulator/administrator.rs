@@ -250,7 +250,7 @@ impl<'a> Administrator<'a> {
         let replacement = if is_well {
             Replacement::Refused
         } else {
-            engine::preview_replacement(&world, &goal, cluster)
+            engine::preview_replacement(&world, ui, &goal, cluster)
         };
         let machine = self.model.lock().machines[here].clone();
         let data_dir = DataDirFacts {

@@ -3,10 +3,11 @@
 use super::{ArchiveComparison, Commits, Comparison, CopyId, Survey, look_step};
 use crate::engine::backup::Backup;
 use crate::engine::goal::Goal;
-use crate::engine::world::{Fetch, World, for_each};
+use crate::engine::world::{Fetch, World, all_or_first_failure, for_each};
 use crate::etcd_calls::{Query, Reply};
 use crate::member::{HostStep, StepRestore};
 use rekindle_archive::position::Relation;
+use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 
@@ -88,10 +89,11 @@ impl Survey {
     pub(crate) fn ask(
         &mut self,
         world: &dyn World,
+        ui: &Context,
         goal: &Goal,
         question: Question,
     ) -> Result<(), Failure> {
-        match self.find_answer(world, goal, &question) {
+        match self.find_answer(world, ui, goal, &question) {
             Err(failure) if failure.code == Code::Interrupted => return Err(failure),
             answer => self.answers.push((question, answer)),
         }
@@ -101,6 +103,7 @@ impl Survey {
     fn find_answer(
         &mut self,
         world: &dyn World,
+        ui: &Context,
         goal: &Goal,
         question: &Question,
     ) -> Result<Answer, Failure> {
@@ -118,7 +121,7 @@ impl Survey {
                         (initial_cluster.clone(), *joins && host.features.relays);
                     world.inspect(&host.host, &HostStep::Compare { initial_cluster, join })
                 });
-                Answer::Lines(lines.into_iter().collect::<Result<_, _>>()?)
+                Answer::Lines(all_or_first_failure(ui, lines)?)
             }
             Question::Salvage { host, accept_loss } => {
                 let host = &self.hosts[*host];
@@ -128,7 +131,7 @@ impl Survey {
                 Answer::Backup(Box::new(world.fetch(name, Fetch::Step(&host.host, step))?))
             }
             Question::Restorable => {
-                self.check_archive(world, goal)?;
+                self.check_archive(world, ui, goal)?;
                 Answer::Done
             }
             Question::Fits(at) => {
@@ -139,7 +142,7 @@ impl Survey {
             }
             Question::Carries(hosts) => {
                 let echo = |at: &usize| world.inspect(&self.hosts[*at].host, &HostStep::Echo);
-                for_each(world, hosts, echo).into_iter().collect::<Result<Vec<_>, _>>()?;
+                all_or_first_failure(ui, for_each(world, hosts, echo))?;
                 Answer::Done
             }
             Question::Listening(peer_urls) => Answer::Flag(world.is_listening(peer_urls)),
@@ -168,7 +171,7 @@ impl Survey {
         })
     }
 
-    fn check_archive(&self, world: &dyn World, goal: &Goal) -> Result<(), Failure> {
+    fn check_archive(&self, world: &dyn World, ui: &Context, goal: &Goal) -> Result<(), Failure> {
         let Some(backup) = self.backup() else { return Ok(()) };
         let is_exported = self.exports_archive(goal);
         if is_exported || self.builds_database() {
@@ -178,6 +181,6 @@ impl Survey {
         let restore = StepRestore(Box::new(backup.host_options(&goal.options, self.reports())));
         let step = HostStep::Read { restore };
         let read = for_each(world, &self.hosts, |host| world.inspect(&host.host, &step));
-        read.into_iter().try_for_each(|result| result.map(drop))
+        all_or_first_failure(ui, read).map(drop)
     }
 }

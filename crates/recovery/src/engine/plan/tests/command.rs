@@ -100,7 +100,8 @@ fn plan_once(
     goal: &Goal,
     printed: &mut String,
 ) -> Result<Plan, Failure> {
-    decide(&world, survey, goal)?.map_err(|refusal| {
+    let (_, ui) = RecordingUi::with_context(Answer::No);
+    decide(&world, &ui, survey, goal)?.map_err(|refusal| {
         printed.extend(refusal.text.clone());
         refusal.into_failure(|remedy| world.advise(remedy, &survey.cluster))
     })
