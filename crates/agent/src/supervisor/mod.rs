@@ -222,9 +222,10 @@ impl Supervisor {
             let mut found = firing_alerts(&self.shared.lock(), &self.config, files, now);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
             self.shared.lock().accepted = take_accepted(&mut found, &self.config);
+            // The dashboard must show an alert before a notification links to it.
+            self.shared.lock().alerts.clone_from(&found);
             self.report_alerts(&found, now);
             tick(&found);
-            self.shared.lock().alerts = found;
             std::thread::park_timeout(TICK_INTERVAL);
         }
         self.shutdown();
