@@ -445,7 +445,7 @@ impl StoreInner {
                 // response.
                 Err(unread) => {
                     let cause = format!(
-                        "an object with this name already exists and cannot be read: {}",
+                        "the object already exists, and reading it to compare its content failed: {}",
                         unread.cause
                     );
                     Err(StoreError { kind: StoreErrorKind::Other, cause, ..fault })

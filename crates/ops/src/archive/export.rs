@@ -329,7 +329,7 @@ impl ExportedSnapshot<'_> {
         } else if !point.is_exactly_base() {
             "computed from the archive; no HashKV from etcd was recorded at this revision for comparison".to_owned()
         } else if point.base.erased > 0 {
-            "matches the original snapshot, apart from the etcd keys that were erased".to_owned()
+            "of the data that is left; it differs from the original snapshot, because etcd keys were erased".to_owned()
         } else {
             "matches the original snapshot".to_owned()
         }

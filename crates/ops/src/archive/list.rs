@@ -132,7 +132,7 @@ fn describe_record(record: &HistoryRecord) -> String {
     let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
     if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
         text += &format!(
-            ". Its data continues from revision {revision} of the backups with timeline ID {timeline}"
+            ". It started with the data of revision {revision} (backup selected by --timeline={timeline})"
         );
     }
     let given_up = record.given_up.iter().filter_map(|history| Some(history.timeline?.to_string()));
@@ -225,9 +225,9 @@ fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String 
     let as_of = until.map_or_else(String::new, |until| format!(", until {until}"));
     let untimed = match unlogged {
         0 => String::new(),
-        1 => ". 1 revision has no timestamp, so select it by number".to_owned(),
+        1 => ". One of them has no timestamp, and can be restored only by its number".to_owned(),
         count => format!(
-            ". {} revisions have no timestamps, so select them by number",
+            ". {} of them have no timestamp, and can be restored only by their number",
             group_digits(count)
         ),
     };
@@ -483,14 +483,14 @@ mod tests {
                 50,
                 1,
                 "revisions 3 to 50",
-                ". 1 revision has no timestamp, so select it by number",
+                ". One of them has no timestamp, and can be restored only by its number",
             ),
             (
                 3,
                 50,
                 3,
                 "revisions 3 to 50",
-                ". 3 revisions have no timestamps, so select them by number",
+                ". 3 of them have no timestamp, and can be restored only by their number",
             ),
         ] {
             let [first, last] = [first, last].map(|it| Revision::new(it).unwrap());

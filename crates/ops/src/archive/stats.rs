@@ -143,7 +143,10 @@ impl Report for StatsReport<'_> {
         }
         let mut bases = match stats.bases_bytes {
             0 => "none with etcd data".to_owned(),
-            bytes => format!("would take {} if stored separately", text::format_bytes(bytes)),
+            bytes => format!(
+                "{} of etcd data in total, before compression and deduplication",
+                text::format_bytes(bytes)
+            ),
         };
         if let Some(ratio) = saved.filter(|ratio| *ratio > 1.0) {
             bases += &format!(

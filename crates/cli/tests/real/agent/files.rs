@@ -153,7 +153,7 @@ fn a_gap_is_an_alert_until_it_is_repaired() {
     };
     save(1);
     let mut agents = [0, 1].map(|index| Guarding::start(&configs[index]));
-    let last = format!("hosts: the host of member {} ", cluster.member(2).name());
+    let last = format!("files from the host of member {}", cluster.member(2).name());
     wait_for_alert(&mut agents[0], &last);
     let [first, second] = agents;
     first.stop();

@@ -134,7 +134,7 @@ fn corrupt_archive_is_not_blamed_on_members() {
     fs::write(place.join(&base), "rekindle").unwrap();
     let warned = exits(0, save(&cluster, &place, target.dir())).stderr;
     assert!(
-        warned.contains("a restore point cannot be read") && warned.contains(&base),
+        warned.contains("an older backup in the archive is unreadable") && warned.contains(&base),
         "{warned}"
     );
     // An object in a newer format cannot be interpreted, so the save is refused.

@@ -135,7 +135,7 @@ impl ArchiveTarget {
         let checked = CheckedSnapshot { status: prepared.status().clone(), facts };
         validate(&checked)?;
         for error in prepared.unreadable() {
-            context.warn(format!("a restore point cannot be read: {error}"));
+            context.warn(format!("an older backup in the archive is unreadable: {error}"));
         }
         if stop.load(Ordering::Relaxed) {
             return Ok(Err(Error::Interrupted.into()));

@@ -421,7 +421,7 @@ pub(crate) fn result_text(
             _ => "the same source".to_owned(),
         };
         lines.push(format!(
-            "next: on the other {hosts}, restore {point} with the same flags. Check that the plan \
+            "next: on the other {hosts}, restore {point} in the same way, each for its own member. Check that the plan \
              shows cluster {}. Then start etcd on all hosts",
             plan.cluster.id
         ));

@@ -176,7 +176,7 @@ fn a_rollback_without_old_data_states_its_loss() {
             "recover --resume=recover-7 --rollback --allow-healthy-cluster"
         ));
         let story = model.lock().story.join("\n");
-        assert!(story.contains("all writes of the recovered cluster may be lost"), "{story}");
+        assert!(story.contains("all writes made since the recovery may be lost"), "{story}");
     }
 }
 

@@ -47,7 +47,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             true if goal.intent == Intent::Rollback => return Ok(()),
             true => {
                 advice!(
-                    "to release the data directories that this recovery still blocks, run ",
+                    "the outdated recovery still keeps etcd from starting on some hosts. To cancel it there, run ",
                     planner.rollback_command(&goal.id)
                 )
             }
