@@ -91,8 +91,8 @@ pub enum Error {
     },
     /// None of the given private keys decrypts any of the archive's key files.
     #[error(
-        "cannot decrypt archive {place}: none of the private keys (--identity) matches its \
-         recipients"
+        "cannot decrypt archive {place}: none of the private keys (--identity) belongs to this \
+         archive"
     )]
     WrongIdentity {
         /// The archive's location.
@@ -546,7 +546,7 @@ impl fmt::Display for KeyUnavailableReason {
 #[non_exhaustive]
 pub enum RekeyError {
     /// The request neither adds nor removes a key.
-    #[error("nothing to change: no recipient or signer to add or remove was given")]
+    #[error("nothing to change: specify a key to add or remove")]
     NoChange,
     /// A key to be added is already a recipient or signer.
     #[error("cannot add key {who}: the key is already a recipient or signer of the archive")]

@@ -20,7 +20,7 @@ pub enum Error {
         os: Option<i32>,
     },
     /// Neither meta page is valid: this is not a bbolt file, or its beginning is destroyed.
-    #[error("not a bbolt database: {}{first}; the second meta page is also invalid or missing", looks_like_text(.looks_like))]
+    #[error("not a bbolt database{}{first}; the second meta page is also invalid or missing", looks_like_text(.looks_like))]
     NotBolt {
         /// Why the first meta page is invalid.
         first: Damage,
@@ -36,7 +36,10 @@ pub enum Error {
 }
 
 fn looks_like_text(what: &Option<&'static str>) -> String {
-    what.map(|what| format!("this looks like {what}. Details: ")).unwrap_or_default()
+    what.map_or_else(
+        || ": ".to_owned(),
+        |what| format!(" (etcd's file format). This looks like {what}. Details: "),
+    )
 }
 
 fn os_text(kind: io::ErrorKind, os: Option<i32>) -> String {

@@ -376,7 +376,8 @@ fn other_file_types_are_identified() {
     ] {
         let message = open_error(&bytes);
         let start = format!(
-            "not a bbolt database: this looks like {expected}. Details: page 0 at offset 0: "
+            "not a bbolt database (etcd's file format). This looks like {expected}. \
+             Details: page 0 at offset 0: "
         );
         assert!(message.starts_with(&start), "{message}");
     }

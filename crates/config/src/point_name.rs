@@ -19,8 +19,8 @@ pub fn parse_point_name(text: &str) -> Result<String, String> {
         text.starts_with(|it: char| it.is_ascii_lowercase()) && text.chars().all(is_allowed);
     if !has_form || text.len() > LENGTH_MAX {
         return Err(format!(
-            "a name must start with a letter, and have at most {LENGTH_MAX} lower-case letters, digits, \
-             dots and hyphens"
+            "a name must start with a letter. Use only a-z, 0-9, dots and hyphens, and at most \
+             {LENGTH_MAX} characters"
         ));
     }
     let is_id = text.len() >= ID_DIGITS_MIN && text.chars().all(|it| it.is_ascii_hexdigit());
@@ -29,7 +29,7 @@ pub fn parse_point_name(text: &str) -> Result<String, String> {
     });
     if RESERVED.contains(&text) {
         return Err(format!(
-            "this name is reserved: @{text} already selects a restore point. Choose another name"
+            "@{text} already selects a restore point, so this name is reserved. Choose another name"
         ));
     }
     if is_id || is_time || text.ends_with(".base") || parse_duration(text).is_ok() {

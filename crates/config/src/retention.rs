@@ -53,8 +53,9 @@ impl Cluster {
         };
         let log = keep.log.filter(|log| !log.0.is_zero());
         let window = log.map_or("none".to_owned(), |log| log.to_string());
+        let kept = describe(keep);
         let summary =
-            format!("point-in-time recovery window: {window}; base backups: {}", describe(keep));
+            format!("point-in-time recovery window: {window}; base backups to keep: {kept}");
         let warning = match log {
             // Another host may capture into the archive that this one only prunes.
             None if keep.log.is_none() || self.has_capture() => Some(

@@ -68,7 +68,7 @@ impl Validator {
         for (number, name) in config.alarms.accept.iter().enumerate() {
             if !ACCEPTABLE_WARNINGS.contains(&name.as_str()) {
                 let message = format!(
-                    "{name:?} is not one of the warnings that you can turn off here. Use one of {}",
+                    "cannot turn off {name:?}. Check the spelling. You can turn off only these warnings: {}",
                     ACCEPTABLE_WARNINGS.join(", ")
                 );
                 self.reject(&format!("alerts.accept[{number}]"), message);

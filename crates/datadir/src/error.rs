@@ -118,7 +118,7 @@ pub enum Error {
         id: String,
     },
     /// Another operation has fenced the directory.
-    #[error("Rekindle has blocked {} for the recovery or restore \"{id}\", so etcd cannot start on this directory", path.display())]
+    #[error("etcd cannot start on {}, because the recovery or restore \"{id}\" has blocked it", path.display())]
     FencedBy {
         /// The fenced path.
         path: PathBuf,

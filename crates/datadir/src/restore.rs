@@ -211,8 +211,8 @@ pub fn check_resume(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
 }
 
 fn incomplete_build_error(place: &Place) -> Error {
-    let reason = "the restore was interrupted before the new data directory was complete. Run the restore \
-         again";
+    let reason = "the restore was interrupted too early, before the new data directory was complete. \
+         Run the restore again, without --resume";
     Error::NothingTo { verb: "resume", target: place.data_dir.clone(), reason }
 }
 

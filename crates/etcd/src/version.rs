@@ -162,8 +162,8 @@ const ADVISORIES: [Advisory; 5] = [
         affected: &[from_to(4, 0, 32), from_to(5, 0, 14)],
     },
     Advisory {
-        text: "in this version, watches and compaction can lose deletions at the compact \
-               revision. Upgrade etcd",
+        text: "this version has a bug that can lose a deletion during compaction, so that \
+               watchers miss it. Upgrade etcd",
         reference: "issues 18089, 19179",
         affected: &[from_to(4, 0, 36), from_to(5, 0, 18)],
     },

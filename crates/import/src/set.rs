@@ -86,10 +86,7 @@ pub enum ChainError {
     #[error("found delta snapshots, but no full snapshot to apply them to")]
     NoFullSnapshot,
     /// Every full snapshot is newer than the requested revision.
-    #[error(
-        "no full snapshot exists at or before revision {wanted}: the oldest is at revision \
-             {first}"
-    )]
+    #[error("cannot restore revision {wanted}. The oldest full snapshot is at revision {first}")]
     TooEarly {
         /// The requested revision.
         wanted: Revision,

@@ -132,7 +132,10 @@ pub(crate) fn health_text(
         _ if observed.split.is_some() => {
             format!("{verdict}: the endpoints belong to separate clusters\n")
         }
-        _ if observed.is_behind_proxy() => format!("{verdict}: only a gRPC proxy was asked\n"),
+        _ if observed.is_behind_proxy() => format!(
+            "{verdict}: only a gRPC proxy was asked, so \
+         the members were not checked\n"
+        ),
         _ if observed.has_only_learners() => format!("{verdict}: only a learner was checked\n"),
         _ if unchecked > 0 => format!(
             "{verdict}: {available} available, and {unchecked} could not be checked (quorum: {quorum})\n"

@@ -247,8 +247,8 @@ pub(crate) fn regain_quorum() -> Remedy {
 /// The remedy for a cluster whose state is unknown, because members do not answer.
 pub(crate) fn check_silent_members() -> Remedy {
     remedy![
-        "check whether the members' hosts are running, and whether the cluster answers on those \
-         hosts. If it answers there, repair the network. If etcd is only slow, wait. Otherwise ",
+        "log in to the members' hosts and check etcd. If the cluster answers there, repair the \
+         network. If etcd is only slow, wait. If etcd or the hosts are down, ",
         recover_cluster()
     ]
 }

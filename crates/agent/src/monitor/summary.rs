@@ -12,6 +12,15 @@ pub(super) fn one_line(text: &str) -> String {
     escape_controls(&lines.join("; ")).into_owned()
 }
 
+/// The first line of a job's remedy, with the indented steps or alternatives that follow it. Later lines may be
+/// other output of the job.
+pub(super) fn remedy_line(remedy: &str) -> String {
+    let mut lines = remedy.lines();
+    let first = lines.next().into_iter();
+    let lines = first.chain(lines.take_while(|line| line.starts_with(' ')));
+    lines.map(str::trim).collect::<Vec<_>>().join(" ")
+}
+
 /// Like [`one_line`], but also limits the length, and removes private keys and the credentials and
 /// queries of URLs.
 pub(super) fn sanitize(text: &str) -> String {
@@ -48,5 +57,11 @@ mod tests {
             assert_eq!(sanitize(text), want);
         }
         assert_eq!(sanitize(&"ü".repeat(5000)).chars().count(), SUMMARY_CHARS_MAX + 1);
+    }
+
+    #[test]
+    fn a_remedy_keeps_its_alternatives() {
+        let remedy = "choose one:\n  - Wait\n  - Add --yes\nexit status 1";
+        assert_eq!(remedy_line(remedy), "choose one: - Wait - Add --yes");
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn name_backups(
         }
         Err(why) => {
             let reason = Some(format!(
-                "the backup was saved without a name, because the name {:?} could not be stored: {why}",
+                "the backup was saved without a name. Storing the name {:?} failed: {why}",
                 wanted.name
             ));
             Record { outcome: Outcome::Failed, reason, ..record }
@@ -99,8 +99,8 @@ fn name_in_use(context: &ClusterContext, archive: &Archive, name: &str) -> Strin
     let remove = ShellCommand::rekindle("archive remove-name").location(place).arg(name);
     let remove = remove.args(context.program.without_output_flag().extra_args);
     format!(
-        "archive {place} already has a restore point named {name:?}. Choose another name, or \
-         remove the existing name with `{remove}`"
+        "archive {place} already has a restore point named {name:?}. Choose another name. To \
+         reuse {name:?} instead, first run `{remove}`"
     )
 }
 

@@ -183,10 +183,9 @@ pub(crate) fn unless_denied<T>(read: Result<T, Error>) -> Result<Option<T>, Erro
     match read {
         Err(Error::Store(error)) if error.kind == StoreErrorKind::Denied => {
             tracing::warn!(
-                "cannot read the deletion marks (the lists of files that `rekindle archive prune` \
-                 will delete). Backups will use more space, because they cannot safely reuse stored \
-                 data. Allow this host to read the objects below {}/ (in \
-                 S3: s3:GetObject). The error was: {error}",
+                "backups still work, but use more space. This host cannot read the deletion marks \
+                 (the lists of files that a prune will delete). Allow it to read the objects \
+                 below {}/ (s3:GetObject in S3). The error was: {error}",
                 names::PRUNE
             );
             Ok(None)

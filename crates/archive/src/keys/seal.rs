@@ -189,7 +189,7 @@ pub fn decrypt_stream<'a>(
     let identities = identities.iter().map(|it| &it.0 as &dyn age::Identity);
     decryptor.decrypt(identities).map_err(|error| match error {
         age::DecryptError::NoMatchingKeys => {
-            "cannot decrypt the file: none of the private keys (--identity) matches its recipients"
+            "cannot decrypt the file: none of the private keys (--identity) fits this file"
         }
         error => describe_age_error(&error),
     })

@@ -187,8 +187,8 @@ impl StoreInner {
 }
 
 fn wrong_bucket_error(error: StoreError) -> StoreError {
-    let cause = "the endpoint already selects a bucket, so the server treats the bucket name in the URL \
-         as part of the object name. Remove the bucket from the endpoint's host name or path";
+    let cause = "the storage endpoint (--endpoint-url) also contains a bucket name. Remove the \
+     bucket name from the endpoint's host name or path";
     StoreError { kind: StoreErrorKind::InvalidOption, cause: cause.to_owned(), ..error }
 }
 

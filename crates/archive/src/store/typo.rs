@@ -42,9 +42,7 @@ pub(super) fn mistyped_url(path: &str) -> Option<String> {
         Some((_, Some(scheme))) if is_printable => format!("Did you mean {scheme}://{rest}?"),
         _ => "A storage URL starts with s3://, gs://, az:// or file://.".to_owned(),
     };
-    Some(format!(
-        "invalid URL. {advice} To use a local path with this name, start the path with ./"
-    ))
+    Some(format!("invalid URL. {advice} If you mean a local path, start it with ./"))
 }
 
 #[cfg(test)]

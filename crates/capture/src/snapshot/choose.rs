@@ -53,7 +53,7 @@ pub fn status_errors(candidates: &[Candidate]) -> BTreeSet<String> {
         Some(MemberAlarm { member, alarm }) => {
             format!("member {member:x} has an active {alarm} alarm")
         }
-        None => format!("an etcd member reports an error: {complaint}"),
+        None => format!("an etcd member reports the error \"{complaint}\""),
     };
     raw_status_errors(candidates).map(words).collect()
 }
@@ -192,7 +192,7 @@ mod tests {
             || Candidate { status: Ok(Status { errors: errors.clone(), ..status(1, 1) }) };
         let told: Vec<_> = status_errors(&[candidate(), down(), candidate()]).into_iter().collect();
         let want = [
-            "an etcd member reports an error: etcdserver: no leader",
+            "an etcd member reports the error \"etcdserver: no leader\"",
             "member ff has an active NOSPACE alarm",
         ];
         assert_eq!(told, want);

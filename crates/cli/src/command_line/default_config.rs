@@ -223,7 +223,7 @@ fn describe_choice(path: &str, cluster: &Cluster, backup: Option<&str>) -> Strin
         [archive] => format!(" and archive {archive}"),
         ref several => format!(" and archives {}", several.join(", ")),
     };
-    format!("Using cluster {}{archives} from {path}", cluster.name)
+    format!("Using cluster \"{}\"{archives} (set in {path})", cluster.name)
 }
 
 #[cfg(test)]
@@ -312,7 +312,7 @@ mod tests {
             (one, "recover --all-members --data-dir /d", "", "because --data-dir may select"),
             (one, "undo -n shop --user root", "", "or name the archive"),
             (one, "doctor", "other:2379", "because ETCDCTL_ENDPOINTS may select"),
-            (one, "undo -n shop", "localhost:2379", "Using cluster a and archive /a"),
+            (one, "undo -n shop", "localhost:2379", "Using cluster \"a\" and archive /a"),
             (one, "keys /registry", "", "rekindle keys @latest PREFIX"),
             (&two, "doctor", "", "--config-cluster: a, b"),
             ("typo", "recover --all-members", "", "invalid configuration"),

@@ -73,13 +73,19 @@ impl RejectedFlags {
             clause.split('`').step_by(2).any(|text| text.split("rekindle ").take(1).any(names_flag))
         };
         let text = remedy.to_string();
-        let sentences = text.split(". ").map(|sentence| {
-            let choices = sentence.split(", or ").map(|choice| {
-                join(choice.split("; ").take_while(|it| !is_wrong(it)).map(str::to_owned), "; ")
+        let without_wrong = |line: &str| {
+            let sentences = line.split(". ").map(|sentence| {
+                let choices = sentence.split(", or ").map(|choice| {
+                    let clauses = choice.split("; ").take_while(|it| !is_wrong(it));
+                    join(clauses.map(str::to_owned), "; ")
+                });
+                join(choices, ", or ")
             });
-            join(choices, ", or ")
-        });
-        let kept = join(sentences, ". ");
+            join(sentences, ". ")
+        };
+        // Only the number of a step may be left of a line.
+        let lines = text.lines().map(without_wrong).filter(|it| it.contains(char::is_alphabetic));
+        let kept = join(lines, "\n");
         if kept == text {
             return failure;
         }
@@ -92,7 +98,7 @@ impl RejectedFlags {
             }
         };
         let suggestions: Vec<_> = remedy.suggestions().filter(is_kept).cloned().collect();
-        let kept = if kept.is_empty() { USE_RESTORE } else { &kept };
+        let kept = if kept.is_empty() || kept.ends_with(':') { USE_RESTORE } else { &kept };
         failure.remedy(Advice::from(kept).describing(suggestions))
     }
 }
@@ -115,6 +121,8 @@ mod tests {
             (&recover, "free space. Try --skip-space-check; nothing is changed", "free space"),
             (&recover, "free space. Try --allow-little-space", "free space"),
             (&recover, "stop etcd; if not, add --allow-live-peers. Wait", "stop etcd. Wait"),
+            (&recover, "choose:\n  - Wait\n  - Add --skip-space-check", "choose:\n  - Wait"),
+            (&recover, "steps:\n  1. Add --skip-space-check", USE_RESTORE),
             (&recover, auth, auth),
             (&recover, other, other),
             (&reconfigure, auth, "repair the archive"),

@@ -295,7 +295,7 @@ fn time_between_clusters_notes_possible_successor_data() {
 fn plan_reports_omitted_successor_cluster() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (24, 2, 70, &[])]);
-    let later = "all data of a later cluster (ID 2) that followed the selected one";
+    let later = "the data of a later cluster (ID 2)";
     for point in ["1:49", "1:latest", "30h"] {
         let told = host.restore(0, &format!("archive@{point}"), &["--dry-run"]);
         assert!(told.contains("not restored") && told.contains(later), "{point}: {told}");
@@ -320,7 +320,7 @@ fn revision_before_first_base_has_no_time() {
 fn a_later_cluster_with_the_same_users_does_not_change_the_id() {
     let host = Host::new();
     let cluster_of = |plan: &str| {
-        let line = plan.lines().find(|line| line.contains("with token")).unwrap();
+        let line = plan.lines().find(|line| line.contains("is the new cluster ID")).unwrap();
         line.split_whitespace().nth(1).unwrap().to_owned()
     };
     host.archive(&[(5, 1, 50, &["root"])]);

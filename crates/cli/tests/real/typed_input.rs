@@ -93,7 +93,7 @@ fn an_unknown_name_is_not_called_a_time() {
     scene.save("before-upgrade");
     for source in ["archive@before-upgarde", "archive@Before_Upgrade"] {
         let error = failed(2, scene.command(&["keys", source]));
-        assert!(error.contains("Its names are: before-upgrade"), "{error}");
+        assert!(error.contains("Available names: before-upgrade"), "{error}");
         assert!(!error.contains("invalid time"), "{error}");
     }
 }

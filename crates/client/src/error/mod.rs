@@ -112,8 +112,8 @@ pub enum Error {
     },
     /// A stream delivered no message within the stall timeout.
     #[error(
-        "{call} stream from {endpoint} stalled: no data for {after:?}, after {received} bytes \
-             were received"
+        "{call} stream from {endpoint} stalled: no data for {after:?}. It had delivered {}",
+        rekindle_os::text::format_bytes(*received)
     )]
     Stalled {
         /// The endpoint of the member.

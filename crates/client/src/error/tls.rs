@@ -157,10 +157,10 @@ impl fmt::Display for TlsFault {
                 }
             }
             Self::Expired { presented } => {
-                write!(f, "the server certificate{} has expired", Presented(presented))
+                write!(f, "the server certificate has expired{}", Presented(presented))
             }
             Self::NotYetValid { presented } => {
-                write!(f, "the server certificate{} is not valid yet", Presented(presented))
+                write!(f, "the server certificate is not valid yet{}", Presented(presented))
             }
             Self::WrongName { wanted, presented } if presented.is_empty() => {
                 write!(

@@ -59,11 +59,11 @@ pub(crate) fn check_fingerprint(
     let actual = archive.fingerprint();
     if let Some(expected) = expected.filter(|expected| *expected != actual) {
         let message = format!(
-            "fingerprint mismatch: the archive's public keys have {actual}, but you expected {expected}"
+            "fingerprint mismatch: the archive's fingerprint is {actual}, but you expected {expected}"
         );
         return Err(Failure::refused(message).remedy(
-            "confirm the fingerprint with the archive's administrator: either its encryption \
-             or signing keys were changed, or this is a different archive",
+            "check the archive's location. If it is correct, ask the archive's administrator \
+             whether the encryption or signing keys were changed",
         ));
     }
     Ok(())
@@ -253,8 +253,8 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
             return Err(Failure::refused(message).about(path).remedy(advice!(
                 "run ",
                 Advice::sequence(commands, "make the key file private"),
-                ". If an agent uses the key, the agent's user must own the file. If another user \
-                 may have read the key, replace the key"
+                "\n  - If a Rekindle agent uses the key, make the agent's user the file's \
+                 owner.\n  - If someone else may have read the key, replace the key."
             )));
         }
         Ok(())

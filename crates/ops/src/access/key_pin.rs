@@ -102,7 +102,9 @@ impl KeyPin {
              there before"
         );
         Err(Failure::refused(message).remedy(format!(
-            "mount the file system, or restore archive.json from a copy of the archive. If this location should no longer be an archive, remove {}",
+            "do one of these:\n  - If the file system is not mounted, mount it.\n  - If \
+             archive.json was deleted, restore archive.json from a copy of the archive.\n  - To \
+             make this host forget the archive, remove {}",
             pin.display()
         )))
     }
@@ -138,9 +140,9 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "recorded the fingerprint of the public keys of {}: {}. This host will now accept \
-                 only these keys for that archive. Compare the fingerprint with the one that \
-                 `rekindle archive init` or `rekindle archive rekey` printed",
+                "for {}, this host now accepts only the public keys with fingerprint {}. Check that \
+                 `rekindle archive init` or `rekindle archive rekey` printed the same fingerprint. \
+                 If not, someone may have replaced the keys",
                 self.location, self.fingerprint
             ));
         }

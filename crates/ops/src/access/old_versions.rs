@@ -78,9 +78,9 @@ pub(crate) fn warn_of_deleted_newer_backups(
 ) {
     if let Ok(Some(deleted)) = store.deleted_revision_after(base.header.facts.timeline, latest) {
         context.warn(format!(
-            "newer backups were deleted from {}: the remaining backups end at revision {latest}. \
-             The bucket still keeps the deleted backups, up to revision {deleted}. To get them \
-             back, {}",
+            "newer backups were deleted from {}. They reach revision {deleted}, but the remaining \
+             backups end at revision {latest}. The bucket still has the deleted backups. Before \
+             you use revision {latest}, {}",
             store.location(),
             recovery_advice(context, "archive list", store.location(), store)
         ));
@@ -99,7 +99,7 @@ pub(crate) fn ensure_no_deleted_archive(context: &Context, store: &Store) -> Res
     context.record_store(store, ArchiveUse::NotOpened);
     Err(Failure::refused(format!(
         "{} holds a deleted archive that can still be recovered. For a new archive, choose \
-         another prefix, or add --ignore-deleted-archive to `rekindle archive init` or \
+         another prefix. To use this prefix anyway, add --ignore-deleted-archive to `rekindle archive init` or \
          `rekindle archive copy`",
         store.location()
     )))
@@ -112,11 +112,11 @@ fn hidden_objects(store: &Store) -> Option<HiddenObjects> {
 fn describe(store: &Store, hidden: &HiddenObjects) -> String {
     let changed = hidden.deleted + hidden.overwritten;
     format!(
-        "older versions exist in {}: at least {} {} deleted or overwritten{}",
-        store.location(),
+        "at least {} {} deleted or overwritten{}. Their older versions exist in {}",
         count(changed, "object"),
         if changed == 1 { "was" } else { "were" },
-        if hidden.includes_archive_json { ", including the archive's main file" } else { "" },
+        if hidden.includes_archive_json { ", including archive.json" } else { "" },
+        store.location(),
     )
 }
 
@@ -128,7 +128,8 @@ fn recovery_advice(context: &Context, read: &'static str, source: &str, store: &
     advice!(
         "read the older versions with ",
         read.purpose("read the deleted and overwritten objects"),
-        " (--old-versions also works with `rekindle restore`). Recover them with ",
+        ". To restore etcd directly from them, add --old-versions to `rekindle restore`. To \
+         undelete them, run ",
         undelete.purpose("recover the deleted and overwritten objects")
     )
 }

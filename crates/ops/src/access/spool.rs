@@ -108,8 +108,8 @@ pub(crate) fn warn_if_on_etcd_disk(context: &Context, spool: &Path, how_to_move:
         .is_some_and(|existing_dir| is_same_device(existing_dir, Path::new(ETCD_WAL_DIR)))
     {
         context.warn(format!(
-            "the directory for temporary files (spool) {} is on the same disk as etcd's WAL ({ETCD_WAL_DIR}), \
-             so writing a snapshot there slows etcd down; {how_to_move} to choose another disk",
+            "snapshots can slow etcd down, because Rekindle's temporary files ({}) are on the same \
+             disk as etcd's WAL ({ETCD_WAL_DIR}). To choose another disk, {how_to_move}",
             spool.display()
         ));
     }

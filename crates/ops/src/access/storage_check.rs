@@ -51,10 +51,13 @@ pub(crate) fn ensure_writes_are_conditional(store: &Store) -> Result<(), Failure
     let location = store.location();
     let copy = ShellCommand::rekindle("archive copy").location(location).input(Input::COPY);
     Err(Failure::refused(format!(
-        "conditional writes no longer work at {location}, so two hosts could overwrite each other's backups: {cause}"
+        "conditional writes no longer work at {location}. Without them, two hosts could \
+         overwrite each other's backups. Details: {cause}"
     ))
     .remedy(advice!(
-        "undo recent changes to the bucket, such as versioning. Or, if only one host writes backups, move the backups to a new location with ",
+        "do one of these:\n  - Undo recent changes to the bucket's settings, such as \
+         versioning.\n  - If only one host writes backups, copy the archive to a new location \
+         (COPY) with ",
         copy.arg("--single-writer").purpose("copy the archive")
     )))
 }
@@ -108,23 +111,25 @@ pub(crate) fn ensure_checks_passed(
     if (required.next(), required.next()) == (Some(StoreCapability::CreateIfAbsent), None) {
         let (location, problems) = (store.location(), problems.concat());
         return Err(Failure::refused(format!(
-            "conditional writes are not supported at {location}, so it can hold an archive only in \
-             single-writer mode:{problems}"
+            "conditional writes are not supported at {location}, so only one host can safely write \
+             to an archive there:{problems}"
         ))
         .remedy(
-            "if only one host will write to the archive, create the archive with --single-writer. \
-             Otherwise use other storage, or save only snapshot files here",
+            "do one of these:\n  - If only one host will write backups, create the archive with \
+             --single-writer.\n  - If several hosts will, use other storage, or save snapshot \
+             files instead of an archive.",
         ));
     }
     let needs = match failed.all(|finding| finding.capability.is_for_snapshots()) {
         true => {
-            "is suitable for an archive, but not for snapshot files: some storage checks failed"
+            "can hold an archive, but not separate snapshot files (.db). They need these features"
         }
-        false => "is not suitable for an archive: required storage checks failed",
+        false => "cannot hold an archive. These checks did not pass",
     };
     let message = format!("{} {needs}:{}", store.location(), problems.concat());
     Err(Failure::refused(message).remedy(
-        "grant read, write, list and delete permissions. If the checks still fail, upgrade the \
-         storage server, or use other object storage or a directory",
+        "see why the checks failed:\n  - If access was denied, grant read, write, list and delete \
+         permissions.\n  - Otherwise, upgrade the storage server, or use other object storage or \
+         a directory.",
     ))
 }

@@ -12,10 +12,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The warning about a member whose v2 store is in use.
 pub const V2_KEYS_WARNING: &str =
-    "the v2 store has keys (--enable-v2), which no snapshot or restore point contains";
+    "the v2 store has keys (--enable-v2). Backups do not include them";
 /// Advice for [`V2_KEYS_WARNING`].
 pub const V2_KEYS_REMEDY: &str =
-    "back up the v2 keys separately, or move their application to the v3 API";
+    "back up the v2 keys separately, or migrate the applications that use them to the v3 API";
 
 /// Removes `etcd grpc-proxy` endpoints from the client of a command that needs real members. A proxy
 /// hides the members, picks one for each request, may restrict keys to a namespace, and supports
@@ -55,7 +55,7 @@ pub async fn warn_of_v2_keys(context: &Context, client: &Client) {
         }
     };
     if !endpoints_where(client, has_keys).await.is_empty() {
-        context.warn(format!("{V2_KEYS_WARNING}; {V2_KEYS_REMEDY}"));
+        context.warn(format!("{V2_KEYS_WARNING}. To protect them, {V2_KEYS_REMEDY}"));
     }
 }
 

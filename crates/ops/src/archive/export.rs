@@ -325,9 +325,11 @@ impl ExportedSnapshot<'_> {
         };
         if self.is_compacted {
             let compact = self.compact_revision();
-            format!("matches the restore point after compaction at revision {compact}")
+            format!("OK: matches the archive's data, compacted at revision {compact}")
         } else if !point.is_exactly_base() {
-            "computed from the archive; no HashKV from etcd was recorded at this revision for comparison".to_owned()
+            "not compared, because no HashKV from etcd was recorded at this revision. This is not \
+             an error"
+                .to_owned()
         } else if point.base.erased > 0 {
             "of the data that is left; it differs from the original snapshot, because etcd keys were erased".to_owned()
         } else {

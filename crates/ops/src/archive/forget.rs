@@ -204,7 +204,7 @@ impl Report for ForgetPlanReport<'_> {
         let rows: Vec<_> = plan.points().map(row).collect();
         let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
         let written = format!(
-            "matching keys are in {} ({})",
+            "found matching keys in {} ({})",
             text::count(objects, "archive object"),
             text::format_bytes(bytes)
         );
@@ -292,7 +292,7 @@ impl Report for ForgetReport<'_> {
         (
             "erased",
             format!(
-                "the matching etcd keys, from {} and {}",
+                "removed the matching etcd keys from {} and {}",
                 text::count(forgot.bases, "restore point"),
                 text::count(forgot.segments, "change log file")
             ),
@@ -300,22 +300,22 @@ impl Report for ForgetReport<'_> {
         (
             "old data",
             format!(
-                "the erased data is still in {marked} ({bytes}). To delete it, run \
-                 `rekindle archive prune` after {goes}. Bucket versioning or Object Lock can keep \
-                 it longer"
+                "not deleted yet. The keys are still stored in {marked} ({bytes}).\nAfter {goes}, \
+                 run `rekindle archive prune` to delete the old data.\nBucket versioning or \
+                 Object Lock can delay the deletion."
             ),
         ),
         (
             "next backup",
-            "the next backup may be a full backup, and will contain the key again if the cluster \
-             still has the key"
+            "If etcd still has the key, delete it there too. Otherwise, the next backup will \
+             contain it again.\nThe next backup may be a full backup."
                 .into(),
         ),
         (
             "other copies",
-            "hosts that run continuous backup keep the key in a buffer on their disk for up \
-             to two days. A host that could not reach this archive may upload the key later. \
-             In that case, erase the key again"
+            "Hosts that run continuous backup keep the key on their disk for up to two days.\nIf \
+             a host could not reach this archive, it may upload the key later.\nRun this command \
+             again after that host has reconnected."
                 .into(),
         ),
 ]) + &undeleted_text(&forgot.undeletable)

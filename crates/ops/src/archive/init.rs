@@ -128,7 +128,8 @@ fn warn_of_open_permissions(context: &Context, path: &Path) {
 
 /// Warning for an archive with a single recipient.
 pub(super) const SINGLE_RECIPIENT_WARNING: &str = "only one private key can decrypt this archive. If that key is lost, no backup can be \
-     restored. Add a second key with `rekindle archive rekey ARCHIVE --add PUBLIC_KEY`";
+     restored. Create a second key with `age-keygen`. Then add its public key with `rekindle \
+     archive rekey ARCHIVE --add PUBLIC_KEY`";
 
 /// Requires an explicit choice between encryption and `--unencrypted`.
 fn require_encryption_choice(options: &ProtectionOptions) -> Result<(), Failure> {
@@ -140,9 +141,10 @@ fn require_encryption_choice(options: &ProtectionOptions) -> Result<(), Failure>
     }
     let message = "no encryption option was given for the new archive";
     Err(Failure::usage(message).remedy(
-        "pass --generate-keys FILE to create a private key, or --recipient PUBLIC-KEY to use an \
-         existing age key. To create an unencrypted archive, pass --unencrypted and restrict \
-         access to it, because it will contain the cluster's secrets",
+        "choose one:\n  - To create a new private key, pass --generate-keys FILE\n  - To use an \
+         existing age key, pass --recipient PUBLIC-KEY\n  - For no encryption, pass \
+         --unencrypted. Anyone who can read the archive can then read the cluster's secrets, so \
+         restrict access to it.",
     ))
 }
 
@@ -261,8 +263,8 @@ impl NewKeys {
             rows.push((
                 "fingerprint",
                 format!(
-                    "{}\nWrite down this fingerprint of the archive's public keys. You can check \
-                     it later with `rekindle save ARCHIVE --fingerprint FINGERPRINT`.",
+                    "{}\nWrite down this fingerprint of the archive's public keys.\nTo detect \
+                     replaced keys before a backup, pass it to `rekindle save` with --fingerprint.",
                     archive.fingerprint()
                 ),
             ));
@@ -274,8 +276,9 @@ impl NewKeys {
             rows.push((
                 "important",
                 "Each new private key was tested and decrypts the entire archive. Without a private key, no backup can be restored.\nCopy at least one private key to a safe location away \
-                 from this host.\nThen delete the private key files from this host, unless it must \
-                 restore or verify backups. Taking a backup requires no private key."
+                 from this host.\nTaking a backup requires no private key. Restoring or verifying \
+                 a backup requires one.\nIf this host only takes backups, delete its private key \
+                 files after you have copied them."
                     .to_owned(),
             ));
         }

@@ -132,15 +132,17 @@ fn describe_record(record: &HistoryRecord) -> String {
     let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
     if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
         text += &format!(
-            ". It started with the data of revision {revision} (backup selected by --timeline={timeline})"
+            ".\nIt started from revision {revision}. To select that backup, use \
+             --timeline={timeline}"
         );
     }
+    let cluster = &record.cluster;
     let given_up = record.given_up.iter().filter_map(|history| Some(history.timeline?.to_string()));
     match given_up.collect::<Vec<_>>().join(" or ") {
         none if none.is_empty() => text,
         timelines => format!(
-            "{text}.\nThe backups with timeline ID {timelines} may contain abandoned writes, which \
-             this cluster does not have"
+            "{text}.\nThe earlier backups may contain writes that cluster {cluster} lacks \
+             (timeline ID {timelines})"
         ),
     }
 }
@@ -222,7 +224,7 @@ fn format_revisions(first: Revision, last: Revision) -> String {
 /// Describes a range of a history. `unlogged` is the number of its revisions without a timestamp.
 fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String {
     let revisions = format_revisions(range.first, range.last);
-    let as_of = until.map_or_else(String::new, |until| format!(", until {until}"));
+    let as_of = until.map_or_else(String::new, |until| format!(", up to {until}"));
     let untimed = match unlogged {
         0 => String::new(),
         1 => ". One of them has no timestamp, and can be restored only by its number".to_owned(),

@@ -67,9 +67,8 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
     }
     if options.rules != RetentionOptions::default() && options.rules.keep_log.is_none() {
         context.warn(
-            "these rules keep no change log, so the restore points between base \
-                   backups will be deleted. Add --pitr-window 7d to keep a week of point-in-time \
-                   recovery",
+            "without --pitr-window, a prune deletes the restore points between base backups. To \
+             keep them for 7 days, add --pitr-window 7d",
         );
     }
     let planned = PrunePlanReport { plan: &plan, keeps_log: options.rules.keep_log.is_some() };
@@ -113,7 +112,7 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
 fn planning_error(error: Error) -> Failure {
     let is_name = matches!(&error, Error::Json { object, .. } if split_name_file(object).is_some());
     let mut failure = Failure::from(error);
-    failure.message = format!("prune failed, and nothing was deleted: {}", failure.message);
+    failure.message = format!("prune failed, and nothing was deleted. Cause: {}", failure.message);
     match failure.code {
         Code::BadData if !is_name => failure.remedy(advice!(
             "repair the archive from a copy with ",
@@ -339,7 +338,7 @@ impl Report for PruneReport<'_> {
             (
                 "marked",
                 match done.marked {
-                    0 => "no archive objects for later deletion".to_owned(),
+                    0 => "nothing new for a later prune to delete".to_owned(),
                     count => format!(
                         "{} for deletion. Run `rekindle archive prune` again after 24 hours to \
                          free the space",

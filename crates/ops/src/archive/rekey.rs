@@ -133,7 +133,10 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     rows.push(match plan.new_generation {
         Some(begins) => (
             "encryption",
-            format!("future backups will use a new key pair (encryption key generation {begins})"),
+            format!(
+                "the archive will use a new key pair internally (generation {begins}). The \
+             recipients below keep their private keys"
+            ),
         ),
         None => (
             "encryption",
@@ -168,9 +171,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
         rows.push((
             "removed",
             format!(
-                "{}\nA removed recipient can still decrypt all existing base backups and all \
-                 copies of them.\nTo revoke that access, create a new archive, save a backup to \
-                 it, and delete this archive",
+                "{}\nA removed key can still decrypt all existing base backups and their copies. \
+                 To prevent this:\n  1. Create a new archive, and save a backup to it.\n  2. \
+                 Delete this archive and its copies. You will lose all older backups.",
                 join_lines(&plan.removed)
             ),
         ));
@@ -178,9 +181,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.new_generation.is_some() {
         rows.push((
             "hosts",
-            "Other hosts cannot save to this archive until you confirm its new encryption key. On \
-             each host, run\n`rekindle save ARCHIVE --fingerprint NEW_FINGERPRINT`. Until then, \
-             continuous backup keeps changes on that host's disk"
+            "Other hosts cannot save to this archive until you confirm the new key on each \
+             host.\nRekindle will print the command for this after the change.\nUntil you \
+             confirm, continuous backup keeps new changes on each host's own disk."
                 .to_owned(),
         ));
     }
@@ -202,9 +205,10 @@ fn next_steps(context: &Context, archive: &Archive, has_followed: bool) -> Strin
     let advice = confirmation_advice(archive, writers.first());
     let mut text = format!("{hosts} that writes to the archive, {advice}\n");
     if writers.is_empty() {
-        text += "If the host runs an agent, add --config with the agent's configuration file.\n";
+        text += "If the host runs a Rekindle agent, add --config with the agent's configuration \
+         file.\n";
     }
-    text + "Continuous backup then resumes. If `rekindle capture` was started with \
+    text + "Continuous backup resumes after this command.\nIf `rekindle capture` was started with \
      --fingerprint, restart it with the new fingerprint."
 }
 

@@ -142,7 +142,7 @@ fn next_steps(context: &Context, store: &Store, plan: &UndeletePlan) -> String {
     if plan.is_archive {
         let verify = ShellCommand::rekindle("archive verify").location(store.location());
         steps += &format!(
-            "  Verify the backups (an encrypted archive needs --identity): {}\n  Restart the \
+            "  Verify the backups:\n    {}\n  Restart the \
              agent (or `rekindle capture`) that writes to this archive.\n",
             context.suggest(verify.flag("--level", "proven"))
         );
@@ -354,8 +354,9 @@ fn undone_text(plan: &UndeletePlan) -> String {
     let warning = |(at, command, effect): (Option<Moment>, &str, &str)| {
         Some(format!(
             "Warning: --versions-before also undoes `rekindle archive {command}` (run at {}), so \
-             {effect}. If that change was intended, choose a later time, or run \
-             `rekindle archive {command}` again afterwards.\n",
+             {effect}.\nTo prevent this, do one of these:\n  - Before the undelete, set \
+             --versions-before to a later time.\n  - After the undelete, run `rekindle archive \
+             {command}` again.\n",
             format_time(at?)
         ))
     };

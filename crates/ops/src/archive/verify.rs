@@ -249,11 +249,11 @@ fn verdict_word(verdict: &Verdict) -> String {
 fn member_hashes_line(verdict: &Verdict) -> String {
     let mut line = match verdict.matching_witnesses {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
-        0 => "not compared: the archive has no usable HashKV from an etcd member. The restore points \
-              were checked only against the hashes in their own base backups"
+        0 => "skipped, because no HashKV from etcd is available to compare. This is not an \
+         error.\nThe restore points were checked only against their own checksums"
             .to_owned(),
         count => format!(
-            "the archive matches {} reported by etcd members, up to revision {}",
+            "matches {} from etcd, up to revision {}",
             text::count(count, "HashKV value"),
             verdict.newest_witness
         ),
@@ -382,15 +382,18 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
                 text::count(objects, "object"),
                 if objects == 1 { "is" } else { "are" }
             );
-            let repair = advice!("repair the archive from a copy with ", suggest::repair_archive());
+            let repair = advice!(
+                "choose one:\n  - If you have a copy of the archive (COPY is its path or URL), run ",
+                suggest::repair_archive()
+            );
             let mut lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
             let remedy = match lost.all(Finding::is_name_or_record) {
-                true => repair.then(". If you have no copy, do what each finding says"),
+                true => repair.then("\n  - If you have no copy, do what each finding says"),
                 false => advice!(
                     repair,
-                    ". If you have no copy, run ",
+                    "\n  - If you have no copy, take a new backup with ",
                     suggest::save_base_backup(),
-                    ". That creates a new restore point, which does not need these objects"
+                    ". The new backup will not depend on the damaged files"
                 ),
             };
             Err(Failure::new(Code::BadData, message)

@@ -50,7 +50,7 @@ pub struct StatusOptions {
 const RELEASE_LINES: [Line; 4] = [Line::V3_4, Line::V3_5, Line::V3_6, Line::V3_7];
 
 /// The integrity check's result text if it finds no problem.
-pub(crate) const INTACT_MESSAGE: &str = "OK: no corruption found in pages or key versions";
+pub(crate) const INTACT_MESSAGE: &str = "OK: no corruption found in the database's structure";
 
 /// Checks and describes a source. The status is an error if the source is corrupt.
 ///
@@ -293,13 +293,12 @@ impl StatusReport<'_> {
             // The checker validates the page structure, not the contents of values.
             let unproven = match (&self.source.kind, self.digest) {
                 (SourceKind::Snapshot(_), None) => {
-                    "\nthe values of the keys are verified only with --verify-hash"
+                    "\nthe values were not checked. To check them, add --verify-hash"
                 }
                 _ => "",
             };
             if self.is_base() {
-                return "OK: no corruption found in key versions, and all data matches its checksums"
-                    .to_owned();
+                return "OK: no corruption found, and all checksums match".to_owned();
             }
             return format!("{INTACT_MESSAGE}{unproven}");
         }

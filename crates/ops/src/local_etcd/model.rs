@@ -148,8 +148,9 @@ impl LocalEtcd {
             return manifest.unresolved_error(name, reason);
         }
         let remedy = match self.settings.incomplete.is_some() && name != "quota-backend-bytes" {
-            true => "set --name, --data-dir and --initial-advertise-peer-urls to the values that \
-                     etcd uses, and --wal-dir if etcd has a separate WAL directory"
+            true => "add these flags, with the values that etcd uses:\n  - --name\n  - --data-dir\
+             \n  - --initial-advertise-peer-urls\
+             \n  - --wal-dir (only if etcd has a separate WAL directory)"
                 .to_owned(),
             false => format!("set --{name} on the command line"),
         };

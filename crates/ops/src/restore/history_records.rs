@@ -69,8 +69,7 @@ pub fn record_at(
         // A copy's hosts need no permission to write to the archive of its original.
         if !is_copy {
             context.warn(format!(
-                "cannot record this recovery in the archive {location}: {reason}. The recovery is not \
-                 affected, but a later restore may ask you to choose a cluster"
+                "cannot record this recovery in the archive {location}. The recovery is not affected, but a later restore may ask you to choose a cluster. Cause: {reason}"
             ));
         }
     }

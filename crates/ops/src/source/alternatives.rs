@@ -84,25 +84,31 @@ fn intact_point_remedy(
         others.filter(|point| point.entry.cluster() == cluster)
     };
     let intact: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
-    let repair = advice!("repair the archive from a copy: ", repair_command(context, archive));
+    let repair = advice!(
+        "If you have a copy (COPY), repair the archive with ",
+        repair_command(context, archive)
+    );
     // Prefer an earlier restore point: a later one may contain the mistake that the user wants to
     // undo.
     let is_before = |point: &&&RestorePoint| point.entry.revision() <= base.revision();
     let Some(nearest) = intact.iter().rfind(is_before).or(intact.last()) else {
-        return repair.then(format!("; cluster {cluster} has no other intact restore point"));
+        return advice!(
+            format!("cluster {cluster} has no other intact restore point.\n  "),
+            repair
+        );
     };
     let facts = &nearest.entry.header.facts;
     let point = source_argument(location, &Selector::in_base(&nearest.entry, Position::Base));
     let following = archive.log_after(&nearest.entry).map(|following| following.last());
     let later_hint = match following.ok().filter(|last| *last > facts.last) {
         Some(last) => {
-            format!(". To restore a later revision (up to {last}), use {point}:REVISION")
+            format!("\n  - For a later revision (up to {last}), use {point}:REVISION")
         }
         None => String::new(),
     };
     let restore = format!(
-        "restore {point}, the nearest intact restore point (revision {} from {}). This cluster \
-         has {}{later_hint}. Alternatively, ",
+        "restore {point}\n  It is the nearest intact restore point (revision {} from {}). This \
+         cluster has {}.{later_hint}\n  - ",
         facts.last,
         format_time(facts.state_at),
         count(intact.len(), "intact restore point"),

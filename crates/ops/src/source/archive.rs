@@ -126,8 +126,8 @@ fn find_fallback_base(
     let other = resolve_point(context, &others, &same).ok()?;
     let base = read_base(catalog.archive(), &other.entry).ok()?;
     context.warn(format!(
-        "base backup {} is corrupt; using {} instead, which also provides revision \
-         {revision}",
+        "a base backup is corrupt, so revision {revision} is read from another backup. Corrupt: \
+         {}. Used instead: {}",
         resolved.entry.name, other.entry.name
     ));
     Some((ResolvedPoint { entry: other.entry, target: other.target, ..*resolved }, base))
@@ -442,7 +442,7 @@ impl ArchivePoint {
         let time = if self.is_before_base_time {
             String::new()
         } else {
-            format!(" (written over {since:#})")
+            format!(" (a period of {})", rounded(since))
         };
         (revision > self.revision()).then(|| {
             format!(
@@ -463,8 +463,7 @@ impl ArchivePoint {
         self.successors.iter().map(|newest| {
             let (cluster, until) = (newest.cluster(), format_time(newest.time()));
             format!(
-                "all data of a later cluster (ID {cluster}) that followed the selected one; its \
-                 newest base backup is from {until}"
+                "the data of a later cluster (ID {cluster}), whose newest base backup is from {until}"
             )
         })
     }
@@ -611,8 +610,9 @@ impl ArchivePoint {
     fn uncertain_revisions_warning(&self, uncertain_until: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(uncertain_until);
         format!(
-            "the timestamps are uncertain for {}, which may also have been written before the \
-             requested time. Use --to-revision to select an exact revision",
+            "the timestamps are uncertain for {}. These writes are left out, but may be older \
+             than the requested time. To include them, select revision \
+             {uncertain_until} instead of a time",
             text::revision_range(next, uncertain_until)
         )
     }
@@ -623,17 +623,25 @@ impl ArchivePoint {
         let (revision, at) = (self.revision(), self.time());
         let before = SignedDuration::from_millis(requested.0.saturating_sub(at.0));
         let when = match (before.is_positive(), is_certain) {
-            (true, true) => format!(
-                "the cluster's revision at that time (no writes in the preceding {before:#})"
-            ),
+            (true, true) => {
+                format!("the last write before that time ({} earlier)", rounded(before))
+            }
             (true, false) => {
                 let about = if self.is_time_estimated { "about " } else { "" };
-                format!("which was written {about}{before:#} before that time")
+                format!("which was written {about}{} before that time", rounded(before))
             }
             (false, _) => "the cluster's revision at that time".to_owned(),
         };
         let requested = with_local_time(requested, &TimeZone::system());
         format!("requested time {requested}: selected revision {revision}, {when}")
+    }
+}
+
+/// Formats a duration in whole seconds.
+fn rounded(duration: SignedDuration) -> String {
+    match duration.as_secs() {
+        0 => "less than 1s".to_owned(),
+        seconds => format!("{:#}", SignedDuration::from_secs(seconds)),
     }
 }
 

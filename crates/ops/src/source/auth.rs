@@ -108,8 +108,8 @@ pub(super) fn base_before<'a>(
                 return Err(error.into());
             }
             Err(error) => context.warn(format!(
-                "skipped an unreadable base backup while looking for the users and roles to \
-                 restore: {error}"
+                "cannot read the users and roles from one base backup, so that backup is skipped. \
+                 Cause: {error}"
             )),
         }
     }
@@ -187,8 +187,8 @@ fn newest_comparable_base<'a>(
             Err(error) if accepted == Some(UsersSource::Latest) => return Err(error.into()),
             Err(error) => {
                 context.warn(format!(
-                    "cannot read a later base backup to check whether users or passwords changed \
-                     after this restore point: {error}"
+                    "users or passwords may have changed after this restore point. Rekindle \
+                     cannot read a later base backup to check. Cause: {error}"
                 ));
                 unread = Some(error);
             }
@@ -198,12 +198,12 @@ fn newest_comparable_base<'a>(
         // If the restore point has no users, unreadable later backups must not block the restore.
         Some(error) if accepted.is_none() && base.has_users()? => {
             let message = format!(
-                "cannot check whether this restore would grant access that was later revoked, \
-                 because no later base backup is readable: {error}"
+                "the users and passwords of this restore point may be out of date. Rekindle cannot \
+                 check them, because no later base backup is readable.\nCause: {error}"
             );
             Err(Failure::refused(message).remedy(
-                advice!("add --accept-auth-from=point to restore the users of this restore point anyway, or \
-                 repair the archive from a copy with ", suggest::repair_archive()),
+                advice!("do one of these:\n  - To restore these users anyway, add --accept-auth-from=point\
+                 \n  - If you have a copy (COPY), repair the archive with ", suggest::repair_archive()),
             ).of_kind(FailureKind::RevokedAccess).or_again_with(["--accept-auth-from", "point"], "restore the users of the restore point"))
         }
         _ => Ok(None),
@@ -243,13 +243,13 @@ fn apply_auth_choice(
 fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> Failure {
     let message = match drift.disables_auth {
         true => {
-            "authentication was disabled at this restore point and enabled later: any client that \
-             can reach the restored cluster could read and change all data"
+            "authentication was disabled in this backup, so any client could read and change all \
+             restored data. Authentication was enabled after the backup"
                 .to_owned()
         }
         false => format!(
-            "this restore would reinstate users or roles that were later removed or changed, \
-             including passwords and permissions that may have been revoked: {}",
+            "this restore would bring back old passwords or permissions. These users or roles \
+             were removed or changed after the restore point: {}",
             drift.reverted.join(", ")
         ),
     };
@@ -260,9 +260,9 @@ fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) 
     };
     Failure::refused(message)
         .remedy(format!(
-            "to restore the newest users, roles and passwords (as of {}{of}), add \
-         --accept-auth-from=latest. To use those of this restore point anyway, add \
-         --accept-auth-from=point",
+            "choose which users, roles and passwords to restore.\n  - For the newest (as of \
+             {}{of}), add --accept-auth-from=latest\n  - For the old ones of this restore point, \
+             add --accept-auth-from=point",
             format_time(facts.state_at)
         ))
         .of_kind(FailureKind::RevokedAccess)

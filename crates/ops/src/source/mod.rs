@@ -364,12 +364,12 @@ impl Source {
             };
             let message = format!("{} has no SHA-256 checksum: {reason}", self.path.display());
             let failure = Failure::new(Code::BadData, message).about(&self.path);
-            let remedy = "fetch the snapshot again, or add --skip-hash-check if it is a db file \
-                          copied from a stopped member";
+            let remedy = "do one of these:\n  - If the file is a snapshot, fetch the snapshot again.\
+             \n  - If it is a db file copied from a stopped member, add --skip-hash-check";
             match self.length_fault() {
                 Some(LengthFault::Truncated { .. }) => failure
                     .of_kind(FailureKind::CorruptDatabase)
-                    .remedy(format!("{remedy}. Otherwise, use another backup")),
+                    .remedy(format!("{remedy}\n  - Otherwise, use another backup")),
                 _ => failure
                     .remedy(remedy)
                     .or_again_with(["--skip-hash-check"], "accept a db file without a checksum"),

@@ -53,7 +53,7 @@ fn name_in_use(archive: &Archive, name: &str) -> Failure {
     let remove = ShellCommand::rekindle("archive remove-name").location(archive.store().location());
     Failure::refused(format!("the archive already has a restore point named {name:?}")).remedy(
         advice!(
-            "choose another name, or release this one with ",
+            "choose another name.\n  To reuse this name, first remove it from the old restore point with ",
             remove.arg(name).purpose("remove the name")
         ),
     )
@@ -98,7 +98,11 @@ fn other_names(archive: &Archive) -> String {
         names.truncate(NAMES_SHOWN_MAX);
         names.push("...");
     }
-    if names.is_empty() { String::new() } else { format!(". Its names are: {}", names.join(", ")) }
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!(". Available names: {}", names.join(", "))
+    }
 }
 
 /// The options of `rekindle archive remove-name`.

@@ -56,14 +56,15 @@ fn report_note(context: &Context, location: &str, note: Note) {
             let earlier: Vec<_> =
                 earlier.iter().map(|selector| source_argument(location, selector)).collect();
             context.warn(format!(
-                "revision {revision} exists both before and after a restore. Using the restored \
-                 cluster {cluster}. For the data from before the restore, use {}",
+                "the archive has revision {revision} more than once, because the cluster was \
+                 restored. Using the data of the restored cluster {cluster}. For the data from before \
+                 that restore, use {}",
                 earlier.join(" or ")
             ));
         }
         Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
-            "using revision {revision}: cluster {cluster} was restored from this revision, and had \
-             no backup of its own yet. For the later revisions that the recovery discarded, use {}",
+            "using revision {revision}. Cluster {cluster} was restored to this revision, and had \
+             no newer backup yet. To get the later revisions that this restore discarded, use {}",
             source_argument(location, &given_up)
         )),
         Note::Discarded(selector) => context.warn(format!(
@@ -73,7 +74,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
             source_argument(location, &selector)
         )),
         Note::RecordIgnored(reason) => context.warn(format!(
-            "ignoring a history marker (a file that records which backups are current): {reason}"
+            "ignoring a history marker (the file that records an earlier recovery). Cause: {reason}"
         )),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
@@ -109,14 +110,8 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
         Reason::NoRevision { revision, nearest } => {
             let nearest = nearest.map(|last| format!("; the nearest earlier revision is {last}"));
             let nearest = nearest.unwrap_or_default();
-            not_found(format!("revision {revision} is not in the archive{nearest}")).remedy(
-                advice!(
-                    "run ",
-                    list,
-                    " to see the restore points; a base backup also contains the earlier revisions \
-                 that etcd had not compacted"
-                ),
-            )
+            not_found(format!("revision {revision} is not in the archive{nearest}"))
+                .remedy(advice!("run ", list, " to see the restore points"))
         }
         Reason::OutsideBase { first, last } => {
             let message = format!(
@@ -135,8 +130,8 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
             Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(
                 advice!(
                     format!(
-                        "select a base backup by name, for example ARCHIVE@{readable}. To include \
-                     later changes, use ARCHIVE@NAME:latest. "
+                        "select a base backup by name, for example ARCHIVE@{readable}\n  - To \
+                         include later changes, append :latest to the name.\n  - "
                     ),
                     names.purpose("list the names of the base backups"),
                     " shows the names"
@@ -184,18 +179,18 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         ),
         AmbiguityCause::Revision(revision) => {
             format!(
-                "revision {revision} exists in several versions in this archive, because etcd was restored or replaced"
+                "revision {revision} exists in several histories in this archive, because etcd was restored or replaced"
             )
         }
-        AmbiguityCause::CorruptRecord => "the file that records an earlier recovery (history \
-        marker) is corrupt, so the archive does not show which of these backups are current"
+        AmbiguityCause::CorruptRecord => "the file that records an earlier recovery is corrupt, \
+         so the archive does not show which backups are current"
             .to_owned(),
         AmbiguityCause::RestoredElsewhere(cluster) => format!(
             "the archive has backups of several clusters. The newest cluster, {cluster}, was \
              restored on other hosts, and may be only a test copy"
         ),
         AmbiguityCause::Forked(Fork { earlier, later, shared, .. }) => format!(
-            "etcd was started empty or from older data: the backups since {} lack writes that \
+            "etcd was started empty or from older data. The backups since {} lack writes that \
              the earlier backups contain{}. The earlier backups end at revision {}, and the newer \
              backups at revision {}",
             format_time(later.first_seen),
@@ -226,7 +221,7 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         }
         AmbiguityCause::LongerTimeline { started, last, older, reached, may_be_one_history } => {
             let message = format!(
-                "etcd was started empty or from older data: the backups since {} end at revision \
+                "etcd was started empty or from older data. The backups since {} end at revision \
                  {last}, but earlier backups reach revision {reached}",
                 format_time(started)
             );
@@ -270,14 +265,15 @@ fn refuse_with_choices(
         ));
     };
     let caution = if choices.iter().any(|other| other.span.runs_beside(&best.span)) {
-        "Check its cluster ID first: another cluster was backed up at the same time"
+        "check the cluster ID of the recommended backup, because another cluster was backed up at \
+         the same time"
     } else {
-        "Check its dates and its number of keys first, because the recommendation is only an \
-         estimate"
+        "check the dates and the number of keys of the recommended backup. The recommendation is \
+         only an estimate"
     };
     failure.remedy(format!(
-        "run the command again with {} as the source, and without other restore point flags. \
-         {caution}",
+        "{caution}.\n  If it is the right backup, run the command again with {} as the source.\
+         \n  Leave out any flag that selects a time, a revision or a timeline",
         source_argument(location, &best.selector)
     ))
 }

@@ -71,9 +71,10 @@ pub fn declare_dead(
     ensure_no_agent_replies(context, names, settings, &mut ledger, epoch)?;
     let hosts = names.join(", ");
     context.print(&format!(
-        "The data on {hosts} will be abandoned, and the cluster will continue without it. etcd must \
-         never start with that data again. Erase etcd's data on {hosts} before etcd can start \
-         there. You can skip this if `rekindle reconfigure` runs before every start of etcd.\n"
+        "The cluster will continue without the data on {hosts}. etcd must never start with that \
+         data again.\nIf `rekindle reconfigure` runs there before every start of etcd, you need \
+         not erase the data.\nOtherwise, erase etcd's data on {hosts} before you let etcd start \
+         there.\n"
     ))?;
     if !yes {
         context.confirm(&format!("{hosts} will be declared dead (permanently switched off)."))?;
@@ -128,8 +129,7 @@ fn ensure_no_agent_replies(
     }
     let timeout = REPLY_TIMEOUT.min(settings.within.0);
     context.info(format!(
-        "checking that no Rekindle agent still runs on {}: waiting up to {} s for a reply in \
-         the archive's storage",
+        "checking that no Rekindle agent still runs on {} (up to {} s)",
         names.join(", "),
         timeout.as_secs()
     ));

@@ -94,7 +94,7 @@ fn declare_dead_explains_and_asks_before_it_writes() {
     else {
         panic!("{events:?}");
     };
-    assert!(plan.starts_with("The data on off will be abandoned"), "{plan}");
+    assert!(plan.starts_with("The cluster will continue without the data on off"), "{plan}");
     assert_eq!(result, "Declared off dead. The current recovery will continue without off.\n");
 }
 

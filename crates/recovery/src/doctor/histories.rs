@@ -172,10 +172,10 @@ impl KeySample {
             &format!(". The archive has keys that are on {source}, but not on {lacking}");
         finding.remedy = remedy![
             &*format!(
-                "do not replace {source}. Restore the cluster from the data of {source} with "
+                "do not replace {source}. Restore the cluster from the data of {source} instead. \
+                 Writes that exist only on {lacking} will be lost. Run "
             ),
-            Action::RecoverDiverged,
-            &*format!(". Writes that exist only on {lacking} will be lost")
+            Action::RecoverDiverged
         ];
         finding.subject = Some(source);
     }

@@ -172,7 +172,12 @@ pub(super) fn check_exit(
             notes.push(format!("{}\n   what to do: {}", exit.describe(), cause.remedy));
         }
         Some(cause) => {
-            let remedy = remedy![cause.remedy, ". Then start etcd, or run ", Action::Recover];
+            let remedy = remedy![
+                cause.remedy,
+                ". Then start etcd. If the member is still down, \
+             run ",
+                Action::Recover
+            ];
             findings.push(Finding::new(FindingKind::FailsToStart, exit.describe(), remedy));
         }
         None => notes.push(exit.describe()),

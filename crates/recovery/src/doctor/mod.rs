@@ -283,8 +283,8 @@ impl Examination {
                 (None, None) => "no etcd member was found on this host",
             };
             self.notes.push(format!(
-                "{why}, so no member's data, flags and disk were checked. To check them, run \
-                 `rekindle doctor` on a member's host, with --local-etcd if necessary."
+                "{why}, so data, flags and disks were not checked. Run `rekindle doctor` on a \
+                 member's host. If it finds no etcd there, add --local-etcd."
             ));
             return Ok(());
         }
@@ -430,9 +430,10 @@ impl Examination {
         let remedy = &advisor.remedy_for(cause, is_owned);
         let topic = advisor.topic(cause, &self.findings);
         advisor.shortened(match remedy.first_step() {
-            Some(first) => advisor
-                .advise(&first, topic)
-                .then(format!(" (see \"{}\" in the full report of doctor)", cause.kind.title())),
+            Some(first) => advisor.advise(&first, topic).then(format!(
+                " (see \"{}\" in doctor's findings for the full advice)",
+                cause.kind.title()
+            )),
             None => advisor.advise(remedy, topic),
         })
     }

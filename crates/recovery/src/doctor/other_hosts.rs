@@ -11,8 +11,8 @@ use std::time::Duration;
 /// Timeout for the answers of all hosts. ssh's own timeout does not cover a login that hangs.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-const REMEDY: &str = "check that `ssh` is installed here and logs in to the member's host without a \
-    prompt, and that `rekindle` is in the PATH there. For other ssh settings, add --host, --ssh or \
+const REMEDY: &str = "check that `ssh` is installed on this host. It must log in to the member's \
+ host without a prompt, and find `rekindle` in the PATH there. For other ssh settings, add --host, --ssh or \
     --remote-command to `recover`";
 
 /// Warns of each unusable host, and of other versions. Tests only a healthy cluster of several members.

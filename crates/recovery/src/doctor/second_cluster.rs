@@ -50,11 +50,12 @@ pub(super) async fn check_second_cluster(
             format!("the cluster is split: {members} {cause}"),
             remedy![
                 &*format!(
-                    "stop etcd on {members} now, so that clients cannot write to it. Then run "
+                    "stop etcd on {members} now, so that clients cannot write to it. If you need \
+                     its data, do not replace it, and stop etcd on the other members too. If you \
+                     do not need its data, run "
                 ),
                 Action::ReplaceOther.on(Host::OfMember),
-                " there. If the separated member has the data that you need, do not replace it: \
-                 stop etcd on the other members"
+                " there"
             ],
         ),
         Side::Both => {
@@ -69,14 +70,18 @@ pub(super) async fn check_second_cluster(
             let others = list.members.iter().filter(|it| !share_url(&it.peer_urls, &own_urls));
             observed.separated_peers = others.flat_map(|it| list.own_urls(it)).cloned().collect();
             (
-                format!("the cluster is split: {own} {cause}. Another cluster runs with {members}"),
+                format!(
+                    "the cluster is split: {own} {cause}. The other side of the split has \
+                 {members}"
+                ),
                 remedy![
                     &*format!(
-                        "stop etcd on {own} now, so that clients cannot write to it. Then run "
+                        "stop etcd on {own} now, so that clients cannot write to it. If you need \
+                         the data of {own}, do not replace it, and stop etcd on the other members \
+                         too. If you do not need its data, run "
                     ),
                     Action::ReplaceSeparated.on(Host::Each),
-                    " on its host. If the separated member has the data that you need, do not \
-                     replace it: stop etcd on the other members"
+                    " on its host"
                 ],
             )
         }

@@ -102,12 +102,12 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
 /// majority that was emptied agrees with itself.
 pub(crate) fn inconsistency_remedy() -> Remedy {
     remedy![
-        "do not replace any member yet, because any of them may have the only complete copy. \
-         First, save each member to its own file, as in ",
+        "do not replace any member yet. Any member may have the only complete copy of the data. \
+         Save each member to its own file, as in ",
         Action::SaveMember,
-        ". Second, verify the archive with ",
+        ". Then verify the archive with ",
         Action::ArchiveVerify,
-        ". Third, find the member that matches the archive: compare each file, as in ",
+        ". Then find the file that matches the archive. Compare each file, as in ",
         Action::Diff
     ]
 }
@@ -120,7 +120,7 @@ fn split_finding(split: &Split) -> Finding {
     });
     let message = format!(
         "the cluster is split: separate clusters answer at {}. They may have been started from \
-         copies of one data directory. Their answers contradict each other: {}",
+         copies of one data directory. Details: {}",
         sides.collect::<Vec<_>>().join(", "),
         split.evidence
     );
@@ -132,9 +132,9 @@ fn split_finding(split: &Split) -> Finding {
         };
         remedy![
             rename,
-            ". Then choose the member whose data you want to keep. To form one cluster from it, run ",
-            Action::RecoverSplit,
-            ". Writes to the other members will be lost"
+            ". Then choose the member whose data you want to keep. Writes to the other members \
+             will be lost. To form one cluster from the chosen member, run ",
+            Action::RecoverSplit
         ]
     } else {
         remedy![
@@ -179,8 +179,9 @@ fn no_quorum_finding(observed: &ObservedCluster, answering: usize) -> Finding {
 }
 
 /// The remedy for members that this client lacks the TLS files to ask.
-const CREDENTIALS_REMEDY: &str = "set --cacert, --cert and --key (or the matching settings in the \
-    configuration). All members must accept these files, and this user must be able to read them";
+const CREDENTIALS_REMEDY: &str = "set --cacert to etcd's CA. Set --cert and --key to a client \
+ certificate that all members trust. You need read access to the files. You can also set them in \
+ the configuration";
 
 /// The remedy for a CORRUPT alarm that names `member`.
 fn corruption_remedy(observed: &ObservedCluster, member: Option<u64>) -> Remedy {
@@ -222,8 +223,8 @@ impl Evaluator {
         let answering = statuses(observed).filter(|(member, _)| member.is_voter).count();
         if observed.is_unreachable() {
             let message = if observed.describe_silence().is_some() {
-                "no endpoint is reachable: the endpoints are wrong, or the members are stalled, \
-                 switched off, or cut off from this host"
+                "no endpoint is reachable. The cause may be wrong endpoints, a network fault, or \
+                 stalled or stopped members"
             } else {
                 "no endpoint is reachable: the endpoints are wrong, or no member is running"
             };
@@ -286,9 +287,10 @@ impl Evaluator {
                     "the endpoint does not respond, and belongs to no member of the cluster: {why}"
                 );
                 let remedy = remedy![
-                    "remove it from the endpoints. If its host should have a member, run ",
+                    "if the host is no longer used, remove its URL from the endpoints. To add the \
+                     host as a member instead, run ",
                     Action::ReplaceOther.on(Host::OfMember),
-                    " there instead"
+                    " on that host"
                 ];
                 self.add_finding(FindingKind::Down, Some(member), message, remedy);
             }
@@ -319,7 +321,8 @@ impl Evaluator {
                 self.add_finding(FindingKind::Down, Some(member), message, remedy);
             }
             (Ok(status), Err(why)) if !status.is_learner => {
-                let message = format!("the member responds, but a linearizable read failed: {why}");
+                let message =
+                    format!("the member responds, but a linearizable read failed ({why})");
                 let remedy = remedy![
                     "check the member's log, its disk and its network connection to its peers. If \
                      they show no cause, ",
@@ -344,7 +347,7 @@ impl Evaluator {
 
     fn check_status(&mut self, member: &ObservedMember, status: &Status) {
         for complaint in status.errors.iter().filter(|it| Alarm::parse(it).is_none()) {
-            let message = format!("the member reports an error: {complaint}");
+            let message = format!("the member reports \"{complaint}\"");
             self.add_finding(
                 FindingKind::Complains,
                 Some(member),
@@ -387,9 +390,10 @@ impl Evaluator {
             make_room_for_keys()
         } else {
             remedy![
-                "run ",
+                "check the size in use with etcdctl endpoint status. If much of the database is \
+                 unused, run ",
                 Action::DefragmentAll,
-                " if much of the database is unused (etcdctl endpoint status shows the size in use). Otherwise, find the client that writes the \
+                ". Otherwise, find the client that writes the \
                  most, or raise --quota-backend-bytes"
             ]
         };
@@ -470,7 +474,8 @@ impl Evaluator {
                     remedy![
                         "run ",
                         Action::ClearNoSpace,
-                        ", which discards the old versions of all keys. etcd rejects writes until then"
+                        ". It discards old key versions and keeps the current values. etcd \
+                         rejects writes until the alarm is cleared"
                     ],
                 ),
                 "CORRUPT" => (FindingKind::Corrupt, corruption_remedy(observed, member)),
@@ -483,9 +488,9 @@ impl Evaluator {
     fn check_cert_and_clock(&mut self, member: &ObservedMember, seen: &EndpointProbe) {
         let remedy = || {
             remedy![
-                "renew the certificate with ",
+                "renew the certificate. With kubeadm, run ",
                 Action::RenewCertificates.on(Host::OfMember),
-                " or from its issuer. etcd reloads it from disk"
+                ". Otherwise, ask the certificate's issuer. etcd needs no restart"
             ]
         };
         // A plain listener answers although the clients that use TLS fail.

@@ -29,8 +29,9 @@ impl ObservedCluster {
         unchecked.filter(|member| member.credentials_error().is_none()).map(|member| {
             let why = member.probes.iter().find_map(|probe| probe.status.as_ref().err());
             let note = format!(
-                "{} was not checked, because it cannot be reached at {} from this host ({}). To \
-                 check it, add one of its endpoints to --endpoints or to the configuration.",
+                "{} was not checked, because it cannot be reached at {} from this host ({}). Check \
+                 that it is running. If it has another address, add that address to --endpoints \
+                 or to the configuration.",
                 member.label(),
                 member.client_urls.join(", "),
                 why.map_or("", String::as_str)

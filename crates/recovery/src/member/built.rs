@@ -254,7 +254,7 @@ impl DatabaseWriter<'_> {
         let cut = |error| {
             Failure::new(
                 Code::Failed,
-                format!("the transfer of the database ended too early: {error}"),
+                format!("the transfer of the database ended too early ({error})"),
             )
         };
         let (mut digest, mut batch) = (blake3::Hasher::new(), 0);
@@ -273,8 +273,15 @@ impl DatabaseWriter<'_> {
         let trailer =
             trailer.filter(|it| digest.update(&it.metas).finalize().to_string() == it.digest);
         let trailer = trailer.ok_or_else(|| {
-            Failure::new(Code::BadData, "checksum mismatch: the database was changed in transit")
-                .remedy("check that ssh and its wrappers pass binary data unchanged, without a terminal (-t)")
+            Failure::new(
+                Code::BadData,
+                "checksum mismatch. The copy of the database was damaged \
+             on its way to the host",
+            )
+            .remedy(
+                "if the ssh command has -t, remove -t. Check that no script around ssh \
+                 changes binary data",
+            )
         })?;
         self.file.write_at(&trailer.metas, 0).and_then(|()| self.file.close()).map_err(failed)?;
         Ok(trailer)

@@ -121,7 +121,8 @@ fn unreadable(path: &Path, why: impl Display) -> Failure {
         path.display()
     );
     Failure::new(Code::BadData, message).remedy(
-        "make the file readable, or replace it with the same file from another member's host",
+        "if the file's permissions are wrong, correct them. If the file is damaged, replace it \
+         with the same file from another member's host",
     )
 }
 

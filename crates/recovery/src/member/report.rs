@@ -419,12 +419,12 @@ fn replaced_data(local: &LocalMember) -> Option<Obstacle> {
     path.to_string_lossy().contains(&format!(".fenced-{REPLACE_FENCE_PREFIX}")).then_some(())?;
     let revision = evidence::of_data_dir(&path, Some(&wal))?.revision;
     let message = format!(
-        "{}: an earlier replacement of this member has left its old data up to revision {revision} in {}",
+        "{}: an earlier replacement kept this member's old data up to revision {revision} in {}",
         local.name,
         path.display()
     );
-    let remedy = "if that directory has writes that you need, run `rekindle recover --all-members \
-                  DIR` on that host, with that directory as DIR";
+    let remedy = "if you need writes from that directory (DIR), restore the whole cluster from it. \
+                  On the member's host, run `rekindle recover --all-members DIR`";
     (revision > 1).then(|| Obstacle::new(message, &remedy.into(), false))
 }
 

@@ -26,7 +26,8 @@ const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OTHER_ETCD_REMEDY: &str = "add --etcd FILE with an etcd binary of the cluster's version. If \
-     there is none, remove etcd from PATH and add --allow-wal-loss";
+ you have none, you can skip the WAL entries that need etcd, and lose their writes. To do so, \
+ remove etcd from PATH and add --allow-wal-loss";
 
 /// A member's database with the entries of its WAL.
 #[derive(Debug)]
@@ -120,8 +121,8 @@ fn ensure_applied(database: &Path, last: RaftIndex) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "cannot apply the WAL: Rekindle ran etcd on a temporary copy of the data. etcd applied \
-         the WAL only up to entry {reached}, but the WAL ends at entry {last}"
+        "cannot apply the WAL. etcd stopped at entry {reached}, but the WAL ends at entry {last}. \
+         etcd ran on a temporary copy, so the original data is unchanged"
     );
     Err(Failure::new(Code::Failed, message).remedy(OTHER_ETCD_REMEDY))
 }

@@ -243,9 +243,9 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
         )),
         ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
         ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
-            "this host has lost its data ({gone} of {all} hosts have reported data loss so far). \
-             etcd will not start until the other members are available. If all hosts report \
-             data loss, the backup will be restored"
+            "this host has lost its data. etcd will not start until the other members are \
+             available. If all hosts report data loss ({gone} of {all} hosts so far), the backup \
+             will be restored"
         )),
     }
 }

@@ -67,8 +67,8 @@ impl RunbookFacts<'_> {
     pub(super) fn replace_section(&self) -> String {
         let mut text =
             "\n## One member is lost, and the others are healthy\n\nNo backup is needed, because \
-             the other members have all the data. On the lost member's host, run the command with \
-             its name. It shows a plan and asks for confirmation:\n\n"
+             the other members have all the data. On the lost member's host, run only the command \
+             for that member. It shows a plan and asks for confirmation:\n\n"
                 .to_owned();
         let mut add = |lost: &[String], flags: Vec<Argument>| {
             let voters = self.members.iter().filter(|member| member.role == Role::Voter);
@@ -102,10 +102,10 @@ impl RunbookFacts<'_> {
         let data_dir = code(&self.data_dir().text());
         let _ = write!(
             text,
-            "\nIf the command is interrupted, run it again to resume. To replace the member \
-             without Rekindle, run `etcdctl member remove ID` and `etcdctl member add NAME \
-             --peer-urls=URL` on another host. Then move {data_dir} aside on the lost member's \
-             host, and start etcd with `--initial-cluster-state=existing` and all members in \
+            "\nIf the command is interrupted, run it again to resume.\n\nTo replace the member \
+             without Rekindle:\n\n- On a healthy member's host, run `etcdctl member remove ID` \
+             and `etcdctl member add NAME --peer-urls=URL`.\n- Then, on the lost member's host, \
+             move {data_dir} aside.\n- Then start etcd there with `--initial-cluster-state=existing` and all members in \
              `--initial-cluster`.\n"
         );
         text
@@ -118,7 +118,7 @@ impl RunbookFacts<'_> {
         let hosts = host_flags(self.context, &peers.collect());
         let config = config_flags(self.context);
         let mut text =
-            "Run this command on one member's host. The other hosts need Rekindle, and must \
+            "On one member's host, run one command from the list below. The other hosts need Rekindle, and must \
              be reachable with ssh. The command inspects every disk, shows what will be lost, and \
              asks for confirmation:\n\n"
                 .to_owned();
@@ -139,8 +139,9 @@ impl RunbookFacts<'_> {
         let point = input::POINT.name;
         let _ = write!(
             text,
-            "\nIf the cluster is healthy but its data is wrong, add `--allow-healthy-cluster`, and \
-             append the restore point to an archive as `@{point}`. If the command is interrupted, \
+            "\nIf the cluster is healthy but its data is wrong, add `--allow-healthy-cluster`. \
+             Also put `@{point}` after the archive's path. {point} is `latest`, a revision or a \
+             time. If the command is interrupted, \
              it prints how to resume or roll back.\n\nWithout ssh, restore every member, host by \
              host:\n\n"
         );

@@ -450,7 +450,7 @@ impl<'a> RunbookFacts<'a> {
             let _ = writeln!(
                 text,
                 "\n{input} below is etcd's data directory (`--data-dir` or `ETCD_DATA_DIR` of the \
-                 running etcd): {BLANK}"
+                 running etcd). Write it here: {BLANK}"
             );
         }
         text
@@ -555,7 +555,7 @@ impl<'a> RunbookFacts<'a> {
             None => writeln!(
                 text,
                 "\n   {placeholder} below is `latest`, a revision, or a time such as \
-                 `2026-11-20T10:00:00Z`: {BLANK}"
+                 `2026-11-20T10:00:00Z`. Write your choice here: {BLANK}"
             ),
             Some(point) => {
                 writeln!(text, "\n   The commands below use the restore point {}.", code(point))
@@ -632,7 +632,8 @@ impl<'a> RunbookFacts<'a> {
         if all.is_empty() {
             all.extend(self.assumed_members().into_iter().map(flags));
         }
-        let mut step = "On each host, run the command with that member's name";
+        let mut step = "On each host, run only the command whose `--name` matches the host's \
+         member";
         if let Some(unit) = self.discovered_unit() {
             all = vec![vec![flag("local-etcd", unit).into(), self.initial_cluster_flag()]];
             step = "Restore on every host";
@@ -645,8 +646,11 @@ impl<'a> RunbookFacts<'a> {
     /// Writes the restore commands for every source, because any of them may be the only one left.
     fn write_restore_commands(&self, text: &mut String, members: &[Vec<Argument>]) {
         for (number, source) in self.sources.iter().enumerate() {
-            let intro =
-                if number == 0 { "   From" } else { "\n   Or, if that is unavailable, from" };
+            let intro = if number == 0 {
+                "   From"
+            } else {
+                "\n   If the backup above is unavailable, from"
+            };
             let kind = if source.is_archive { "archive " } else { "" };
             let _ = writeln!(text, "{intro} {kind}{}:\n", plain(&source.name));
             let restore = source.command_at("restore", self.point);

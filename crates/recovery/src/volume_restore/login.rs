@@ -26,11 +26,12 @@ fn new_root_password(context: &Context, request: &Request) -> Result<Option<Stri
     match credentials(context)? {
         Some((ROOT, password)) => Ok(Some(password)),
         _ => Err(Failure::refused(
-            "spec.resetRootPassword needs a login as root with a password, but this restore does not log in as root with one",
+            "spec.resetRootPassword cannot be used, because this restore does not log in as root \
+             with a password",
         )
         .remedy(
-            "create a new EtcdRestore with spec.etcd.username set to root, and with that password \
-             in spec.etcd.userSecretRef",
+            "create a new EtcdRestore with spec.etcd.username set to root. Set \
+             spec.etcd.userSecretRef to a Secret with root's current password",
         )),
     }
 }
@@ -91,8 +92,8 @@ pub(super) fn ensure_can_verify(
     ));
     Err(if name == ROOT {
         failure.remedy(
-            "set spec.resetRootPassword to true, so that root has its current password after the \
-             restore. Or put the backup's password back into the Secret",
+            "to keep root's current password, set spec.resetRootPassword to true. To use the \
+             password that root had at the time of the backup, put it in the Secret",
         )
     } else {
         failure

@@ -111,7 +111,7 @@ impl<'a> Volume<'a> {
         if let Some(fence) = self.fence_to_roll_back()? {
             fence.close(&RealDisk).map_err(explain)?;
         }
-        context.info(format!("{}: the data directory does not hold the restored data", self.name));
+        context.info(format!("{}: the restored data is not in use", self.name));
         Ok(())
     }
 
@@ -274,8 +274,8 @@ fn explain(error: Error) -> Failure {
     let remedy = match &error {
         Error::InUse { .. } => "stop the pod that still uses this volume".to_owned(),
         Error::FencedBy { path, id } => format!(
-            "delete the EtcdRestore with the ID {id}, which rolls it back. If it no longer exists, \
-             replace the file {0} with the directory {0}.fenced-{id}",
+            "to roll back, delete the EtcdRestore with the ID {id}. If that EtcdRestore no longer \
+             exists, replace the file {0} with the directory {0}.fenced-{id}",
             path.display()
         ),
         _ => return error.into(),

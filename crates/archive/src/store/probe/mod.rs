@@ -86,18 +86,18 @@ impl StoreCapability {
     pub fn description(self) -> &'static str {
         match self {
             Self::Create => "writing a test object",
-            Self::CreateIfAbsent => "writing without overwriting (create if absent)",
+            Self::CreateIfAbsent => "a conditional write (create if absent)",
             Self::ReadAfterWrite => "reading a new object",
             Self::Ranges => "reading part of an object",
             Self::Listing => "listing objects",
             Self::Remove => "deleting an object",
             Self::Metadata => "reading an object's size and date",
-            Self::MissingObjects => "requesting an object that does not exist",
+            Self::MissingObjects => "the check for a \"not found\" reply",
             Self::EmptyObjects => "writing and reading an empty object",
-            Self::ListingFromName => "listing objects after a given name",
+            Self::ListingFromName => "listing with a start name (start-after)",
             Self::ObjectLock => "protecting an object with object lock",
             Self::Overwrite => "overwriting an object",
-            Self::ConditionalReads => "reading an object only if it is unchanged",
+            Self::ConditionalReads => "a conditional read (If-Match)",
             Self::MultipartUpload => "uploading in parts (multipart upload)",
         }
     }

@@ -275,7 +275,10 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
     let answer =
         request.submit(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
     if !args.wait && request.name.is_none() {
-        return print("Requested a backup from the agent.\n");
+        return print(
+            "Requested a backup from the agent, without waiting for it to finish.\n\
+             To see the result, run `rekindle records`.\n",
+        );
     }
     let stop = terminal::stop_flag()?;
     let until = Instant::now() + args.timeout;

@@ -72,7 +72,7 @@ fn drill_restores_archive_contents() {
     assert!(older["revision"].as_i64().unwrap() >= 2, "{older}");
     let missing = drill(&place, &["--probe=/shop/=3"]);
     assert_eq!(missing.status.code(), Some(3), "{}", told(&missing));
-    assert!(told(&missing).contains("found 2 keys with prefix /shop/"), "{}", told(&missing));
+    assert!(told(&missing).contains("has 2 keys with prefix /shop/"), "{}", told(&missing));
     let slow = drill(&place, &["--max-duration=1ms"]);
     assert_eq!(slow.status.code(), Some(1), "{}", told(&slow));
     let none = drill_with(&place, "/nowhere/etcd", &[]);
@@ -119,7 +119,7 @@ fn a_drill_that_cannot_log_in_checks_the_files() {
     assert_eq!(host.expect(0, &mut drill("-w=json"))["booted"], false);
     let missing = exits(3, drill("--probe=/shop/=2")).stdout;
     assert!(
-        missing.lines().next().unwrap().contains("FAILED: probe failed: found 1 "),
+        missing.lines().next().unwrap().contains("FAILED: the restored data has 1 "),
         "{missing}"
     );
     assert!(failed(1, drill("--user=reader:secret")).contains("lacks the root role"));

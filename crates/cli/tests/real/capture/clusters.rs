@@ -175,7 +175,7 @@ fn restore_plan_lists_unrestored_changes() {
     for want in [
         "not restored".to_owned(),
         format!("{} later revisions", last - then),
-        format!("later changes, up to revision {last}:"),
+        format!("compared with revision {last}:"),
         "PersistentVolumes that Kubernetes will no longer track: disk (vol-1)".to_owned(),
         "Kubernetes objects that will exist again: 1 secret".to_owned(),
         "Kubernetes objects that will revert to their older content: 1 configmap".to_owned(),

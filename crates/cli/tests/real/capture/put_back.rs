@@ -248,7 +248,7 @@ fn restores_objects_through_the_api() {
     assert_eq!((&plan["planned"], &plan["restored"]), (&3.into(), &0.into()));
     assert_eq!(plan["items"][1]["notRestored"], serde_json::json!(["uid", "resourceVersion"]));
     let (code, printed) = put_back();
-    assert!(code == Some(0) && printed.contains("Will not be restored:"), "{printed}");
+    assert!(code == Some(0) && printed.contains("originals will not be restored:"), "{printed}");
     let shop = "/api/v1/namespaces/shop";
     let (secret, owned) = (format!("{shop}/secrets/owner"), format!("{shop}/configmaps/owned"));
     assert_eq!(kept.lock().unwrap().written, [shop, &secret, &owned], "each after what it needs");

@@ -26,7 +26,7 @@ fn restores_deleted_keys_and_keeps_later_writes() {
     let undo =
         |more: &[&'static str]| [&["undo", archive.to_str().unwrap(), &endpoints], more].concat();
 
-    assert!(failed(2, undo(&["--yes"])).contains("requires a selection"));
+    assert!(failed(2, undo(&["--yes"])).contains("must say what to restore"));
     failed(2, undo(&["--yes", "--prefix="]));
     failed(6, undo(&["--yes", "--prefix=/none/"]));
     assert!(done(undo(&["--dry-run"])).contains("create  3 keys"));
@@ -42,7 +42,7 @@ fn restores_deleted_keys_and_keeps_later_writes() {
 
     capture.stop();
     cluster.etcdctl(["del", "/app/1"]);
-    assert!(failed(4, undo(&["--prefix=/", "--yes"])).contains("Later deletions are unknown"));
+    assert!(failed(4, undo(&["--prefix=/", "--yes"])).contains("newest deletions may be missing"));
 }
 
 #[test]

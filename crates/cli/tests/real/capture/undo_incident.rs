@@ -177,7 +177,7 @@ fn owners_are_written_after_the_collector_has_deleted_the_lease() {
     let (leases, deadline) = ("leases/kube-system/rekindle-", Instant::now() + DEADLINE);
     let start = || {
         let mut undo = Logged::start(rekindle(scene.undo(&["-n=shop", "--yes"])));
-        undo.wait_for("first stop the garbage collector");
+        undo.wait_for("will first make sure that Kubernetes");
         while scene.get(leases).is_empty() {
             assert!(poll_again(deadline));
         }
@@ -258,7 +258,7 @@ fn a_user_with_rights_on_one_prefix_undoes_its_latest_deletion() {
     assert!(done(&undo).contains("Restored 1 of 2 keys"));
     drop(scene.capture);
     scene.cluster.etcdctl(["--user=root:pw", "del", "/app/1"]);
-    assert!(failed(4, undo).contains("Later deletions are unknown"));
+    assert!(failed(4, undo).contains("newest deletions may be missing"));
 }
 
 #[test]
@@ -416,6 +416,6 @@ fn the_late_deletion_of_a_dependent_leads_to_its_owner() {
     assert!(plan.contains("Will restore 2 of 2 objects"), "{plan}");
 
     let listed = exits(0, ["history", scene.place.archive().to_str().unwrap(), "--since=1h"]);
-    assert!(listed.stderr.contains("restore point begin then"), "{}", listed.stderr);
+    assert!(listed.stderr.contains("history start at that time"), "{}", listed.stderr);
     assert!(listed.stdout.contains("deleted  secrets/owned -n shop"), "{}", listed.stdout);
 }

@@ -53,7 +53,7 @@ fn check_messages(version: Version, older: Option<Version>) {
             "settings is invalid. It logged: flag provided but not defined: -removed",
         ),
         ("F=--heartbeat-interval=9000", "settings is invalid"),
-        ("F=--listen-peer-urls=http://192.0.2.7:2380", "address that the host does not have"),
+        ("F=--listen-peer-urls=http://192.0.2.7:2380", "listen address does not exist on the host"),
         (&in_use, "another process uses its port"),
         ("F='--peer-cert-file=/missing --peer-key-file=/missing'", "cannot use a file"),
         ("mount -o remount,size=20m disk", "disk is full"),
@@ -64,14 +64,13 @@ fn check_messages(version: Version, older: Option<Version>) {
              echo x | dd of=$W bs=1 seek=${at%:*} conv=notrunc",
             "its WAL is corrupt",
         ),
-        (&emptied, "a member that had data"),
+        (&emptied, "cannot rejoin under its old member ID"),
     ];
     let joining = downgrade
         .iter()
         .map(|older| format!("{older}; {emptied}' --initial-cluster-state=existing'"));
     let downgrades = Vec::from_iter(joining.chain(downgrade.clone()));
-    let downgrades =
-        downgrades.iter().map(|change| (&**change, "older than the version that wrote its data"));
+    let downgrades = downgrades.iter().map(|change| (&**change, "too old for its data"));
     for (change, cause) in cases.into_iter().chain(downgrades) {
         let Host { name, peer_url, client_url, data_dir, .. } = host;
         let script = format!(
@@ -231,6 +230,6 @@ fn the_output_of_a_start_command_is_read() {
         let mut recover = rekindle(["recover", "--yes", FOR_EVER]);
         let error = failed(1, recover.args(member(&hosts, host)).env("TMPDIR", temporary.path()));
         assert!(error.contains("192.0.2.7:2380: bind: cannot assign requested address"), "{error}");
-        assert!(error.contains("an address that the host does not have"), "{error}");
+        assert!(error.contains("listen address does not exist on the host"), "{error}");
     }
 }

@@ -204,7 +204,7 @@ fn a_recovery_succeeds_without_its_record() {
     save_on_host(&scene, &archive);
     let listed = done(rekindle(["archive", "list", &archive]));
     assert_eq!(listed.matches("was restored").count(), 1, "{listed}");
-    assert!(!listed.contains("abandoned writes"), "{listed}");
+    assert!(!listed.contains("may contain writes"), "{listed}");
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn init_warns_of_another_cluster_in_the_archive() {
         init.args(["--state-dir", &scene.path("init-state")]);
         exits(0, init).all()
     };
-    assert!(!init(&production).contains("another cluster writes"));
+    assert!(!init(&production).contains("another cluster"));
     let mut copy = copy_to(&staging, &archive);
     copy.args(["--identity", &format!("{keys}/identity.txt")]);
     done(copy);

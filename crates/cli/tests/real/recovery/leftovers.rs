@@ -121,7 +121,10 @@ fn a_plan_warns_about_a_silent_endpoint_that_no_list_has() {
     second.begin();
     second.wait_until_it_has_data();
     let plan = done(recover_on(&scene, "m0", &["--all-members", "--dry-run"]));
-    assert!(plan.contains(&format!("warning: {} does not answer", second.client_url)), "{plan}");
+    assert!(
+        plan.contains(&format!("warning: the endpoint {} does not answer", second.client_url)),
+        "{plan}"
+    );
     done(recover_on(&scene, "m0", &["--all-members", "--host=here,m1"]));
     scene.has(5);
 }
@@ -144,5 +147,5 @@ fn a_denied_key_does_not_hide_a_fork() {
     }
     scene.hosts.enable_users();
     let report = exits(10, on_host(&scene, "m0", &["doctor", "--user=guest:right"])).all();
-    assert!(report.contains("its history differs"), "{report}");
+    assert!(report.contains("the cluster has lost writes that"), "{report}");
 }

@@ -114,7 +114,7 @@ fn prefers_surviving_disk_to_older_backup() {
     )
     .all();
     // The restored cluster has another ID, but continues the history of this backup.
-    assert!(text.contains("will be lost (etcd keys changed by these writes: 4 created)"), "{text}");
+    assert!(text.contains("will be lost (etcd keys: 4 created)"), "{text}");
     scene.has(5);
 }
 

@@ -14,7 +14,7 @@ fn a_connection_that_cannot_carry_the_database_fails_in_the_plan() {
         scene.script("lie", wrapper);
         let refusal = failed(4, scene.go_back("r1").arg("--dry-run"));
         assert!(
-            refusal.contains("cannot transfer the database over ssh: m0"),
+            refusal.contains("cannot transfer the database over ssh") && refusal.contains("\nm0"),
             "{wrapper}: {refusal}"
         );
     }

@@ -87,7 +87,7 @@ fn status_of_base_matches_its_snapshot() {
         }
         assert_eq!(base, file, "{version}");
         let table = done(["status", from]);
-        assert!(table.contains("OK: no corruption found in key versions"), "{table}");
+        assert!(table.contains("OK: no corruption found, and all checksums match"), "{table}");
     }
     let none = failed(6, ["hashkv", "/nowhere@5"]);
     assert!(none.contains("/nowhere@5"), "{none}");

@@ -129,7 +129,7 @@ fn short_commands_are_enough_after_init() {
     run_on_host(
         r#"
 rekindle init $PWD/archive --yes --listen=off
-rekindle archive list 2>note; grep "and archive $PWD/archive from /etc/rekindle/config.yaml" note
+rekindle archive list 2>note; grep "and archive $PWD/archive (set in /etc/rekindle/config.yaml)" note
 rekindle drill
 test "$(rekindle get /app/a)" = one
 rekindle keys @latest /app/ | grep /app/a

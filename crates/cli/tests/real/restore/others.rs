@@ -213,7 +213,7 @@ fn detects_incomplete_etcdbrctl_backup() {
     done(["archive", "import", from, archive, "--to-revision", &until]);
     let sites = Sites::new(Members(1));
     for (to, want) in [
-        ("--to-revision=1", format!("the oldest is at revision {}", druid.named)),
+        ("--to-revision=1", format!("The oldest full snapshot is at revision {}", druid.named)),
         ("--to-time=2020-01-01T00:00:00Z", "the oldest full snapshot is from".to_owned()),
     ] {
         let told = failed(6, restore_alone(druid.path(), &sites, &[to]));
@@ -367,7 +367,11 @@ fn hosts_that_restore_the_same_backups_make_one_cluster() {
         let initial = "--initial-cluster=m1=http://127.0.0.1:11,m2=http://127.0.0.1:12";
         let data = format!("--data-dir={from}/{name}");
         let plan = done(["restore", &from, "--dry-run", "--name", name, initial, &data]);
-        let told = plan.lines().find(|line| line.contains("with token")).map(str::trim).unwrap();
+        let told = plan
+            .lines()
+            .find(|line| line.contains("is the new cluster ID"))
+            .map(str::trim)
+            .unwrap();
         told.to_owned()
     };
     assert_eq!(cluster("m1"), cluster("m2"));

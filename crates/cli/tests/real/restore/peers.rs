@@ -50,7 +50,7 @@ fn members_of_the_same_restore_may_run_already() {
     let third = sites.iter().nth(2).unwrap();
     let args = restore(&snapshot, sites, third);
     let told = failed(4, args.iter().map(String::as_str).chain(["--yes"]));
-    assert!(told.contains("which this restore would create"), "{told}");
+    assert!(told.contains("again with the same cluster ID"), "{told}");
 
     // The restore is also refused after a disk loss, because the other members know that it had
     // started.

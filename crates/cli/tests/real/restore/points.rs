@@ -270,8 +270,8 @@ fn command_for_other_hosts_selects_same_base() {
     let sites = Sites::new(Members(2));
     let restored = |source: &Path, site, more: &[String]| {
         let told = done(restore(source, &sites, site).into_iter().chain(more.iter().cloned()));
-        let line = told.lines().find(|line| line.starts_with("next: ")).unwrap();
-        line.split_once(", restore ").unwrap().1.to_owned()
+        let steps = told.split_once("\nnext:\n").unwrap().1;
+        steps.split_once(", restore ").unwrap().1.to_owned()
     };
     let [first, second] = sites.iter().collect::<Vec<_>>()[..] else { panic!("two") };
     let next = restored(&archive, first, &[format!("--to-time={between}")]);

@@ -142,7 +142,7 @@ fn restore_does_not_regrant_revoked_access() {
     let other = done(restore(&sites, open, &["--accept-auth-from=point"]));
     // Hosts that choose different users must not form one cluster.
     let cluster_of = |plan: &str| {
-        let line = plan.lines().find(|line| line.contains("with token")).unwrap();
+        let line = plan.lines().find(|line| line.contains("is the new cluster ID")).unwrap();
         line.split_whitespace().nth(1).unwrap().to_owned()
     };
     assert_ne!(cluster_of(&plan), cluster_of(&other));

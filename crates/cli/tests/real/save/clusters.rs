@@ -130,7 +130,7 @@ fn bit_flip_in_value_is_detected_only_by_digest() {
         command
     };
     let told = done(status(&[]));
-    assert!(told.contains("verified only with --verify-hash"), "{told}");
+    assert!(told.contains("To check them, add --verify-hash"), "{told}");
     let told = done(status(&["-w=json"]));
     let told: Value = serde_json::from_str(&told).unwrap();
     assert_eq!((&told["sound"], &told["sha256Compared"]), (&true.into(), &false.into()));

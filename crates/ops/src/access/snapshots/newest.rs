@@ -215,8 +215,8 @@ impl<'a> Reader<'a> {
 fn refuse(longer: &[LastSnapshot], newest: &LastSnapshot) -> Option<Failure> {
     let best = longer.first()?;
     let message = format!(
-        "the newest snapshot has only revision {}, but an earlier one reached revision {}: etcd \
-         was started empty, or rolled back",
+        "the newest snapshot (revision {}) may lack your data. An earlier one has revision {}, \
+         so etcd was started empty or rolled back",
         newest.revision, best.revision
     );
     let mut failure = Failure::refused(message).of_kind(FailureKind::Ambiguous);
@@ -224,7 +224,7 @@ fn refuse(longer: &[LastSnapshot], newest: &LastSnapshot) -> Option<Failure> {
         let which = if snapshot == newest {
             "the newest snapshot"
         } else {
-            "the last one before a rollback"
+            "the last snapshot before etcd was emptied or rolled back"
         };
         let description = format!("revision {}, {which}", snapshot.revision);
         let (point, recommended) = (snapshot.location.clone(), snapshot == best);
@@ -233,8 +233,8 @@ fn refuse(longer: &[LastSnapshot], newest: &LastSnapshot) -> Option<Failure> {
         failure.candidates.push(PointCandidate { point, description, recommended });
     }
     Some(failure.remedy(format!(
-        "run the command again with {} in place of the folder. If etcd was emptied on purpose, name \
-         the newest snapshot instead",
+        "run the command again with one snapshot in place of the folder:\n  - If etcd was \
+         emptied on purpose, use the newest snapshot.\n  - Otherwise, use {}",
         quote_for_display(&best.location)
     )))
 }

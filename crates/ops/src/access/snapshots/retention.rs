@@ -90,8 +90,8 @@ fn examine<'a>(
         let Some(stored) = storage.inspect(name, earlier)? else { continue };
         let Some(lineage) = stored.lineage else {
             context.warn(format!(
-                "cannot compare snapshot {} with the others to detect a cluster rollback: the \
-                 file is corrupt, compressed, or was encrypted by another program",
+                "cannot read snapshot {}. It is corrupt, compressed, or encrypted by another \
+                 program. The check for a cluster rollback skips it",
                 storage.location(name)
             ));
             continue;

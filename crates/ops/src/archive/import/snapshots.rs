@@ -377,7 +377,8 @@ impl ImportedSnapshots {
             lines.push((
                 "host files",
                 format!(
-                    "{} of static pod manifests and certificates. To restore the files, run `{how}`",
+                    "{} of static pod manifests and certificates.\nIf you need these files, run \
+                     `{how}`",
                     text::count(self.file_sets, "backup")
                 ),
             ));
@@ -401,8 +402,9 @@ impl ImportedSnapshots {
             count => {
                 let files = text::count(count, "file");
                 Err(Failure::new(Code::BadData, format!("{files} could not be imported")).remedy(
-                    "see the reason for each skipped file above, and move files that are not \
-                     snapshots to another directory",
+                    "see the reason for each skipped file above. If a file is not a snapshot, \
+                     move it to another directory. Otherwise, fix the cause and import the file \
+                     again",
                 ))
             }
         }

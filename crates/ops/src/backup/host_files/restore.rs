@@ -411,14 +411,19 @@ impl Report for RestoredFilesReport {
 
     fn text(&self) -> String {
         let restored = format!(
-            "{} of host {} (saved {}) under {} ({} already identical)",
+            "{} to {}, from the backup of host {} at {}",
             text::count(self.written, "path"),
-            self.backup.host,
-            self.backup.time,
             self.root.display(),
-            group_digits(self.same)
+            self.backup.host,
+            self.backup.time
         );
         let mut rows = vec![("restored", restored)];
+        if self.same > 0 {
+            rows.push((
+                "unchanged",
+                format!("{} already matched the backup", group_digits(self.same)),
+            ));
+        }
         rows.extend(self.moved_aside.iter().map(|path| ("old file", path.clone())));
         if self.chown_failures > 0 {
             let message = format!(

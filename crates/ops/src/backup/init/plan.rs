@@ -159,11 +159,12 @@ impl SetupPlan {
         let identity = self.paths.identity();
         if identity.exists() && !self.paths.recovery_key().exists() {
             context.warn(format!(
-            "the private key file {} already exists, but {} has no archive. `rekindle init` will \
-             create a new archive. To share another host's archive instead, specify its bucket or shared mount",
-            identity.display(),
-            self.location
-        ));
+                "`rekindle init` will create a new archive in {}, although the private key file {} \
+             already exists. To share another host's archive instead, specify that archive's \
+             bucket or shared mount",
+                self.location,
+                identity.display()
+            ));
         }
     }
 

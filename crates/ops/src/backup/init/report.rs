@@ -114,12 +114,11 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         false if plan.verifies => "will verify the latest backup",
         false => "will keep the existing backups, which the agent verifies",
     };
-    let mut schedule =
-        "continuous backup\ndaily: a base backup, a check of the backups, deletion of expired backups \
-         and a test restore".to_owned();
+    let mut schedule = "continuous backup\nevery day: take a base backup, check the backups, \
+         delete expired ones, test a restore"
+        .to_owned();
     if plan.host_files {
-        schedule +=
-            "\nbackup of this node's certificates, manifests and keys for encryption at rest";
+        schedule += "\nbackup of this host's certificates, manifests and encryption-at-rest keys";
     }
     let rows = [
         ("etcd", plan.cluster_description.clone()),
@@ -130,7 +129,11 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
             "backup",
             format!(
                 "{backup}{}",
-                if plan.host_files { ", and save this host's files" } else { "" }
+                if plan.host_files {
+                    "\nwill save this host's certificates, manifests and keys"
+                } else {
+                    ""
+                }
             ),
         ),
         ("schedule", schedule),

@@ -23,8 +23,8 @@ pub(super) fn warn_of_other_writers(
     });
     for other in others.unwrap_or_default() {
         context.warn(format!(
-            "another cluster writes to {}: cluster {} was last backed up at {}. If it is still \
-             running, give this cluster an archive of its own",
+            "{} has backups of another cluster: cluster {} was last backed up at {}. If that \
+             cluster still runs, choose a different archive",
             archive.store().location(),
             other.cluster,
             format_time(other.last_seen)

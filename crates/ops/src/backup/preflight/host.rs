@@ -20,8 +20,8 @@ pub(super) fn find_problems(context: &Context, path: &Path, config: &Config) -> 
     let mode = std::fs::metadata(path).map_or(0, |found| found.mode());
     if mode & 0o004 != 0 && config.has_secrets() {
         context.warn(format!(
-            "{} contains secrets and is readable by all users. Run `{}`, or \
-             replace the secrets with file:PATH or ${{NAME}}",
+            "{} contains secrets and is readable by all users. Run `{}`. Or load each secret \
+             from a file (file:PATH) or an environment variable (${{NAME}})",
             path.display(),
             restrict_command(path, config)
         ));
@@ -161,11 +161,10 @@ pub(super) fn warn_of_unencrypted_snapshots(context: &Context, cluster: &Cluster
     for job in cluster.snapshots.iter().filter(|it| !it.unencrypted && it.recipients.is_empty()) {
         for to in job.to.iter().filter(|to| to.contains("://") && !to.starts_with("file://")) {
             context.warn(format!(
-                "cluster {}: snapshots {}: unencrypted snapshots go to {to}, although the \
-                 cluster has an encrypted archive. Anyone who can read them has all of the \
-                 cluster's secrets. Add \"recipients: [age1...]\" to encrypt them, or \
-                 \"unencrypted: true\" if this is intended",
-                cluster.name, job.name
+                "the snapshots of job {} are not encrypted. Anyone who can read {to} has all \
+                 secrets of cluster {}. To encrypt them, add \"recipients: [age1...]\" to the job. \
+                 To accept the risk, add \"unencrypted: true\"",
+                job.name, cluster.name
             ));
         }
     }
@@ -185,7 +184,7 @@ pub(super) fn check_listener(config: &Config) -> Result<CheckSuccess, Failure> {
         token.reveal(&env_var).map_err(Failure::usage)?;
     }
     if is_agent_running(config) {
-        return Ok(format!("{address} (not tested, because the agent is running)").into());
+        return Ok(format!("{address} (test skipped: the agent is already running)").into());
     }
     TcpListener::bind(address).map_err(|error| {
         Failure::new(Code::Failed, format!("cannot listen on {address}: {error}"))

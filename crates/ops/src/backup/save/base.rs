@@ -158,7 +158,7 @@ impl ArchiveTarget {
                 return Ok(Err(error.into()));
             }
             context.info(
-                "The cluster continues with its current data. Its earlier backups remain in the archive.",
+                "Backups now follow the cluster's current data. The earlier backups stay in the archive.",
             );
         }
         Ok(Ok((
@@ -193,8 +193,8 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
             context.suggest(ShellCommand::rekindle("archive list").location(location))
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
-            "the cluster was restored or rolled back: its data differs from its earlier backups \
-             (timeline ID {timeline}). This backup starts a new history in the archive; the earlier backups are kept"
+            "the cluster was restored or rolled back, so this backup is stored as a separate \
+             history. The earlier backups are kept (timeline ID {timeline})"
         )),
     }
 }
@@ -230,12 +230,14 @@ impl SavedBase<'_> {
         };
         let message = format!(
             "the snapshot conflicts with the base backup of revision {older} or with the change \
-             log: {contradiction}. The new base backup was saved in full, and starts a new history"
+             log. The new backup was saved separately, and may contain wrong data. \
+             Details: {contradiction}"
         );
         Some(Failure::new(Code::BadData, message).remedy(
-            "find the faulty member: for each member, run `rekindle save --endpoints=MEMBER FILE` \
-             and `rekindle hashkv FILE`. Compare the hashes at the same revision. If the cluster was \
-             restored from another backup, no action is needed",
+            "if the cluster was restored from another backup, do nothing. Otherwise, find the \
+             faulty member:\n  1. For each member, run `rekindle save --endpoints=MEMBER FILE` \
+             with its client URL and a new file name.\n  2. For each file, run \
+             `rekindle hashkv FILE`.\n  3. Compare the hashes at the same revision.",
         ))
     }
 }
@@ -310,7 +312,8 @@ impl Report for BaseReport<'_> {
             (
                 "size",
                 format!(
-                    "{} of keys and values; {} written to the archive ({})",
+                    "{} of keys and values\n{} added to the archive after deduplication and \
+                     compression ({})",
                     text::format_bytes(facts.logical_bytes),
                     text::format_bytes(facts.new_bytes),
                     text::count(self.written.objects, "object")
@@ -336,12 +339,11 @@ fn format_comparison(comparison: &BaseComparison) -> String {
             "skipped: there is no earlier base backup of this data to compare with".to_owned()
         }
         BaseComparison::Unknown { reason } => {
-            format!("not compared with the previous backup, and written in full: {reason}")
+            format!("skipped. This backup was written in full: {reason}")
         }
         BaseComparison::Agreed { older, counts, .. } => {
             let mut text = format!(
-                "this backup is consistent with the base backup of revision {older}; {} already \
-                 stored, {} new",
+                "OK: consistent with the base backup of revision {older}; {} already stored, {} new",
                 text::count(counts.known, "key version"),
                 group_digits(counts.new)
             );
@@ -355,8 +357,8 @@ fn format_comparison(comparison: &BaseComparison) -> String {
         }
         BaseComparison::Contradicted { older, .. } => {
             format!(
-                "the snapshot CONFLICTS with the base backup of revision {older}; saved as a full \
-                 backup"
+                "CONFLICT: this backup contradicts the base backup of revision {older} or the \
+                 change log. Both backups are kept"
             )
         }
     }

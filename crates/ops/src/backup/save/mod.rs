@@ -347,8 +347,11 @@ fn resolve_target_file(text: &str, named_at: Timestamp) -> Result<PathBuf, Failu
     let path = PathBuf::from(&filled);
     if filled.ends_with('/') || path.is_dir() || path.file_name().is_none() {
         return Err(Failure::usage(format!("{filled} is a directory, but not an archive")).remedy(
-            advice!("specify a file name, for example DIR/etcd-%Y%m%dT%H%M%SZ.db, or create an archive in an \
-         empty directory with ", suggest::create_archive()),
+            advice!(
+                "do one of these:\n  - To save a snapshot, specify a file name, such as \
+            etcd-%Y%m%dT%H%M%SZ.db\n  - To create an archive, choose an empty directory and run ",
+                suggest::create_archive()
+            ),
         ));
     }
     let folder = path.parent().unwrap_or(Path::new("."));
@@ -450,8 +453,8 @@ async fn select_members(
         Ok(revision) => revision,
         Err(error) if without_quorum => {
             context.warn(format!(
-                "the snapshot may be out of date, because a linearizable read failed: \
-                 {error}"
+                "the snapshot may be out of date. etcd could not confirm that its data is current. \
+                 Details: {error}"
             ));
             0
         }
@@ -472,8 +475,8 @@ async fn select_members(
     if let Some(divergence) = divergence {
         let doctor = context.suggest(ShellCommand::rekindle("doctor"));
         context.warn(format!(
-            "the backup may have wrong data, because {divergence}. Run `{doctor}` on a member's \
-             host before you replace any member"
+            "the backup may have wrong data, because {divergence}. Before you replace any member, \
+             run `{doctor}` on a member's host"
         ));
     }
     for error in status_errors(&candidates) {
@@ -711,11 +714,11 @@ fn member_failure(failure: Failure) -> Failure {
 }
 
 fn corrupt_member_error(first: &str) -> Failure {
-    let message = format!("the member's database is corrupt, and so is its snapshot: {first}");
-    Failure::new(Code::BadData, message).remedy(
-        "save from another member (--endpoints), and replace the corrupt member. The snapshot was \
-         discarded",
-    )
+    let message = format!(
+        "the member's database is corrupt, so its snapshot was discarded. Details: {first}"
+    );
+    Failure::new(Code::BadData, message)
+        .remedy("save from another member (--endpoints). Then replace the corrupt member")
 }
 
 fn check_snapshot_file(part: &Path) -> Result<CheckedSnapshot, Failure> {

@@ -53,10 +53,11 @@ impl ObjectTarget {
                 "{} is not an archive, and the URL has no object name for a snapshot",
                 text.trim_end_matches('/')
             );
-            Failure::usage(message).remedy(
-                advice!("to save a snapshot, add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db. \
-         To create an archive instead, choose an empty prefix and run ", suggest::create_archive()),
-            )
+            Failure::usage(message).remedy(advice!(
+                "do one of these:\n  - To save a snapshot, add an object name to the URL, such as \
+                /etcd-%Y%m%dT%H%M%SZ.db\n  - To create an archive, choose an empty prefix and run ",
+                suggest::create_archive()
+            ))
         })?;
         let store = options.store.open(context, &place)?;
         let spool = spool_for(context, pattern, options)?;
@@ -78,8 +79,8 @@ impl ObjectTarget {
                 return error.into();
             }
             let message = format!(
-                "refusing to overwrite {}: the object exists, and this host cannot read it to \
-                 check whether it has data that the new snapshot lacks",
+                "refusing to overwrite {}. This host cannot read the existing object, so it cannot \
+                 check that no data would be lost",
                 self.url
             );
             Failure::refused(message)

@@ -112,9 +112,9 @@ impl PreviousSnapshot {
             self.storage.location(&self.name)
         };
         context.warn(format!(
-            "the cluster was rolled back: this snapshot (revision {}) does not continue \
-             the history of the previous snapshot (revision {}). etcd was emptied, restored or \
-             replaced. The previous snapshot is kept as {kept}",
+            "the cluster was rolled back: this snapshot (revision {}) may lack writes that \
+             the previous snapshot (revision {}) has. This happens when etcd is emptied, restored \
+             or replaced. The previous snapshot is kept as {kept}",
             new.revision(),
             old.revision()
         ));

@@ -75,9 +75,9 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
     if options.clear_nospace {
         if calls.wait(nospace_alarms(&client))?.is_empty() {
             return Err(Failure::refused("the cluster has no NOSPACE alarm")
-                .remedy("remove --clear-nospace to defragment without discarding old revisions"));
+                .remedy("to defragment only, run the command without --clear-nospace"));
         }
-        context.info("All old revisions will be discarded, and the alarm will be cleared.");
+        context.info("Old revisions will be discarded. The current value of each key is kept. The NOSPACE alarm will be cleared.");
     }
     let before = query_members(&calls, &client)?;
     let plan = plan(&before, thresholds).map_err(refusal)?;
@@ -137,7 +137,8 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
 fn clear_alarms(context: &Context, calls: &CallRunner, client: &Client) -> Result<(), Failure> {
     if let Some(status) = calls.wait(fullest_member(client))? {
         let mut message = format!(
-            "live keys fill the quota: even without old revisions, the database uses {} of {}",
+            "live keys fill the quota. Even without old revisions, the database uses {}, and the \
+             quota is {}",
             text::format_bytes(status.db_size),
             text::format_bytes(status.db_size_quota)
         );

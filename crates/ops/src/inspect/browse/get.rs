@@ -186,7 +186,8 @@ impl GetCommand<'_> {
             advice!(
                 "list the keys with ",
                 self.commands.list_keys(),
-                "; use -n for another namespace, or -A for all namespaces"
+                "\n  For a Kubernetes object, repeat this command with -n NAMESPACE, or with -A for \
+                 all namespaces"
             )
         })
     }

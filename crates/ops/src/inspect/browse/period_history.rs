@@ -65,7 +65,7 @@ pub(super) fn run(
         Some(first) => {
             let time = format_time(first.state_at);
             context
-                .warn(format!("changes before {time} are not listed, because the backups that lead to the selected restore point begin then"));
+                .warn(format!("changes before {time} are not listed, because the backups of this history start at that time"));
             points.open(&format!("{}:{}", first.timeline, first.last))?
         }
         None => points.open(since)?,
@@ -195,13 +195,11 @@ impl<'a> Period<'a> {
             let counts = list.routine.iter().map(|(kind, count)| {
                 format!("{} ({})", printable(kind.as_bytes()), group_digits(count))
             });
-            lines.push(format!(
-                "Routine writes that are not listed, by kind: {}",
-                Vec::from_iter(counts).join(", ")
-            ));
+            lines
+                .push(format!("Not shown (routine writes): {}", Vec::from_iter(counts).join(", ")));
         }
         if !revert.is_empty() {
-            lines.push("To revert, run the following. Each command prints its plan and asks for confirmation.".to_owned());
+            lines.push("Each command below reverts some of these changes. Run only those that you need. Each asks for confirmation.".to_owned());
             lines.extend(revert.iter().map(|command| format!("  {command}")));
         }
         if !omitted.is_empty() {
@@ -270,6 +268,8 @@ fn group_line(group: ChangeGroup) -> String {
     let mut line = format!("{time}  {action}  {names}");
     line.extend((!managers.is_empty()).then(|| format!("  (client: {managers})")));
     line.extend((!fields.is_empty()).then(|| format!("  (fields: {fields})")));
-    line.extend((writes > 1).then(|| format!("  ({} writes until {until})", group_digits(writes))));
+    line.extend(
+        (writes > 1).then(|| format!("  ({} writes, the last at {until})", group_digits(writes))),
+    );
     line
 }

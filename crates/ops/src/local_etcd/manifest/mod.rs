@@ -139,11 +139,10 @@ impl Manifest {
     pub(crate) fn unresolved_error(&self, name: &str, reason: &str) -> Failure {
         let path = self.path.display();
         let remedy = match self.etcd.opaque_reason.is_some() && name != "quota-backend-bytes" {
-            true => {
-                "set --name, --data-dir and --initial-advertise-peer-urls to the values that etcd \
-                 uses, and --wal-dir if etcd has a separate WAL directory"
-                    .to_owned()
-            }
+            true => "add these flags, with the values that etcd uses:\n  - --name\n  - --data-dir\
+                 \n  - --initial-advertise-peer-urls\
+                 \n  - --wal-dir (only if etcd has a separate WAL directory)"
+                .to_owned(),
             false => format!("set --{name} on the command line"),
         };
         Failure::refused(format!("cannot determine --{name} from manifest {path}: {reason}"))

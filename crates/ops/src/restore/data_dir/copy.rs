@@ -97,7 +97,7 @@ impl Original {
         }
         let cluster = ClusterId(cluster);
         Err(refusal(&format!("endpoint {endpoint} reaches the original cluster {cluster}"))
-            .remedy("give the endpoints of the copy with --endpoints, or use its configuration"))
+            .remedy("set --endpoints to the client URLs of the new cluster, or pass the new cluster's file with --config"))
     }
 }
 

@@ -86,15 +86,12 @@ pub(super) fn ensure_consistent_bump(
     match plan.bump {
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_explicit => {
             let message = format!(
-                "the default revision bump is too small: clients could miss changes. The cluster \
-                 had already reached revision {highest}, and the restored cluster must start well \
-                 above that. The default adds only {} to revision {}",
+                "the default revision bump is too small, so clients could miss changes. The old cluster had already reached revision {highest}. The restored cluster must start well above that. The default adds only {} to revision {}",
                 group_digits(DEFAULT_BUMP),
                 plan.revision
             );
             Err(Failure::refused(message).remedy(format!(
-                "restore every host with --bump-revision {} --mark-compacted. If some members \
-                 already run from this backup, use their --bump-revision value instead",
+                "if some members already run from this backup, use the same --bump-revision as for them.\nOtherwise restore every host with --bump-revision {} --mark-compacted.",
                 bump.amount
             )))
         }

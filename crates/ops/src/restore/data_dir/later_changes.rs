@@ -29,7 +29,7 @@ pub fn describe(context: &Context, point: &ArchivePoint) -> Vec<String> {
     };
     let lines =
         describe_objects(context, point, &changed).unwrap_or_else(|| describe_keys(&changed));
-    let heading = format!("effects of losing the later changes, up to revision {}:", changed.to);
+    let heading = format!("compared with revision {}:", changed.to);
     [heading].into_iter().chain(lines.into_iter().map(|line| format!("  {line}"))).collect()
 }
 
@@ -39,8 +39,8 @@ fn keys_were(number: usize) -> String {
 
 fn describe_keys(changed: &Changed) -> Vec<String> {
     let groups = [
-        ("created later and will be missing", &changed.created),
-        ("deleted later and will be restored", &changed.deleted),
+        ("created after this restore point and will be lost", &changed.created),
+        ("deleted after this restore point and will exist again", &changed.deleted),
     ];
     let line = |(action, keys): (&str, &Vec<Vec<u8>>)| {
         format!("{} {action}: {}", keys_were(keys.len()), super::report::format_key_sample(keys))
@@ -48,7 +48,7 @@ fn describe_keys(changed: &Changed) -> Vec<String> {
     let mut lines: Vec<_> = groups.into_iter().filter(|it| !it.1.is_empty()).map(line).collect();
     if !changed.modified.is_empty() {
         lines.push(format!(
-            "{} modified later and will be reverted",
+            "{} modified after this restore point and will be reverted",
             keys_were(changed.modified.len())
         ));
     }

@@ -43,15 +43,13 @@ pub(super) fn check(
     };
     if let Some(target) = targets.iter().find(|target| !reuses_ids && has_started(&target.member)) {
         let message = format!(
-            "cannot restore member {}: it has already run in cluster {}. That cluster is still \
-             running. A restore could lose writes that this member has acknowledged",
+            "cannot restore member {} while its cluster is running. The member has already run in cluster {}, so a restore could lose acknowledged writes",
             target.member.name, cluster.id
         );
         let remedy = advice!(
-            "use ",
+            "choose one:\n  - If only this member lost its data, use ",
             suggest::replace_member(),
-            " to replace a member that lost its data. To restore the whole cluster again, first \
-             stop etcd on every host"
+            ".\n  - To restore the whole cluster again, first stop etcd on every host."
         );
         return Err(Failure::refused(message).remedy(remedy));
     }
@@ -114,8 +112,7 @@ fn refusal(member: &Member, url: &str, cluster_id: ClusterId, server: &str) -> F
 }
 
 fn remedy(found: &AtPeerUrl, source: &Source) -> String {
-    let remedy = "stop etcd on every host of the old cluster before you restore. If this copy \
-         will never be started at these URLs, add --allow-live-peers";
+    let remedy = "stop etcd on every host of the old cluster before you restore.\nIf you will never start the restored members at their peer URLs, add --allow-live-peers instead";
     // The members that were already restored may have backed up to the archive, which makes their
     // new cluster the default source.
     match (found, &source.kind) {
@@ -124,7 +121,7 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
                 && let Some(before) = base.predecessor =>
         {
             format!(
-                "{remedy}. The running members may have just been restored from this archive. In \
+                "{remedy}.\nThe running members may have just been restored from this archive. In \
                  that case, this host needs the same backup. Append @{before}:latest to the \
                  archive name, and use the same flags as on those hosts"
             )

@@ -383,17 +383,14 @@ fn ensure_never_joined(plan: &Plan, target: &Target) -> Result<(), Failure> {
     match log.state.last_entry {
         Some((_, index)) if is_same && index > plan.index() => {
             let message = format!(
-                "cannot restore {} again: member {} has already run in cluster {}, which this \
-                 restore would create. Its WAL has reached entry {index}, and the restore would \
-                 reset it to entry {}",
+                "cannot restore {} again with the same cluster ID. Member {} has already run in cluster {}. It would lose its newer WAL entries (the WAL would go back from entry {index} to {})",
                 place.data_dir.display(),
                 target.member.name,
                 plan.cluster.id,
                 plan.index()
             );
             Err(Failure::refused(message).remedy(
-                "restore every member with a new --initial-cluster-token to create a new cluster. \
-                 To recover only this member, remove it from the cluster and add it again",
+                "choose one:\n  - To restore the whole cluster, use one new --initial-cluster-token on all members.\n  - To recover only this member, remove it from the cluster and add it again.",
             ))
         }
         _ => Ok(()),

@@ -95,8 +95,7 @@ impl Quota {
         } else {
             failure
                 .remedy(format!(
-                    "add --compact to restore only the current version of each key. To keep old \
-                     key versions, {raise}"
+                    "add --compact to drop the old versions of all keys.\nTo keep them instead, {raise}"
                 ))
                 .or_again_with(["--compact"], "restore only the current version of each key")
         };
@@ -114,9 +113,7 @@ impl Quota {
                 text::format_bytes(DEFAULT_QUOTA)
             )),
             Self::Assumed if has_nospace(facts) && !history.is_live_only() => Some(
-                "the cluster had reached its database size quota. Add --compact to make the \
-                 restored database smaller. If you raised the quota, pass the new value with \
-                 --quota-backend-bytes instead"
+                "the old cluster's database was full. If you raised etcd's quota, set --quota-backend-bytes to the new value. Otherwise add --compact to make the restored database smaller"
                     .to_owned(),
             ),
             Self::Assumed if has_long_history(history) => Some(

@@ -52,7 +52,7 @@ impl PlanFormatter<'_> {
             ("etcd", compatibility_line(self.facts)),
             (
                 "cluster",
-                format!("{id} (ID after the restore), with token {token} (initial-cluster-token)"),
+                format!("{id} is the new cluster ID. The initial-cluster-token is {token}"),
             ),
             ("members", self.member_lines()),
             ("target", self.target_lines()),
@@ -86,10 +86,9 @@ impl PlanFormatter<'_> {
             rows.push((
                 "versions",
                 match self.history.is_live_only() {
-                    true => "only the current version of each key will be restored".to_owned(),
+                    true => "each key will be restored without its older versions".to_owned(),
                     false => format!(
-                        "revisions before {revision} will not be readable, because the cluster had \
-                         compacted them"
+                        "revisions before {revision} will not be readable (already compacted in the backup)"
                     ),
                 },
             ));
@@ -148,15 +147,13 @@ impl PlanFormatter<'_> {
         match plan.bump {
             None => plan.revision.to_string(),
             Some(bump) => format!(
-                "{}, will be bumped by {} to {}; all earlier revisions will be marked as \
-                 compacted{}",
+                "{}, will be bumped by {} to {}.\nAll earlier revisions will be marked as compacted{}",
                 plan.revision,
                 group_digits(bump.amount),
                 bump.to,
                 match self.settings.bump {
                     BumpRequest::IfKubernetes =>
-                        ",\nso that Kubernetes clients reload their caches (disable with \
-                         --bump-revision 0)",
+                        ",\nso that Kubernetes clients reload their caches.\nTo disable both, add --bump-revision 0",
                     _ => "",
                 }
             ),
@@ -205,16 +202,13 @@ impl PlanFormatter<'_> {
         warnings.extend(self.membership_warning());
         if let Some(highest) = plan.not_above {
             warnings.push(format!(
-                "clients may miss changes: the cluster had already reached revision {highest}. \
-                 Clients that saw this revision get no changes until the restored cluster reaches \
-                 it. To prevent this, use a larger --bump-revision"
+                "clients may miss changes. The old cluster had already reached revision {highest}. Its clients will get no changes until the restored cluster reaches that revision. To prevent this, use a larger --bump-revision"
             ));
         }
         if let Some((data_dir, seen)) = self.newer_data_dir() {
             warnings.push(format!(
                 "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
-                 If etcd still starts with this directory, you may not need to restore. Check the \
-                 directory with `{}`",
+                 If the existing data is intact, you may not need a restore. Before you restore, check it with `{}`",
                 plan.revision,
                 ShellCommand::rekindle("status").location(&data_dir)
             ));
@@ -230,7 +224,7 @@ impl PlanFormatter<'_> {
         for action in &plan.alarms {
             warnings.push(match action {
                 AlarmAction::Cleared(alarm) => format!(
-                    "the backup's {} alarm will be cleared if the database fits the quota of {}",
+                    "the backup's {} alarm will be cleared if the restored database is smaller than the quota ({})",
                     alarm_name(alarm.kind),
                     text::format_bytes(self.quota.bytes())
                 ),
@@ -256,8 +250,7 @@ impl PlanFormatter<'_> {
         }
         if let SourceKind::Database = &self.source.kind {
             warnings.push(
-                "this db file has no checksum, so its integrity cannot be verified. Do not use a \
-                 file that is truncated, or that was copied while etcd was running"
+                "this db file has no checksum, so its integrity cannot be verified. Use it only if it was copied completely while etcd was stopped"
                     .into(),
             );
         }
@@ -287,7 +280,7 @@ impl PlanFormatter<'_> {
         let (old, new) = (names(&self.facts.members), names(new));
         (!old.is_empty() && old != new).then(|| {
             format!(
-                "the member list will change from {old} (in the backup) to {new}; check that \
+                "the member list will change from \"{old}\" (in the backup) to \"{new}\". Check that \
                  --initial-cluster lists all members"
             )
         })
@@ -329,12 +322,11 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
             let start = match fault {
                 Some(_) => "",
                 None => {
-                    ". To keep these writes, start etcd on the source directory once, then stop it"
+                    ". To keep these writes, start etcd on the source directory, stop it, and restore again"
                 }
             };
             warnings.push(format!(
-                "{} of the member's WAL cannot be applied: {stop}. This part of the WAL will be \
-                 lost, and may include acknowledged writes{start}",
+                "{} of the member's WAL cannot be applied ({stop}). The rest of the WAL will be lost, and may include acknowledged writes{start}",
                 text::count(not_applied, "entry")
             ));
         }
@@ -383,15 +375,14 @@ pub(crate) fn result_text(
         if let Some(aside) = aside {
             let back = rollback_command(&target.place);
             lines.push(format!(
-                "  old data moved to {}; to roll back, run: {back}",
+                "  old data moved to {}\n  to roll back, run: {back}",
                 aside.display()
             ));
         }
     }
     if restored.unknown_leases > 0 {
         lines.push(format!(
-            "the backup has no recorded TTL for {}. Unless a client renews it, such a lease will \
-             expire {UNKNOWN_LEASE_S} s after etcd starts, and its keys will be deleted",
+            "the backup has no recorded TTL for {}. The attached keys will be deleted {UNKNOWN_LEASE_S} s after etcd starts, unless a client renews their lease",
             text::count(restored.unknown_leases, "lease")
         ));
     }
@@ -421,8 +412,8 @@ pub(crate) fn result_text(
             _ => "the same source".to_owned(),
         };
         lines.push(format!(
-            "next: on the other {hosts}, restore {point} in the same way, each for its own member. Check that the plan \
-             shows cluster {}. Then start etcd on all hosts",
+            "next:\n  1. On the other {hosts}, restore {point} in the same way, with each host's own member name.\n  \
+             2. Check that each plan shows cluster {}.\n  3. Start etcd on all hosts.",
             plan.cluster.id
         ));
     } else {
@@ -451,8 +442,7 @@ pub(crate) fn rollback_plan(place: &Place, undo: &Undo, now: &str) -> String {
         Undo::Interrupted => format!("will roll back the interrupted restore of {data_dir}\n"),
         Undo::Finished { before, time } => format!(
             "will put back {}, which was moved aside at {time}\nthe current contents of {} will \
-             be moved to {}\nroll back either all members or none. Then restart API servers and \
-             controllers. Until they restart, they will miss changes\n",
+             be moved to {}\nif the cluster has other members, roll them back too\nafterwards, restart API servers and controllers, or they will miss changes\n",
             before.display(),
             place.swapped().display(),
             place.undone(now).display()

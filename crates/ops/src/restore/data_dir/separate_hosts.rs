@@ -43,13 +43,10 @@ pub(super) fn check(
         (SourceKind::Base(base), Some(age)) if is_one_of_several => {
             let revision = base.revision();
             let message = format!(
-                "the relative time {age} selects a different restore point on each host, so the \
-                 members would not form one cluster. On this host, it currently selects revision \
-                 {revision}"
+                "the relative time {age} can select a different restore point on each host (here, revision {revision}). All members must be restored to the same revision"
             );
-            let mut remedy = format!(
-                "on every host, remove the relative time, and add --to-revision {revision}"
-            );
+            let mut remedy =
+                format!("on every host, remove the time {age}, and add --to-revision {revision}");
             if !source.is_temporary() {
                 remedy += &format!(" --timeline {}", base.entry.header.facts.timeline);
             }

@@ -133,8 +133,7 @@ impl<'a> FlagMerger<'a> {
         let source = self.local.map(LocalEtcd::description).unwrap_or_default();
         let message = format!("--{flag} is \"{given}\", but {source} sets it to \"{listed}\"");
         Failure::refused(message).remedy(format!(
-            "remove --{flag}, or use the same value in both; etcd will start with the value from \
-             {source}"
+            "remove --{flag}, or change {source} to match it. etcd will start with the value that is set there"
         ))
     }
 }

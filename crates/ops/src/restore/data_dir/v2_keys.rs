@@ -27,9 +27,7 @@ pub(super) fn warning(
         None => format!("{} enables the v2 API", local.filter(|it| enables_v2(it))?.description()),
     };
     Some(format!(
-        "{finding}. No snapshot holds v2 keys, so the restored cluster will not have them. Read \
-         them from the old member (GET /v2/keys/?recursive=true), and write them again after the \
-         restore"
+        "{finding}. No snapshot holds v2 keys, so the restored cluster will not have them. Export them from the old member (GET /v2/keys/?recursive=true). After the restore, write them again"
     ))
 }
 

@@ -48,7 +48,7 @@ impl EtcdBinary {
         match self {
             Self::Installed(_) | Self::StaticPod(_) => None,
             Self::Unusable(reason) => Some(format!(
-                "etcd was not found in PATH, and no static pod has a usable etcd ({reason})"
+                "etcd was not found in PATH. No static pod has a usable etcd ({reason})"
             )),
             Self::Missing => Some("etcd was not found in PATH".to_owned()),
         }
@@ -57,10 +57,8 @@ impl EtcdBinary {
     /// Fails if there is no binary, which probes require.
     pub(crate) fn ensure_runs_probes(&self) -> Result<(), Failure> {
         self.missing_reason().map_or(Ok(()), |reason| {
-            Err(Failure::usage(format!(
-                "the drill's key probes require a running etcd, but {reason}"
-            ))
-            .remedy(format!("{SET_ETCD}, or remove the probes")))
+            Err(Failure::usage(format!("the drill's key probes require a running etcd. {reason}"))
+                .remedy(format!("choose one:\n  - {SET_ETCD}\n  - remove the probes")))
         })
     }
 }

@@ -213,7 +213,7 @@ fn prepare_etcd(
         binary.ensure_runs_probes()?;
     }
     context.warn(format!(
-        "the drill only checks the restored files, because {}. Use --etcd to name the etcd binary",
+        "the drill only checks the restored files, and does not start etcd. {}. Set the etcd binary with --etcd",
         binary.missing_reason().unwrap_or_default()
     ));
     Ok(None)
@@ -290,19 +290,19 @@ fn accept_denial(
     fault: EtcdFault,
 ) -> Result<(), Failure> {
     let reason = match fault {
-        EtcdFault::UserEmpty => {
-            "etcd requires a login, and a drill can log in only with a password"
-        }
+        EtcdFault::UserEmpty => "etcd requires a login. To log in, add --user with a password",
         EtcdFault::PermissionDenied => "the user lacks the root role",
-        _ => "etcd rejected the login. It has the users and passwords from the time of the backup",
+        _ => {
+            "etcd rejected the login. Use a user and password that were valid at the time of the backup"
+        }
     };
-    let message = format!("the drill cannot query the restored etcd: {reason}");
+    let message = format!("the drill cannot query the restored etcd, because {reason}");
     if options.user.is_some() {
         return Err(Failure::new(Code::Failed, message).remedy(
-            "set --user to a login that had the root role at this restore point, or omit it",
+            "set --user to a user who had the root role at this restore point.\nWithout --user, the drill checks only the restored files",
         ));
     }
-    context.warn(format!("{message}. The drill checks only the restored files"));
+    context.warn(format!("{message}. This drill checks only the restored files"));
     Ok(())
 }
 
@@ -409,10 +409,11 @@ fn ensure_passed(
     if let Some((probe, found)) = missing {
         let (prefix, least) = (&probe.prefix, probe.min_count);
         let found = count(found, "key");
-        let message =
-            format!("probe failed: found {found} with prefix {prefix}, expected at least {least}");
+        let message = format!(
+            "the restored data has {found} with prefix {prefix}, but the probe requires at least {least}"
+        );
         return Err(Failure::new(Code::BadData, message).remedy(advice!(
-            "check that the cluster has these keys, and inspect the backup with ",
+            format!("count the keys with prefix {prefix} in the running cluster. Then inspect the backup with "),
             suggest::inspect_backup()
         )));
     }

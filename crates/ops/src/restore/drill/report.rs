@@ -132,7 +132,7 @@ impl DrillReport<'_> {
             return format!("{verdict}: etcd started, and {compared}");
         }
         let limit = if self.results.was_denied {
-            "etcd started, but the drill could not log in to query it"
+            "etcd started. Queries were skipped, because the drill could not log in"
         } else {
             "etcd was not started"
         };
@@ -157,7 +157,7 @@ impl DrillResults {
                 format!("matches the HashKV that member {member} reported at revision {revision}")
             }
             None => {
-                "not compared: the archive has no HashKV from an etcd member for this restore point"
+                "not compared (not an error). The archive has no HashKV from an etcd member for this restore point"
                     .to_owned()
             }
         }

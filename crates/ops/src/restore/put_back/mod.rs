@@ -157,7 +157,7 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
             || (options.until.is_some() && options.way == PutBackMethod::Manifest))
     {
         return Err(Failure::usage(if options.manager.is_some() {
-            "--manager works only with --as api and --until"
+            "--manager requires both --as api and --until"
         } else {
             "--until works only with --as api or --as raw"
         }));
@@ -350,7 +350,7 @@ impl BackupObjects {
             }
             if step.object.kind == "Secret" && !options.kubernetes.show_secrets {
                 context.warn(format!(
-                    "skipped {}; add --show-secrets to print Secrets",
+                    "skipped the Secret \"{}\". To print Secrets, add --show-secrets",
                     format_object_key(&step.key)
                 ));
                 return Ok(());

@@ -34,7 +34,7 @@ pub(super) fn open_end(
             format_time(point.time())
         ))
         .remedy(
-            "give ARCHIVE@POINT with a point before the change, and --until with a time after it",
+            "give a restore point from before the unwanted change (ARCHIVE@TIME). Set --until to a time after that change",
         ));
     }
     Ok(Some(end))

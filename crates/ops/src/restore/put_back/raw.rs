@@ -115,8 +115,7 @@ pub(super) fn run(
     }
     if steps.iter().any(|step| step.state.name.is_some()) {
         context.warn(
-            "--as raw bypasses the Kubernetes API: the objects are not validated, \
-                   and their owner references keep the old UIDs",
+            "--as raw bypasses the Kubernetes API, so the objects are not validated. If an object's owner now has a new UID, Kubernetes may delete the object",
         );
     }
     warn_of_encryption_keys(context, options, (&live, &decoder), &steps)?;
@@ -348,7 +347,7 @@ fn apply_writes(
             name_some(&taken)
         );
         return Err(Failure::new(Code::Failed, message).remedy(
-            "delete the other object and run the command again, or create the Service with another address",
+            "choose one:\n  - Delete the object that has the address (for Services, see `kubectl get services -A`). Then run the command again.\n  - Create the Service with another address.",
         ));
     }
     if changed.is_empty() {

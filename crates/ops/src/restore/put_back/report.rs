@@ -132,7 +132,8 @@ impl Report<'_> {
         };
         let lines: String = self.omissions(|_| true).into_iter().map(line).collect();
         if !lines.is_empty() {
-            self.context.show(&format!("Will not be restored:\n{lines}"));
+            self.context
+                .show(&format!("These parts of the originals will not be restored:\n{lines}"));
         }
     }
 
@@ -178,7 +179,7 @@ impl Report<'_> {
         let kept: Vec<_> = self.items.iter().filter(is_kept).map(|item| &item.name).collect();
         if !kept.is_empty() && !self.options.dry_run {
             self.context.warn(format!(
-                "not fully reverted, because of the conflicts in the plan: {}",
+                "{}: not fully reverted. See the conflicts in the plan",
                 name_some(&kept)
             ));
         }

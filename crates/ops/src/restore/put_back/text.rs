@@ -129,12 +129,10 @@ fn describe_reason(reason: SkipReason) -> &'static str {
         SkipReason::MayHaveFinished => {
             "these pods or jobs may have finished during a gap in the change log; to run them again, select them by name, without --until"
         }
-        SkipReason::Created => {
-            "these were created after the restore point, and put-back deletes nothing"
-        }
+        SkipReason::Created => "created after the restore point; put-back never deletes",
         SkipReason::Deleted => {
             "these were deleted, and --manager cannot select a deletion; restore them with `rekindle undo`"
         }
-        SkipReason::ChangedLater => "conflict: these were changed again or deleted later",
+        SkipReason::ChangedLater => "conflict: changed again or deleted after --until",
     }
 }

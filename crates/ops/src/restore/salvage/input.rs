@@ -92,7 +92,7 @@ impl Inputs {
             None => self.is_data_dir().then_some(WalFault::Missing),
         };
         let fault = fault.map(|fault| match fault {
-            WalFault::Missing => format!("{fault}: if it is in another directory, set --wal-dir"),
+            WalFault::Missing => format!("{fault}. If it is in another directory, set --wal-dir"),
             _ => fault.to_string(),
         });
         fault.into_iter().chain(applied.and_then(|applied| self.snapshot_doubt(applied))).collect()

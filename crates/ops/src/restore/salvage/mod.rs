@@ -242,7 +242,7 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
         .optional_flag("--spool", options.spool.directory().map(Path::display))
         .optional_flag("--fingerprint", options.keys.fingerprint);
     let restore = match summary.is_restore_equivalent() {
-        true => "You can also restore the original without salvaging it. ",
+        true => "\n  - You can also restore the original without salvaging it.",
         false => "",
     };
     let fill = match options.fill_from.is_empty() {
@@ -251,9 +251,9 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
     };
     let message = "the snapshot was not written, because some data may be missing or outdated";
     Failure::refused(message).remedy(advice!(
-        "if the other members are healthy, run ",
+        "choose one:\n  - If the other members are healthy, run ",
         suggest::replace_member(),
-        format!(" instead, which loses nothing. If not, {fill}. {restore}To accept the loss, run "),
+        format!(" instead, which loses nothing.\n  - To fill the gaps, {fill}.{restore}\n  - To accept the loss, run "),
         context
             .suggest(command)
             .arg("--accept-loss")

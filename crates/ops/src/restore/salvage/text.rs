@@ -101,7 +101,9 @@ impl Summary {
         match (&self.output, report.has_loss()) {
             (Some(_), false) => format!("Salvaged {keys}. No loss was found.\n"),
             (Some(_), true) => format!("Salvaged {keys}, but {loss}.\n"),
-            (None, _) => format!("Nothing was written yet: {keys} can be recovered, but {loss}.\n"),
+            (None, _) => {
+                format!("No snapshot was written yet. {keys} can be recovered, but {loss}.\n")
+            }
         }
     }
 
@@ -112,7 +114,10 @@ impl Summary {
         let found = self.report.corruption;
         let lines = present([
             (self.checksum == Checksum::Invalid, "the snapshot's SHA-256 does not match".into()),
-            (found.meta_pages > 0, format!("{} of 2 meta pages invalid", found.meta_pages)),
+            (
+                found.meta_pages > 0,
+                format!("{} of 2 database headers (meta pages) invalid", found.meta_pages),
+            ),
             (found.is_root_lost, "the root page is invalid or outdated".into()),
             (
                 found.tree_pages > 0,
@@ -209,7 +214,7 @@ impl Summary {
 
     fn wal(&self) -> String {
         let Some(wal) = &self.report.wal else {
-            return "not read: recent writes that had not reached the database are not recovered.\n\
+            return "not read. Writes that were only in the WAL are missing.\n\
                     If the member's WAL is in another directory, set --wal-dir"
                 .into();
         };
@@ -259,7 +264,7 @@ impl Summary {
         if self.is_restore_equivalent() {
             let unchecked = match self.fills.is_empty() {
                 true => {
-                    "corrupt values may go unnoticed. To compare them, add --fill-from with a \
+                    "corrupt values may go unnoticed. To check the values against a second copy, add --fill-from with a \
                          backup or another member's data directory"
                 }
                 false => "a value may still be corrupt unless another copy confirms it",
@@ -270,8 +275,7 @@ impl Summary {
                 .optional_flag("--source-wal-dir", wal_dir)
                 .args(self.is_db_file.then_some("--skip-hash-check"));
             return format!(
-                "The database's structure is intact, so you can restore the original directly. It \
-                 has the same keys as a salvaged snapshot.\n\
+                "The database's structure is intact, so you can restore the original directly. No salvage is needed.\n\
                  Values have no checksum, so {unchecked}.\n{}",
                 self.restore_advice(command)
             );

@@ -101,9 +101,9 @@ impl Collector<'_> {
             self.create_through_api(&key, &object).map_err(|failure| match failure.code {
                 Code::Interrupted => failure,
                 _ => refusal(&format!(
-                    "cannot create a temporary Lease through the Kubernetes API (needed because Leases are encrypted at rest): {}",
+                    "cannot create a temporary Lease through the Kubernetes API ({})",
                     failure.message
-                ), "set KUBECONFIG to an administrator's kubeconfig of this cluster, and run the command again. If you have none: "),
+                ), "set KUBECONFIG to an administrator's kubeconfig of this cluster, and run the command again.\nIf you have no kubeconfig, "),
             })?;
             let Some(created) = self.get(&key)? else { return Ok(key) };
             (value, revision) = (created.value().to_vec(), created.entry.mod_revision);

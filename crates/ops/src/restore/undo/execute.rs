@@ -66,7 +66,7 @@ impl<'a> Undo<'a> {
             // The etcd user may be allowed to read only the selected keys.
             Err(failure) => {
                 self.context.warn(format!(
-                    "cannot read the keys outside the selection: {}",
+                    "cannot check whether keys that you did not select are still missing. The selected keys are not affected. Cause: {}",
                     failure.message
                 ));
                 Ok(rest
@@ -179,9 +179,9 @@ impl<'a> Undo<'a> {
             return Ok(());
         };
         Err(Failure::new(Code::Failed, unchecked).remedy(
-            "the Services already exist. To check their addresses, run the command again with \
-             --encryption-config. If you use KMS, check by hand instead: `kubectl get services -A` \
-             must show no IP address or node port twice",
+            "the Services already exist. Check their addresses:\n  \
+             - Without KMS, run the command again with --encryption-config FILE.\n  \
+             - With KMS, check that `kubectl get services -A` shows no IP address or node port twice.",
         ))
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn ensure_same_cluster(
     };
     let Some(difference) = difference else { return Ok(()) };
     Err(Failure::refused(format!("{} does not belong to {difference}", live.endpoint())).remedy(
-        "check --endpoints and the archive. To copy objects or keys into another cluster, use \
+        "check --endpoints and the archive.\nTo copy objects or keys into another cluster, use \
          `rekindle put-back`",
     ))
 }
@@ -82,9 +82,7 @@ fn compare_history(
         && keys_agree(source, cluster, prefix)?
         && had_deleted_version(cluster, prefix, found)?;
     Ok((!is_same).then(|| {
-        "the selected backups: the cluster's etcd keys or revision do not match them. If the \
-         cluster was restored, wait until continuous backup has saved it, or specify the restore \
-         point that it was restored from (ARCHIVE@POINT)"
+        "the selected backups. Its keys or its revision differ from the backups. If the cluster was just restored, wait for its next backup. Or give the revision that it was restored to, as ARCHIVE@REVISION"
             .to_owned()
     }))
 }

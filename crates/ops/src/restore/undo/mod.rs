@@ -130,14 +130,13 @@ impl UndoOptions {
         if self.prefix.as_ref().is_some_and(|it| it.is_empty())
             || self.namespace.as_deref() == Some("")
         {
-            return Err(Failure::usage("--prefix and --namespace must not be empty"));
+            return Err(Failure::usage("the value of --prefix or --namespace is empty"));
         }
         if self.yes && !self.dry_run && !self.has_selection() && self.since.is_none() {
-            let message = "--yes requires a selection or --since, because the latest deletion may \
-                           not be the one that you mean";
+            let message = "with --yes, you must say what to restore. The latest deletion may not be the one that you mean";
             return Err(Failure::usage(message).remedy(
-                "add -n NAMESPACE, RESOURCE/NAME, --prefix PREFIX or --since TIME, or remove --yes \
-                 to see the recent deletions",
+                "add one of these:\n  - -n NAMESPACE\n  - RESOURCE/NAME\n  - --prefix PREFIX\n  \
+                 - --since TIME\nTo list the recent deletions, remove --yes",
             ));
         }
         Ok(())
@@ -178,15 +177,13 @@ fn open_current(
         }
         if Instant::now() >= deadline {
             let message = format!(
-                "the archive ends at revision {} ({}), but the cluster is at revision {revision}. Later \
-                 deletions are unknown",
+                "the archive ends at revision {} ({}), but the cluster is at revision {revision}. The newest deletions may be missing from the archive",
                 point.revision(),
                 format_time(point.time())
             );
             if options.yes && !options.dry_run && (options.until.is_none() || options.whole_burst) {
                 return Err(Failure::refused(message).remedy(
-                    "run the command without --yes, and check the plan. To include the later \
-                     deletions, start continuous backup first",
+                    "choose one:\n  - To continue anyway, run the command without --yes, and check the plan.\n  - To include the newest deletions, start continuous backup first.",
                 ));
             }
             context.warn(message);

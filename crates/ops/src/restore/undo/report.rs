@@ -280,7 +280,7 @@ impl<'a> Report<'a> {
                 "these objects or keys were deleted again after they were restored: {names}"
             );
             return Err(Failure::new(Code::Failed, message).remedy(
-                "stop what deletes them, such as a GitOps tool or an operator, and run the command again",
+                "pause the GitOps tool or controller that deletes them. Then run the command again",
             ));
         }
         if let Some(names) = failed(Some(Outcome::Conflict)) {
@@ -326,7 +326,7 @@ impl<'a> Report<'a> {
         }
         if restored > 0 && self.has_objects() {
             self.context.info(
-                "If a GitOps tool deleted the objects, it may delete them again. Correct its source or pause it.",
+                "A GitOps tool may delete the objects again. If you use one, pause it or correct its Git repository.",
             );
         }
         if self.options.dry_run { result } else { result.and_then(|()| self.ensure_complete()) }

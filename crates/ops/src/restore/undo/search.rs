@@ -216,9 +216,9 @@ impl<'a> Search<'a> {
         );
         self.history.gaps.iter().for_each(|gap| message += &format!("; {}", format_gap(gap)));
         Err(Failure::new(Code::NotFound, message).remedy(
-            "check the selection and the times. To find Pods, Jobs and other keys that are \
-             deleted routinely, give their resource type or prefix. If continuous backup was not \
-             running, use `rekindle put-back` with an earlier restore point",
+            "check your filters and times.\n  \
+             - Routine deletions, such as Pods and Jobs, are hidden. To find them, give their resource type or prefix.\n  \
+             - If continuous backup was not running, use `rekindle put-back` with an earlier restore point.",
         ))
     }
 

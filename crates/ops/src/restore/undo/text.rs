@@ -70,15 +70,14 @@ fn count_kinds<'i, 'a: 'i>(items: impl Iterator<Item = &'i Item<'a>>) -> BTreeMa
 impl Report<'_> {
     pub(super) fn plan_text(&self) -> String {
         let reused = self.reused_lines(
-            "These objects or keys will NOT be restored, because their names \
-                are in use again:",
+            "These objects or keys will NOT be restored, because new ones with the same names exist:",
         );
         reused + &self.burst_lines() + &self.step_lines() + &self.total_lines(false)
     }
 
     pub(super) fn result_text(&self) -> String {
         self.reused_lines(
-            "These objects or keys were NOT restored, because their names are in use again:",
+            "These objects or keys were NOT restored, because new ones with the same names exist:",
         ) + &self.total_lines(true)
     }
 
@@ -104,7 +103,7 @@ impl Report<'_> {
         text.extend(sample(others.iter().copied()).map(|names| format!("  {names}\n")));
         let command = reused.iter().find_map(|item| self.put_back_command(item));
         text.extend(command.map(|it| self.context.shorten(&it)).map(|it| {
-            format!("To overwrite a new object with its old contents, use put-back, for example:\n  {it}\n")
+            format!("To replace an existing object with the deleted one, use put-back, for example:\n  {it}\n")
         }));
         text
     }
@@ -192,8 +191,7 @@ impl Report<'_> {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times (only the earliest objects, and objects that grant access, such \
-                 as RoleBindings):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
+                "  deletion times (this list shows the first objects, plus any that grant access):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
                 group_digits(more)
             ),
         }
@@ -202,8 +200,7 @@ impl Report<'_> {
     fn step_lines(&self) -> String {
         let mut text = format!("Plan for {}:\n", self.target);
         if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
-            text += "  will first stop the garbage collector from deleting the objects again \
-                (creates a temporary Lease in kube-system; 10 to 40 s)\n";
+            text += "  will first make sure that Kubernetes does not delete the objects again (takes 10 to 40 s, uses a temporary Lease in kube-system)\n";
         }
         let with =
             |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));
@@ -234,8 +231,8 @@ impl Report<'_> {
         }
         for (why, names) in skipped {
             text += &format!(
-                "  will skip the following ({} in total), because {why}:\n    {}\n",
-                group_digits(names.len()),
+                "  will skip {}, because {why}:\n    {}\n",
+                count(names.len(), if self.has_objects() { "object" } else { "key" }),
                 name_some(&names)
             );
         }
@@ -267,7 +264,7 @@ impl Report<'_> {
             (count(Share::Existing), "already present"),
             (
                 count(Share::LeftToController),
-                "skipped (controllers or clients are expected to create these again)",
+                "skipped (left for a controller or client to create again)",
             ),
             (self.not_restored(), failed),
         ] {

@@ -14,7 +14,7 @@ fn other_point_remedy() -> Advice {
     advice!(
         "choose another restore point from ",
         suggest::list_points(),
-        ", or recover the object from a copy of the archive"
+        ".\n  If you have a copy of the archive, you can repair this archive from the copy instead"
     )
     .describing([suggest::repair_archive()])
 }
@@ -105,9 +105,9 @@ fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
         }
         K::WrongRegion => "set the bucket's region with --region or AWS_REGION",
         K::Certificate => {
-            "specify the CA that signed the storage server's certificate with --store-cacert \
-             FILE. If the certificate has expired or is for another host name, renew it or \
-             correct --endpoint-url"
+            "check the storage server's certificate.\n  - If its CA is unknown, add \
+             --store-cacert FILE with the CA's certificate.\n  - If it has expired, renew it.\
+             \n  - If it is for another host name, correct --endpoint-url"
         }
         K::Tls => {
             "check the scheme of --endpoint-url: use https:// if the storage server uses \
@@ -192,6 +192,10 @@ fn provider_remedy(fault: &StoreError) -> Option<&'static str> {
             "grant this identity permission to read, write, list and delete objects in the bucket, \
              for example with the role roles/storage.objectUser"
         }
+        (K::Denied, "s3") => {
+            "grant the S3 credentials permission to read, write, list and delete in this bucket \
+             and prefix"
+        }
         (K::CredentialProcess, _) => {
             "run the credential_process command of the AWS profile as this user, and check that it \
              succeeds and prints credentials as JSON"
@@ -213,8 +217,8 @@ fn provider_remedy(fault: &StoreError) -> Option<&'static str> {
              account of this host"
         }
         (K::NoCredentials | K::InvalidCredentials | K::InvalidEnvironment, "az") => {
-            "check AZURE_STORAGE_ACCOUNT and the credentials for that account: AZURE_STORAGE_KEY, \
-             a shared access signature, a connection string or the identity of this host"
+            "check AZURE_STORAGE_ACCOUNT and the credential that you use for that account, for \
+             example AZURE_STORAGE_KEY"
         }
         (K::Full, _) => "free up storage space, or raise the quota of the bucket or account",
         _ => return None,
@@ -260,9 +264,10 @@ impl Failure {
                     .location(place)
                     .input_flag("--recipient", suggest::PUBLIC_KEY)
                     .purpose("create an encrypted archive");
-                Self::new(Code::NotFound, message)
-                    .of_kind(FailureKind::NoArchive)
-                    .remedy(advice!("check the path, or create the archive with ", init))
+                Self::new(Code::NotFound, message).of_kind(FailureKind::NoArchive).remedy(advice!(
+                    "check the path. To create a new, empty archive instead, run ",
+                    init
+                ))
             }
             Error::ArchiveExists { .. } | Error::NotEmpty { .. } => Self::refused(message)
                 .remedy("choose a location that is empty or does not exist yet"),
@@ -302,11 +307,9 @@ impl Failure {
             {
                 let remove = ShellCommand::rekindle("archive remove-name").location(archive);
                 corrupt_archive(message).remedy(advice!(
-                    format!(
-                        "the file of the restore point name {name:?} is corrupt. Repair it with "
-                    ),
+                    "do one of these:\n  - If you have a copy of the archive (COPY), run ",
                     suggest::repair_archive(),
-                    ", or remove the name with ",
+                    format!("\n  - Otherwise, remove the name {name:?} with "),
                     remove.arg(name).purpose("remove the name")
                 ))
             }
@@ -383,9 +386,8 @@ fn explain_key_error(error: &Error) -> Option<(Code, Advice)> {
         Error::KeyUnavailable { why, generation, .. } => explain_decrypt_error(why, *generation),
         Error::WrongIdentity { .. } => (
             Code::Refused,
-            "use --identity with a private key that matches one of the archive's recipients. \
-             `rekindle archive init` printed their public keys, and each identity file contains \
-             its own public key"
+            "set --identity to a private key file of this archive.\n  To find the file, compare \
+             the public key inside it with the public keys that `rekindle archive init` printed"
                 .into(),
         ),
         Error::KeyFileMissing { .. } => (
@@ -404,9 +406,9 @@ fn explain_key_error(error: &Error) -> Option<(Code, Advice)> {
         Error::InvalidKeyFile { .. } => (
             Code::BadData,
             advice!(
-                "repair the archive's encryption key file from a copy with ",
+                "do one of these:\n  - If you have a copy of the archive (COPY), run ",
                 suggest::repair_archive(),
-                ", or pass another private key of this archive with --identity"
+                "\n  - If you have another private key of this archive, pass it with --identity"
             ),
         ),
         Error::KeyMismatch { .. } | Error::Unendorsed { .. } => (
@@ -475,8 +477,9 @@ fn explain_decrypt_error(why: &KeyUnavailableReason, generation: Generation) -> 
         }
         KeyUnavailableReason::OtherRecipients { .. } => (
             Code::Refused,
-            "use the private key of a current recipient, or choose an older restore point; the \
-             given key was removed before this backup was written".into(),
+            "your key was removed before this backup was written. Do one of these:\n  - Set \
+             --identity to a key that the archive still uses.\n  - Choose a restore point from \
+             before the key was removed".into(),
         ),
         _ => (
             Code::BadData,

@@ -106,16 +106,16 @@ fn remedy(error: &Error) -> Option<Advice> {
         }
         Error::Etcd { fault, .. } => return etcd_remedy(*fault).map(Advice::from),
         Error::Stalled { .. } => {
-            "check the member's disk and network, increase --stall-timeout, or list several \
-             --endpoints so that another member can be tried"
+            "try one of these:\n  - Check the member's disk and network.\n  - Increase \
+             --stall-timeout.\n  - Add other members to --endpoints"
         }
         Error::Deadline { .. } => {
             return Some(advice!(
-                "check that the cluster has a leader with ",
+                "check that the cluster has a leader: ",
                 suggest::check_cluster(),
-                ", or increase --command-timeout. If there is no leader, ",
-                suggest::save_without_quorum(),
-                " saves the data of one member"
+                "\n  - If it has a leader, increase --command-timeout.\
+                 \n  - If it has none, you can save the data of one member with ",
+                suggest::save_without_quorum()
             ));
         }
         Error::AllFailed { failures } => return failures.iter().find_map(remedy),
@@ -153,8 +153,8 @@ fn tls_remedy(fault: &TlsFault) -> Option<&'static str> {
              /etc/kubernetes/pki/etcd/ca.crt)"
         }
         TlsFault::Expired { .. } => {
-            "renew the server's certificate (kubeadm certs renew etcd-server), or correct this \
-             host's clock if it is wrong"
+            "check this host's clock.\n  - If the clock is wrong, correct it.\n  - Otherwise, renew \
+             the server's certificate (kubeadm certs renew etcd-server)"
         }
         TlsFault::NotYetValid { .. } => "correct the clock on this host or on the server",
         TlsFault::WrongName { presented, .. } if presented.is_empty() => {
@@ -189,12 +189,12 @@ fn etcd_remedy(fault: EtcdFault) -> Option<&'static str> {
     Some(match fault {
         EtcdFault::AuthFailed => "check --user and --password",
         EtcdFault::PermissionDenied => {
-            "use an etcd user with the root role, which snapshots require: etcdctl user \
-             grant-role NAME root"
+            "snapshots need the root role. Do one of these:\n  - Use an etcd user who has this \
+             role.\n  - Grant the role to your user: etcdctl user grant-role NAME root"
         }
         EtcdFault::UserEmpty => {
-            "set --user, or use the client certificate of an etcd user, because authentication is \
-             enabled"
+            "authentication is enabled. Set --user, or set --cert and --key to the client \
+             certificate of an etcd user"
         }
         _ => return None,
     })

@@ -324,9 +324,9 @@ impl From<rekindle_datadir::Error> for Failure {
                  path. If etcd does use this directory, create an empty subdirectory named member in it",
             ),
             rekindle_datadir::Error::LogElsewhere { .. } => Self::refused(message).remedy(
-                "pass etcd's WAL directory as --wal-dir, because the data and the WAL must be \
-                 replaced together. If the WAL is lost, first move the member's remaining data \
-                 elsewhere",
+                "set --wal-dir to etcd's WAL directory. The data and the WAL must be replaced \
+                 together.\n  If the WAL is lost, move the contents of the data directory elsewhere, \
+                 and run this command again",
             ),
             rekindle_datadir::Error::MountInside { .. } => Self::refused(message).remedy(
                 "stop etcd. Mount that file system at the data directory itself, with etcd's files \

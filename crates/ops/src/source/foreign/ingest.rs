@@ -125,11 +125,11 @@ impl Importer<'_> {
         if self.cluster.is_none() && self.archive.history_records()?.valid.iter().any(has_replaced)
         {
             return Err(Failure::refused(format!(
-                "cannot tell which cluster {} is from: its members match cluster {cluster}, but \
-                 the backup was taken after a restore replaced that cluster",
+                "cannot tell which cluster {} is from. It has the members of cluster {cluster}, \
+                 but it was taken after a restore replaced that cluster",
                 source.path.display()
             ))
-            .remedy("use `rekindle archive list` to find the cluster that was running when the backup was taken, and pass its ID as --cluster-id"));
+            .remedy("find the cluster that was running when the backup was taken, with `rekindle archive list`. Then import again with that cluster's ID as --cluster-id"));
         }
         if let Some(end) = self.archive.log_end(cluster)?.filter(|end| end.last > own.revision()) {
             let message = format!(

@@ -98,7 +98,8 @@ pub(crate) fn import_sets(
 /// Describes the TTL that `count` imported leases get.
 pub(crate) fn leases_line(count: usize) -> String {
     format!(
-        "the backups do not record the TTL of {}, so a TTL of {UNKNOWN_LEASE_S} s is used",
+        "the backups do not record the TTL of {}. After a restore, each such lease expires in \
+         {UNKNOWN_LEASE_S} s unless a client renews it",
         text::count(count, "lease")
     )
 }

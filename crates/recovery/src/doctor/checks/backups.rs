@@ -80,7 +80,10 @@ pub(crate) fn check_archive(
         return found;
     }
     if let Some(why) = archive.decrypt_error.as_ref().filter(|_| !archive.lacks_key) {
-        let message = format!("the given private keys do not decrypt archive {place}: {why}");
+        let message = format!(
+            "archive {place} cannot be decrypted with the given private keys \
+         ({why})"
+        );
         let remedy = remedy![
             "run ",
             Action::DoctorWithKey,
@@ -186,9 +189,8 @@ fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
         )
     } else {
         format!(
-            "the cluster has lost writes: its history differs from the one in {place}. The \
-             archived history reached revision {last} ({}). The cluster is at revision \
-             {revision}, but with different writes",
+            "the cluster has lost writes that {place} has. The backups reached revision {last} \
+             ({}). The cluster is now at revision {revision}, but with different writes",
             format_time(end.time)
         )
     };
@@ -199,7 +201,8 @@ fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
     let remedy = remedy![
         "run ",
         if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest },
-        ". The cluster was started empty or from older data. To keep its current data instead, run ",
+        " to restore the lost writes. The cluster was started empty or from older data. To keep \
+         its current data instead, run ",
         Action::KeepData
     ];
     let point = format!("{place}@{}:{last}", end.timeline);
@@ -214,10 +217,9 @@ pub(crate) fn check_snapshot(file: &str, saved: i64, revision: i64) -> Option<Fi
              has revision {saved}"
         );
         let remedy = remedy![
-            "restore the snapshot with ",
-            Action::RecoverSnapshot,
-            ", unless you restored older data on purpose. The cluster was started empty or from \
-             older data"
+            "the cluster was started empty or from older data. If you did not intend this, \
+             restore the snapshot with ",
+            Action::RecoverSnapshot
         ];
         Finding::new(FindingKind::WentBack, message, remedy).about(file)
     })
@@ -234,12 +236,12 @@ pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Findin
             remedy!["start the agent if it is not running, and run ", Action::BackupNow],
         ),
         None => (
-            "no backup is known, because no backup configuration was found for this cluster",
+            "backups were not checked, because no backup configuration was found for this cluster",
             remedy![
-                "set up backups with ",
+                "if backups are already set up, add --config to check them. If not, set up \
+                 backups with ",
                 Action::Setup,
-                ", where ARCHIVE is a directory or a bucket URL. If they are already set up, add \
-                 --config to check them"
+                ", where ARCHIVE is a directory or a bucket URL"
             ],
         ),
     };
@@ -267,8 +269,8 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     }
     if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
         let message = format!(
-            "cluster {live} has no backup in {place} yet. The newest restore point there is \
-             revision {newest} of cluster {archived}"
+            "the running cluster {live} has no backup in {place} yet. The newest restore point \
+             there is from a different cluster ({archived}, revision {newest})"
         );
         let remedy = remedy![
             "if the cluster has the data that you expect, for example after a restore, run ",
@@ -280,8 +282,8 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     if let Some(why) = &archive.ambiguity {
         let message = format!("a restore from {place} requires a choice: {why}");
         let remedy = remedy![
-            "pass one of these restore points to the restore command. With `recover`, \
-             add --unless-newer to keep newer data on a member. ",
+            "when you restore, name one of the restore points above. To keep a member's newer \
+             data, add --unless-newer to `recover`. ",
             Action::ArchiveList,
             " lists all restore points. Clusters that run at the same time need separate archives"
         ];

@@ -44,9 +44,9 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let Some(certificate) = pems.first().and_then(|pem| pem.parse_x509().ok()) else {
         let message = format!("no certificate found in {path}");
         let remedy = remedy![
-            "check the file, and renew the certificate with ",
+            "check the file, and renew the certificate. With kubeadm, run ",
             Action::RenewCertificates,
-            " or from its issuer"
+            ". Otherwise, ask the certificate's issuer"
         ];
         found.push(Finding::new(FindingKind::NoCertificate, message, remedy));
         return found;
@@ -101,9 +101,9 @@ fn check_validity(
             format_second(to)
         );
         let remedy = remedy![
-            "renew the certificate with ",
+            "renew the certificate. With kubeadm, run ",
             Action::RenewCertificates,
-            " or from its issuer. etcd reloads it from disk"
+            ". Otherwise, ask the certificate's issuer. etcd needs no restart"
         ];
         return Some(Finding::new(FindingKind::Expired, message, remedy));
     }

@@ -270,7 +270,7 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
             FindingKind::NoData,
             message,
             remedy![
-                "check that etcd's disk is mounted, and do not start etcd on an empty directory. If \
+                "do not start etcd on an empty directory. Check that etcd's disk is mounted. If \
                  the data is lost, ",
                 repair.clone()
             ],
@@ -295,8 +295,8 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
             FindingKind::DiskFull,
             message,
             remedy![
-                "free some space, but never delete a file in etcd's `member` directory. etcd \
-                 exits if it cannot create its next WAL file"
+                "free some space, or etcd will exit when it needs a new WAL file. Never delete a \
+                 file in etcd's `member` directory"
             ],
         );
     }
@@ -327,8 +327,8 @@ pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Op
     let slow =
         durations.get(at.min(durations.len().checked_sub(1)?)).filter(|slow| **slow > SLOW)?;
     let message = format!(
-        "slow disk: the slowest of {} fsync calls next to {path} took {:.0} ms, but etcd needs at \
-         most 10 ms",
+        "the slowest of {} fsync calls on the disk of {path} took {:.0} ms. For etcd, fsync \
+         should take 10 ms or less",
         durations.len(),
         slow.as_secs_f64() * 1000.0
     );

@@ -161,7 +161,7 @@ impl Executor<'_> {
                 if compact_revision != staged.compact_revision =>
             {
                 format!(
-                    "the member and the restored data are compacted to different revisions ({} and {}), so their hashes cannot be compared",
+                    "the HashKV check was skipped, which is not a sign of damage. The member and the restored data are compacted to different revisions ({} and {})",
                     compact_revision.max(0),
                     staged.compact_revision.max(0)
                 )
@@ -216,9 +216,10 @@ impl Executor<'_> {
         let name = &self.survey.hosts[0].name;
         let accepted = match &blindness {
             Some(why) => Ok(format!(
-                "{recovered}: etcd runs on every host, and the cluster serves requests.\nRekindle \
-                 cannot check the members or try a write: {why}\nA restored cluster has the users \
-                 and passwords from the time of the backup. Use those with --user.\n"
+                "{recovered}: etcd runs on every host, and the cluster serves requests.\nThe result \
+                 is not verified, because Rekindle cannot check the members or try a write.\nCause: \
+                 {why}\nA restored cluster has the users and passwords from the time of the backup. \
+                 To check the cluster, run `rekindle doctor` with --user set to one of those users.\n"
             )),
             None if matches!(plan.kind, Kind::Replace) => self
                 .test_write()
@@ -241,11 +242,11 @@ impl Executor<'_> {
             match self.had_data.as_deref() {
                 Some([]) => {}
                 Some(names) => self.print(&format!(
-                    "The old data of {} was kept in directories named *.fenced-{id}\n",
+                    "The old data of {} was kept in or next to each data directory, as *.fenced-{id}\n",
                     names.join(", ")
                 ))?,
                 None => self.print(&format!(
-                    "Any old data was kept in directories named *.fenced-{id}\n"
+                    "If a member had old data, it was kept in or next to the data directory, as *.fenced-{id}\n"
                 ))?,
             }
             if staged.is_kubernetes() {
@@ -314,9 +315,10 @@ impl Executor<'_> {
         if let Some(named) =
             self.survey.unreached(&self.goal).iter().find(|host| host.member.is_none())
         {
-            return Err(named.failure.clone().with_progress(&format!(
-                "the other hosts were rolled back. {state} Run this command again when the host is back"
-            )));
+            return Err(named
+                .failure
+                .clone()
+                .with_progress(&format!("the other hosts were rolled back. {state}")));
         }
         self.print(&format!("Rolled back {}. {state}\n", self.goal.id))?;
         self.restart_advice(plan)

@@ -56,20 +56,28 @@ impl Executor<'_> {
     pub(super) fn restart_advice(&self, plan: &Plan) -> Option<String> {
         plan.steps.iter().find(|step| matches!(step, Step::RestartKubelets(_)))?;
         let restarted = self.restarted_kubelets.join(", ");
-        let first = if !self.survey.reports().all(|host| host.restarts_control_plane) {
-            "kube-apiserver, kube-controller-manager and kube-scheduler on every control plane node. \
-             Then restart the kubelet on every node"
-                .to_owned()
-        } else if restarted.is_empty() {
-            "the kubelet on every node".to_owned()
+        let is_restarted = self.survey.reports().all(|host| host.restarts_control_plane);
+        let kubelets = if is_restarted && !restarted.is_empty() {
+            format!("the kubelet on every node except {restarted} (systemctl restart kubelet)")
         } else {
-            format!("the kubelet on every node except {restarted}")
+            "the kubelet on every node (systemctl restart kubelet)".to_owned()
         };
+        let mut steps = Vec::new();
+        if !is_restarted {
+            steps.push(
+                "kube-apiserver, kube-controller-manager and kube-scheduler on every control plane node",
+            );
+        }
+        steps.push(kubelets.as_str());
+        steps.push(
+            "kube-proxy, network plugins, controllers and other clients that watch the API server",
+        );
+        let steps: Vec<_> =
+            steps.iter().enumerate().map(|(at, step)| format!("  {}. {step}", at + 1)).collect();
         Some(format!(
-            "Kubernetes clients miss all changes until they restart, because they still watch \
-             from the recovered cluster's revision.\nNext, restart {first} (systemctl restart \
-             kubelet). Then restart kube-proxy, network plugins, controllers and other clients \
-             that watch the API server."
+            "A rollback lowers the revision. Kubernetes clients will miss all changes until you \
+             restart them.\nNext, restart in this order:\n{}",
+            steps.join("\n")
         ))
     }
 

@@ -308,7 +308,7 @@ impl Executor<'_> {
     }
 
     fn fence(&mut self) -> Result<(), Failure> {
-        const DONE: &str = "stopped etcd, and blocked it from starting on the old data directory";
+        const DONE: &str = "stopped etcd, and blocked it from starting until its data is ready";
         self.world.on_interrupt(OnInterrupt::RollBack);
         let can_note = self.survey.is_backup_chosen(&self.goal)
             && self.survey.reports().all(|it| it.features.relays);
@@ -330,7 +330,8 @@ impl Executor<'_> {
             self.phase = Phase::Fenced;
             replies.extend(self.run_on(&hosts, Some((DONE, None)), |at| steps[at].clone())?);
         }
-        self.last_step = Some(format!("last step completed on all hosts: {DONE}"));
+        self.last_step =
+            Some(format!("before the error, all hosts had completed this step: {DONE}"));
         self.prepared.iter_mut().try_for_each(|prepared| prepared.add_stopped(&replies))
     }
 
@@ -399,7 +400,8 @@ impl Executor<'_> {
     ) -> Result<Vec<Vec<u8>>, Failure> {
         let replies =
             self.run_on(&self.survey.select(|_| true), Some((done, input)), |_| step.clone())?;
-        self.last_step = Some(format!("last step completed on all hosts: {done}"));
+        self.last_step =
+            Some(format!("before the error, all hosts had completed this step: {done}"));
         Ok(replies)
     }
 
@@ -431,7 +433,8 @@ impl Executor<'_> {
                 self.survey.refresh(self.world, &goal).and_then(|()| self.plan(&goal, false))
             {
                 let why = refusal.message.lines().next().unwrap_or_default();
-                return failure.append(&format!("the recovery was not rolled back: {why}"));
+                return failure
+                    .append(&format!("Rekindle did not roll the recovery back. Reason: {why}"));
             }
         }
         self.ui.info(&failure.message);
@@ -441,7 +444,9 @@ impl Executor<'_> {
             Err(down) if self.phase == Phase::Unchanged => {
                 format!("all hosts were rolled back: {}", down.message)
             }
-            Err(undo) => format!("the rollback also failed: {}", undo.message),
+            Err(undo) => {
+                format!("the rollback also failed, so it has not finished\n{}", undo.message)
+            }
         };
         failure.with_progress(&outcome)
     }
@@ -494,7 +499,7 @@ impl Executor<'_> {
         let remedy =
             failure.remedy.clone().unwrap_or_else(|| "resume the recovery, or roll it back".into());
         failure.remedy(remedy.describing(self.goal.resume_or_rollback(id))).with_progress(&format!(
-            "{done}To continue, run {command} `--resume {id}`. To roll back, use `--resume {id} --rollback`."
+            "{done}To continue, run {command} `--resume {id}`.\nTo roll back, use `--resume {id} --rollback`."
         ))
     }
 

@@ -92,9 +92,9 @@ impl Executor<'_> {
         let why = if initial_cluster != self.survey.initial_cluster() {
             "the members have changed"
         } else if stopped.iter().any(|old| old.staged != self.staged) {
-            "the temporary copy of the restored data is missing on a host"
+            "at least one host no longer has the temporary copy"
         } else if !self.is_bump_enough(plan.expected.revision, highest) {
-            "the cluster's revision has grown, so a larger revision bump is needed"
+            "the old cluster's newest writes require a larger revision bump"
         } else {
             return Ok(());
         };
@@ -145,7 +145,8 @@ impl Executor<'_> {
             let hosts: Vec<_> = self.survey.hosts.iter().map(|it| &it.host).collect();
             let replies = self.world.build_on(&Permit(()), &hosts, &step, &restore)?;
             hosts.iter().for_each(|host| self.ui.info(format!("{}: {DONE}", host.name())));
-            self.last_step = Some(format!("last step completed on all hosts: {DONE}"));
+            self.last_step =
+                Some(format!("before the error, all hosts had completed this step: {DONE}"));
             replies
         } else {
             if let Some(file) = file.as_deref() {
@@ -217,7 +218,8 @@ impl Executor<'_> {
             initial_cluster: self.survey.initial_cluster(),
             ready_timeout: self.goal.options.ready_timeout,
         })?;
-        self.last_step = Some(format!("last step completed on all hosts: {done}"));
+        self.last_step =
+            Some(format!("before the error, all hosts had completed this step: {done}"));
         // A host with release 474910f does not report the cluster that it has started.
         let started = replies.iter().find_map(|reply| parse_reply::<MemberIdentity>(reply).ok());
         expected.cluster = expected.cluster.or(started.map(|member| member.cluster));

@@ -176,6 +176,7 @@ impl Planner<'_> {
         }
         let comparison = self.compare(CopyId::Member(at), CopyId::Backup)?;
         let name = self.copy_name(CopyId::Member(at));
+        let place = self.copy_place(CopyId::Member(at));
         // The user has asked for a proof that the host is newer. A resumed recovery has had it.
         let needs_proof = goal.options.data.unless_newer
             && goal.options.interrupted.id.is_none()
@@ -186,7 +187,7 @@ impl Planner<'_> {
                 "cannot tell which data is correct: {name} and the backup have different writes after \
                  revision {at}. The cluster was started empty or from older data\n\
                  restoring the backup would lose {}\nkeeping {name} would lose {}",
-                describe(own, &format!("of {name}")),
+                describe(own, &place),
                 describe(of_backup, "of the backup"),
             ),
             // Clients may have taken the cluster past the backup since the disk was read.
@@ -222,16 +223,16 @@ impl Planner<'_> {
             && !survey.holds_any_host()
         {
             // A restart of the serving members would decide nothing.
-            let restore = advice!("to restore the backup, run ", restore);
+            let restore = advice!("choose one:\n  - To restore the backup, run ", restore);
             let remedy =
-                remedy![restore, ". To keep the members' data instead, run ", Action::KeepData];
+                remedy![restore, "\n  - To keep the members' data, run ", Action::KeepData];
             return Err(Objection::advising(Failure::refused(message), remedy).into());
         }
         let keep = from.map_or_else(|| goal.stating(&Statement::AcceptLoss).same_command(), choose);
         let remedy = advice!(
-            "to keep the members' data, run ",
+            "choose one:\n  - To keep the members' data, run ",
             keep.purpose("continue without the backup's writes"),
-            ". To restore the backup, run ",
+            "\n  - To restore the backup, run ",
             restore
         );
         Err(Objection::from(Failure::refused(message).remedy(remedy)).into())
@@ -257,6 +258,14 @@ impl Planner<'_> {
         }
     }
 
+    /// Where the revisions of `copy` are, as in "4 revisions on m0".
+    fn copy_place(&self, copy: CopyId) -> String {
+        match copy {
+            CopyId::Member(at) => format!("on {}", escape_controls(&self.survey.hosts[at].name)),
+            _ => format!("of {}", self.copy_name(copy)),
+        }
+    }
+
     /// A line for each loss, and after a fork one for what the other choice would lose.
     pub(super) fn losses_text(&self, draft: &Draft) -> String {
         let mut text = String::new();
@@ -267,12 +276,7 @@ impl Planner<'_> {
         }
         for loss in &draft.losses {
             let (name, kept) = (self.copy_name(loss.copy), self.copy_name(loss.kept));
-            let place = match loss.copy {
-                CopyId::Member(at) => {
-                    format!("on {}", escape_controls(&self.survey.hosts[at].name))
-                }
-                _ => format!("of {name}"),
-            };
+            let place = self.copy_place(loss.copy);
             let _ = match loss.comparison.relation {
                 Relation::Forked { at } => {
                     writeln!(text, "  {name} and {kept} have different writes after revision {at}")
@@ -280,7 +284,7 @@ impl Planner<'_> {
                 Relation::Unknown => {
                     writeln!(
                         text,
-                        "  {name} could not be compared with {kept}, and may have other writes"
+                        "  {name} could not be compared with {kept}. It may have writes that {kept} lacks"
                     )
                 }
                 _ => Ok(()),
@@ -294,10 +298,9 @@ impl Planner<'_> {
             let is_choice = matches!(loss.comparison.relation, Relation::Forked { .. })
                 || (loss.copy == CopyId::Backup && draft.source().is_some());
             if let Some(saved) = loss.comparison.surplus[1].as_ref().filter(|_| is_choice) {
-                let verb = if loss.copy == CopyId::Backup { "restoring" } else { "keeping" };
-                let saved = describe(saved, &format!("of {kept}"));
-                let _ =
-                    writeln!(text, "  for comparison: {verb} {name} instead would lose {saved}");
+                let verb = if loss.copy == CopyId::Backup { "restored" } else { "kept" };
+                let saved = describe(saved, &self.copy_place(loss.kept));
+                let _ = writeln!(text, "  if you {verb} {name} instead, you would lose {saved}");
             }
         }
         text
@@ -331,12 +334,10 @@ fn keys(surplus: &Surplus) -> String {
     match (counts.join(", "), top_kinds(kinds)) {
         (counts, _) if counts.is_empty() => counts,
         (counts, kinds) if kinds.is_empty() => {
-            format!(" (etcd keys changed by these writes: {counts})")
+            format!(" (etcd keys: {counts})")
         }
         (counts, kinds) => {
-            format!(
-                " (etcd keys changed by these writes: {counts}; Kubernetes objects created or deleted: {kinds})"
-            )
+            format!(" (etcd keys: {counts}; Kubernetes objects created or deleted: {kinds})")
         }
     }
 }

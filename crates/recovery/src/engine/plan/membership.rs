@@ -162,13 +162,13 @@ impl Planner<'_> {
             return Ok(());
         }
         let failure = Failure::refused(format!(
-            "member {} may be healthy: etcd is running, but is slow or rejects this client",
+            "member {} may be healthy, so Rekindle will not replace it. Its etcd is running, but is slow or rejects this client",
             host.name
         ));
         let remedy = remedy![
             "run ",
             Action::Check,
-            " to see the cause. To replace the member anyway, stop etcd on its host first"
+            " to see the cause\n  - To replace the member anyway, stop etcd on its host first"
         ];
         Err(Objection::advising(failure, remedy).into())
     }

@@ -12,6 +12,7 @@ use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 
 /// One reason against a draft.
@@ -61,27 +62,32 @@ impl Refusal {
             None => objection.failure,
         });
         let mut first = failures.next().unwrap_or_else(|| Failure::refused("no plan"));
-        let mut remedy = first.remedy.clone().unwrap_or_default();
-        let mut is_combined = false;
-        for failure in failures {
-            first = first.append(&failure.message);
-            remedy =
-                advice!(remedy, ". For the next problem: ", failure.remedy.unwrap_or_default());
-            is_combined = true;
-        }
-        if !is_combined {
+        let later: Vec<_> = failures.collect();
+        if later.is_empty() {
             return first;
         }
-        if matches!(self.stated.intent, Intent::Recover | Intent::Rollback) {
+        let total = later.len() + 1;
+        let mut problems = Vec::new();
+        let mut remedy = if matches!(self.stated.intent, Intent::Recover | Intent::Rollback) {
             let command =
                 self.stated.same_command().purpose("continue with all of the suggested flags");
-            remedy = advice!(
-                "to accept all the risks listed here, run ",
+            advice!(
+                "only if you accept the risks of all these problems, run ",
                 command,
-                ". To solve only the first problem: ",
-                remedy
-            );
+                "\nOtherwise, solve each problem:"
+            )
+        } else {
+            Advice::from("solve each problem:")
+        };
+        for (at, failure) in std::iter::once(&first).chain(&later).enumerate() {
+            let number = at + 1;
+            problems.push(format!("problem {number} of {total}: {}", failure.message));
+            if let Some(own) = failure.remedy.clone() {
+                let own = own.map_text(|text| text.replace('\n', "\n   "));
+                remedy = advice!(remedy, format!("\n  {number}. "), own);
+            }
         }
+        first.message = problems.join("\n");
         first.remedy(remedy)
     }
 }
@@ -92,7 +98,7 @@ pub(crate) fn still_down(survey: &Survey, goal: &Goal) -> Option<Objection> {
         survey.absent_down(goal).into_iter().map(|(member, why)| (member.label(), why)).unzip();
     names.sort_unstable();
     let message = format!(
-        "the cluster is serving requests, but a member is still down: {}",
+        "the cluster is serving requests, but a member is still down\n{}",
         reasons.join("\n")
     );
     let reach =
@@ -120,8 +126,11 @@ impl Planner<'_> {
         let flags =
             names.iter().map(|name| format!("--exclude-member {}", quote_for_display(name)));
         let all = if goal.all_members() { "--all-members " } else { "" };
+        let (hosts, verb) =
+            if names.len() == 1 { ("the host", "is") } else { ("the hosts", "are") };
         let text = format!(
-            "{reach} with --host. If those hosts are permanently switched off, add {all}{}",
+            "{reach} with --host\n  - Only if {hosts} of {} {verb} permanently switched off, add {all}{}",
+            escape_controls(&names.join(", ")),
             flags.collect::<Vec<_>>().join(" ")
         );
         let without = goal.same_command().args(names.iter().map(|it| flag("exclude-member", it)));
@@ -158,8 +167,9 @@ impl Planner<'_> {
         }
         if let Some(evidence) = self.live_quorum()? {
             let remedy = Advice::from(
-                "repair the network if this host is cut off from those members. Otherwise make their \
-                 hosts reachable with ssh, or give their ssh addresses with --host",
+                "find out why this host cannot reach the other members\n  \
+                 - If this host is cut off, repair the network\n  \
+                 - If only ssh fails, make their hosts reachable with ssh, or give their ssh addresses with --host",
             );
             let failure = objection.failure.clone().append(&evidence);
             *objection = failure.remedy(remedy.describing([goal.with_named_hosts()])).into();
@@ -191,8 +201,8 @@ impl Planner<'_> {
         }
         let reasons: Vec<_> = hosts.iter().map(|host| host.describe()).collect();
         let failure = Failure::refused(format!(
-            "risk of two clusters: Rekindle cannot stop the members on the following hosts. They \
-             may keep accepting writes, or have newer data\n{}",
+            "risk of two clusters: Rekindle cannot stop etcd on a host that it cannot inspect. \
+             etcd may still accept writes there, or have newer data\n{}",
             reasons.join("\n")
         ));
         let reach = "make these hosts reachable with ssh, or give their ssh addresses";

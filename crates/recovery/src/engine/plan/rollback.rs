@@ -75,8 +75,8 @@ impl Planner<'_> {
         let step = draft.steps.iter().find(|step| matches!(step, Step::RestartKubelets(_)));
         let text = step.map(|step| {
             format!(
-                "  the rollback takes the revision back, so Kubernetes clients will miss changes \
-                 until they restart. Rekindle will {}\n  afterwards, you must restart \
+                "  the rollback lowers the revision, so Kubernetes clients will miss changes \
+                 until they restart\n  Rekindle will {}\n  afterwards, you must restart \
                  the other kubelets, kube-proxy, controllers and other watchers\n",
                 self.describe(step)
             )

@@ -79,14 +79,14 @@ impl<'a> Planner<'a> {
             return Ok(backup_in(self.ask(Question::Salvage { host, accept_loss: true })?));
         }
         let failure = Failure::refused(format!(
-            "no host has intact data, and a salvage of the data of {} would lose keys or leave \
-             their values uncertain (see the report above)",
+            "no host has intact data. A salvage of the data of {} may give missing keys or \
+             wrong values (see the report above)",
             survey.hosts[host].name
         ))
         .remedy(advice!(
-            "if there is a backup, run ",
+            "choose one:\n  - If you have a backup, run ",
             goal.with_backup(),
-            ". To restore what can be salvaged, run ",
+            "\n  - To restore what can be salvaged, run ",
             goal.same_command()
                 .arg("--accept-loss")
                 .purpose("recover the cluster from the salvaged data")

@@ -15,7 +15,7 @@ use rekindle_os::advice::Advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 
 const FROM_BACKUP: &str = "recover the cluster from the backup";
-const REMOVE_FROM: &str = "remove --from to use the source that loses the least data";
+const REMOVE_FROM: &str = "remove --from. Rekindle then chooses the source with the newest data";
 
 impl Planner<'_> {
     /// Stops etcd, so that the members' data can be compared.
@@ -153,7 +153,7 @@ impl Planner<'_> {
         }
         let why = host.fault_message().unwrap_or("the member has no data");
         let message =
-            format!("cannot use --from {name}, because the member's data is not intact: {why}");
+            format!("cannot use --from {name}, because the member's data is not intact\n{why}");
         Err(Failure::refused(message).remedy(REMOVE_FROM).into())
     }
 
@@ -222,14 +222,14 @@ impl Planner<'_> {
                     survey.reports().filter(|it| it.has_moved).map(|it| &*it.name).collect();
                 let name = &survey.hosts[at].name;
                 let failure = Failure::refused(format!(
-                    "the peer URLs of {} differ from those in the members' data, so the members \
-                     would not find each other",
+                    "the peer URLs of {} have changed. The members' data still has the old URLs, \
+                     so the members would not find each other",
                     moved.join(", ")
                 ))
                 .remedy(advice!(
-                    "to restore the newest data at the new addresses, run ",
+                    "choose one:\n  - To restore the newest data at the new addresses, run ",
                     from(name).purpose(Action::RecoverMember.purpose()),
-                    ". If the old addresses still reach these hosts, start the members without a \
+                    "\n  - If the old addresses still reach these hosts, start the members without a \
                      restore: ",
                     from("start").purpose("start the members with their data")
                 ));

@@ -15,7 +15,7 @@ use std::fmt::Write;
 
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
-const IF_REJECTED: &str = ". The member will be replaced only if etcd exits";
+const IF_REJECTED: &str = ". If etcd exits during startup, the member will be replaced";
 const OWN_WRITES: &str =
     "Any writes that exist only on this member will remain in its old data directory";
 
@@ -108,7 +108,7 @@ impl Planner<'_> {
             Step::Replace(at) => format!("replace member {}", name(at)),
             Step::SetAside if hosts[0].contents == Some(DataDirState::Empty) => {
                 format!(
-                    "stop etcd ({}), and keep it from starting on its empty data directory",
+                    "stop etcd ({}), and keep it stopped until the member can join the cluster",
                     hosts[0].stops
                 )
             }
@@ -135,7 +135,8 @@ impl Planner<'_> {
             survey.unreached(goal).iter().map(|host| host.describe()).collect();
         warnings.extend(survey.learners.iter().filter(|it| !goal.is_excluded(it)).map(|learner| {
             format!(
-                "{} is a learner. It will become a voting member if any member is restored or replaced",
+                "{} is a learner. If this recovery restores or replaces any member, the learner \
+                 will become a voting member",
                 escape_controls(&learner.label())
             )
         }));
@@ -154,8 +155,8 @@ impl Planner<'_> {
         };
         warnings.extend(survey.cluster.silent.iter().filter(is_unknown).map(|url| {
             format!(
-                "{url} does not answer. If it is a member that is missing from this plan, \
-                 add its host with --host"
+                "the endpoint {url} does not answer. If its member is not in this plan, \
+                 add the member's host with --host"
             )
         }));
         if survey.backup().is_some_and(|backup| backup.compact_revision.is_some()) {
@@ -217,8 +218,8 @@ impl Planner<'_> {
         if let Some(Backup { name, revision, time, .. }) =
             survey.backup().filter(|_| salvaged.is_none())
         {
-            let age = time
-                .map(|time| format!(", {} ago", format_age(survey.time.0.saturating_sub(time.0))));
+            let age =
+                time.map(|time| format!(", {}", format_age(survey.time.0.saturating_sub(time.0))));
             let _ =
                 writeln!(text, "  backup ({name}): revision {revision}{}", age.unwrap_or_default());
         }
@@ -262,8 +263,8 @@ impl Planner<'_> {
                 if data.is_some() && fault.is_none() {
                     let _ = writeln!(
                         text,
-                        "  {name} will not be started: its data has a different history, because it was \
-                         started empty or from older data. {OWN_WRITES}"
+                        "  {name} will not be started, because its data has a different history. {name} was \
+                         once started empty or from older data. {OWN_WRITES}"
                     );
                 }
                 let _ = if self.goal.all_members() {
@@ -284,15 +285,15 @@ impl Planner<'_> {
         let wal = self.unapplied_wal(source).map(|wal| wal.text()).unwrap_or_default();
         let mut text = match source {
             Source::Host(at) => format!(
-                "{}All members will be restored from {}.\n{wal}  any writes that the cluster committed but \
-                 this member did not receive will be lost\n{}",
+                "{}All members will be restored from {}.\n{wal}  any writes that did not reach {} will be lost\n{}",
                 self.hosts_text(None),
                 member_source_label(&survey.hosts[*at].name),
+                survey.hosts[*at].name,
                 self.losses_text(draft)
             ),
             Source::Backup(backup) if backup.is_salvaged => format!(
-                "{}All members will be restored from {}.\n  the salvage report above lists the \
-                 keys that are lost or uncertain\n",
+                "{}All members will be restored from {}.\n  the salvage report above shows \
+                 which data may be lost or wrong\n",
                 self.hosts_text(Some(backup)),
                 backup.name
             ),
@@ -311,8 +312,8 @@ impl Planner<'_> {
         if !omitted.is_empty() {
             let _ = writeln!(
                 text,
-                "  excluded members: {}. Their old data was not inspected, and etcd must never start \
-                 with that data again",
+                "  excluded members: {}. Their old data was not inspected. Never start etcd with \
+                 their old data again",
                 Vec::from_iter(omitted).join(", ")
             );
         }
@@ -322,8 +323,8 @@ impl Planner<'_> {
         if let Some(age) = age.filter(|age| could_serve && *age < RECENT_MS) {
             let _ = writeln!(
                 text,
-                "  warning: the cluster had a quorum {} ago. If this host is only cut off from the excluded \
-                 members, two clusters will accept writes",
+                "  warning: the old cluster had a quorum {}. If the excluded members are still \
+                 running, two clusters will accept writes",
                 format_age(age)
             );
         }
@@ -340,13 +341,13 @@ impl Planner<'_> {
             let _ = writeln!(
                 text,
                 "  etcd will stop before the restore, because {name} needs at least {} more free \
-                 space to restore while etcd still runs",
+                 space to keep etcd running",
                 format_bytes(missing)
             );
         }
         let (before, after) = if survey.prepares(goal) {
-            text += "  the current cluster will serve requests until every host has the restored data. \
-                     Writes during that time will be lost\n";
+            text += "  etcd will keep serving requests while the restore is prepared. \
+            New writes will be lost too\n";
             ("restore into a temporary directory, ", "")
         } else {
             ("", "restore, ")
@@ -376,12 +377,13 @@ impl Planner<'_> {
             }
             Some(false) => "the revision will not be bumped, so",
             None => {
-                "the revision will be bumped only if this etcd holds Kubernetes data. With other data,"
+                "if this etcd holds Kubernetes data, the revision will be bumped.\n  With other data,"
             }
         };
         format!(
-            "  {rule} clients that watch keys (such as APISIX or Patroni) can miss changes. Restart them \
-             afterwards, or add --bump-revision 1000000000 --mark-compacted\n"
+            "  {rule} clients that watch keys (such as APISIX or Patroni) can miss changes. Do one of these:\n    \
+             - Restart those clients after the recovery\n    \
+             - Add --bump-revision 1000000000 --mark-compacted to this command\n"
         )
     }
 
@@ -410,8 +412,8 @@ impl Planner<'_> {
             "  any writes after this backup will be lost. Their number is unknown, because no \
              member has readable data left\n"
         } else if draft.losses.iter().all(is_older) {
-            "  the hosts' data is older than the backup. The members have missed writes, or were \
-             started empty or from older data. Their data will be moved aside\n"
+            "  the members' data is older than the backup, and will be moved aside. The members \
+             have missed writes, or were started empty or from older data\n"
         } else {
             ""
         }
@@ -436,8 +438,7 @@ impl Planner<'_> {
                     (at, "will be replaced, because etcd has raised the CORRUPT alarm for this member".to_owned())
                 }
                 Step::Replace(at) if survey.hosts[*at].is_being_replaced() => {
-                    (at, format!("an earlier replacement of this member did not finish, and will \
-                         be continued. {OWN_WRITES}"))
+                    (at, format!("Rekindle will finish an earlier replacement of this member. {OWN_WRITES}"))
                 }
                 Step::Replace(at) => (at, survey.hosts[*at].fault_message().map_or_else(
                     || format!("will be replaced, because its data does not belong to the cluster. {OWN_WRITES}"),
@@ -446,7 +447,7 @@ impl Planner<'_> {
                 Step::Remove(member) if !survey.hosts.iter().any(|host| host.has(member)) => {
                     let _ = writeln!(
                         text,
-                        "  {}: will be removed from the cluster. Afterwards, remove its host from each configuration",
+                        "  {}: will be removed from the cluster. Afterwards, remove its host from every Rekindle configuration file",
                         escape_controls(&member.label())
                     );
                     continue;
@@ -479,7 +480,7 @@ impl Planner<'_> {
         if host.evidence().is_some_and(|own| own.revision > 1) {
             let finding = match draft.losses.first().map(|loss| loss.comparison.relation) {
                 Some(Relation::Ahead | Relation::Forked { .. }) => {
-                    "This member has writes that the cluster lacks, and they will not be copied to it. "
+                    "This member has writes that the cluster lacks. The cluster will not get them. "
                 }
                 Some(Relation::Unknown) => {
                     "This member's last writes could not be compared with the cluster. "
@@ -515,8 +516,8 @@ impl Planner<'_> {
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
-                    "will {first}move the old data back. etcd will stay stopped, because that \
-                     data is not from the cluster that the other members return to"
+                    "will {first}move the old data back. etcd will stay stopped, because the \
+                     old data belongs to a different cluster than the other members' old data"
                 ),
                 Some(true) => format!(
                     "will {first}move the old data back and start etcd with its earlier settings"
@@ -541,10 +542,11 @@ fn format_age(milliseconds: i64) -> String {
     // The clock of the host that took the backup may be ahead.
     let seconds = milliseconds.max(0) / 1000;
     match seconds {
-        ..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86400),
+        0 => "just now".to_owned(),
+        1..120 => format!("{seconds} s ago"),
+        120..7200 => format!("{} min ago", seconds / 60),
+        7200..172_800 => format!("{} h ago", seconds / 3600),
+        _ => format!("{} days ago", seconds / 86400),
     }
 }
 
@@ -573,8 +575,8 @@ fn format_host_state(report: &HostReport) -> String {
         Some(data) if report.fault.is_none() => {
             let facts = data.to_facts();
             format!(
-                "intact data of cluster {:x} up to revision {}, WAL up to index {}",
-                facts.cluster, facts.revision, facts.last_entry.1
+                "intact data up to revision {} (WAL index {}, cluster {:x})",
+                facts.revision, facts.last_entry.1, facts.cluster
             )
         }
         Some(data) => format!("data up to revision {}, but {fault}", data.revision),

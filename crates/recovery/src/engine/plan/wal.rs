@@ -76,13 +76,13 @@ impl Planner<'_> {
             };
             let failure = Failure::refused(format!(
                 "acknowledged writes could be lost: Rekindle cannot apply the whole WAL of \
-                 {source_name} ({}), and found no etcd binary to apply it with",
+                 {source_name}, and found no etcd binary to do it\n{}",
                 rest.reason
             ))
             .remedy(
-                "if the WAL is intact, add --etcd FILE with an etcd binary of the cluster's \
-                 version on that host (from the etcd release or container image). To continue \
-                 without the rest of the WAL, add --allow-wal-loss",
+                "choose one:\n  - Unless the WAL is corrupt, add --etcd FILE. FILE is an etcd binary of the \
+                 cluster's version on the host with the WAL (from the etcd release or container image)\n  \
+                 - To continue and lose the rest of the WAL, add --allow-wal-loss",
             );
             Some(failure.or_again_with(["--allow-wal-loss"], "recover without the rest of the WAL"))
         })?;
@@ -112,14 +112,15 @@ impl Planner<'_> {
         let host = self.survey.hosts.iter().find(may_be_newer)?;
         let failure = Failure::refused(format!(
             "acknowledged writes could be lost: the corrupt WAL of {} may be newer than the data \
-             that would be restored ({})",
+             that would be restored\n{}",
             host.name,
             host.fault_message().unwrap_or_default()
         ))
-        .remedy(
-            "run `rekindle salvage` on that member's data directory to see what it still has. To \
-             continue without those writes, add --allow-wal-loss",
-        );
+        .remedy(format!(
+            "choose one:\n  - To see what {0} still has, run `rekindle salvage` on its data directory\n  \
+             - To continue and lose any newer writes of {0}, add --allow-wal-loss",
+            host.name
+        ));
         Some(failure.or_again_with(["--allow-wal-loss"], "recover without the corrupt WAL"))
     }
 }
@@ -166,13 +167,14 @@ impl UnappliedWal {
                  --allow-wal-loss to accept the loss"
             ),
             (Some(Rest { entries, reason }), None) => format!(
-                "of these, {} will be lost ({reason}). Add --etcd FILE (an etcd binary) to apply the whole WAL, or \
-                 --allow-wal-loss to accept the loss",
+                "of these, {} will be lost ({reason})\n    \
+                 - To apply the whole WAL, add --etcd FILE (an etcd binary)\n    \
+                 - To accept the loss, add --allow-wal-loss",
                 count(entries, "entry")
             ),
         };
         format!(
-            "  {} {verb} in the WAL of {source_name} but not in its database: {outcome}\n",
+            "  {} {verb} in the WAL of {source_name} but not yet in its database\n  {outcome}\n",
             count(entries, "entry")
         )
     }

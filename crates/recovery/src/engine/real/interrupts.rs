@@ -38,10 +38,8 @@ impl Announcer {
 
 fn announcement(reaction: OnInterrupt) -> String {
     let action = match reaction {
-        OnInterrupt::RollBack => "the hosts will be rolled back when the running step has ended",
-        OnInterrupt::Finish => "it is too late to stop safely, so the command will finish",
+        OnInterrupt::RollBack => "The hosts will be rolled back after the current step",
+        OnInterrupt::Finish => "It is too late to stop safely, so the command will finish",
     };
-    format!(
-        "interrupt received: {action}. Another interrupt exits at once, and can leave etcd stopped"
-    )
+    format!("interrupt received. {action}. Do not press Ctrl-C again, or etcd could stay stopped")
 }

@@ -369,7 +369,8 @@ impl Model {
 
 /// Whether a plan says that it could not compare two copies.
 fn lacks_comparison(plan: &str) -> bool {
-    plan.contains("may have other writes") || plan.contains("all writes of the recovered")
+    plan.contains("It may have writes that")
+        || plan.contains("all writes made since the recovery may")
 }
 
 /// The highest number of revisions that a plan says will be lost.

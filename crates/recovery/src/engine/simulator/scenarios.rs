@@ -93,7 +93,7 @@ fn running_members_at_new_addresses_need_no_exclusion() {
         let line = format!("recover --all-members --host=here{}", String::from_iter(hosts));
         let words = line.split(' ').map(str::to_owned).collect();
         let refusal = Administrator::new(&model).run(&(first, words), None).unwrap_err();
-        assert!(refusal.message.contains("differ from those in the members' data"), "{refusal}");
+        assert!(refusal.message.contains("data still has the old URLs"), "{refusal}");
         let line = format!("{line} --from=m{first}");
         assert!(succeeds(&model, first, &line), "{}", model.lock().story.join("\n"));
     }
@@ -149,7 +149,12 @@ fn a_member_with_an_unreadable_disk_joins_no_other_cluster() {
     for (model, _) in current_clusters() {
         crash(&mut model.lock(), &[2]);
         model.lock().machines[2].is_unreadable = true;
-        assert_refused(&model, 2, "replace --endpoints=h1", "does not belong to cluster");
+        assert_refused(
+            &model,
+            2,
+            "replace --endpoints=h1",
+            "does not belong to the cluster at the endpoints",
+        );
     }
 }
 

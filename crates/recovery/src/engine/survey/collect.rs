@@ -252,8 +252,7 @@ impl Survey {
             self.find_backup(world, goal)?;
             self.unread.extend(delivery.err().map(|it| {
                 with_subject(
-                    "a host may have buffered etcd writes that \
-                     were not uploaded to the archive",
+                    "a host may still hold etcd writes that were not uploaded to the archive. Cause",
                     it,
                 )
             }));
@@ -351,9 +350,7 @@ impl Survey {
                 ));
                 return Ok(());
             }
-            ui.info(format!(
-                "{name}: uploading the writes that continuous backup buffered on this host to the archive"
-            ));
+            ui.info(format!("{name}: uploading its pending backup data to the archive"));
             world.inspect(host, &HostStep::Deliver).map(drop)
         });
         all_or_first_failure(ui, delivered).map(drop)
@@ -437,7 +434,7 @@ fn with_recommended_point(goal: &Goal, failure: Failure) -> Failure {
     let command =
         command.optional_flag("--from", goal.chosen_source()).args(options.policy_flags());
     let listed = failure.remedy.clone().filter(|_| recommended_source(&failure).is_none());
-    let check = "check the time and the number of keys of each listed restore point".into();
+    let check = "check that the recommended restore point has the time and the number of keys that you expect".into();
     failure.remedy(advice!(
         listed.unwrap_or(check),
         ". Then run ",

@@ -41,9 +41,8 @@ impl Survey {
         };
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(
-                "members that lose their data later may start a new, empty cluster. Set \
-                 initial-cluster-state to existing on {} after the recovery to prevent this. \
-                 (Cause: {reason})",
+                "after the recovery, set initial-cluster-state to existing on {}. Otherwise, \
+                 members that lose their data could start a new, empty cluster. Reason: {reason}",
                 names.join(", ")
             )
         })

@@ -2,13 +2,13 @@
 
 /// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
 pub(crate) const V2_REMEDY: &str = "(1) run etcd 3.5 on every member. (2) With --enable-v2, copy the v2 keys that you need. \
-     (3) Delete all v2 keys, directories, users and roles (with ETCDCTL_API=2, etcdctl has ls \
+     (3) Delete all v2 keys, v2 directories, v2 users and v2 roles (with ETCDCTL_API=2, etcdctl has ls \
      and rm -r). (4) Restart each member once on 3.5, without --enable-v2 and with \
      --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. (5) Remove \
     --snapshot-count=1. (6) Upgrade etcd";
 
-pub(super) const FULL_DISK_REMEDY: &str = "enlarge the disk, or remove files that are not \
-     etcd's. etcd needs 128 MB of free space. Never delete a file in etcd's `member` directory";
+pub(super) const FULL_DISK_REMEDY: &str = "etcd needs 128 MB of free space. Never delete a file \
+ in etcd's `member` directory. Enlarge the disk, or remove files that are not etcd's";
 
 /// Where a cause is, which decides what can cure it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,13 +56,15 @@ static CAUSES: [ExitCause; 11] = [
         ],
         origin: Origin::Outside,
         summary: "one of its settings is invalid",
-        remedy: "correct or remove that setting. A new etcd version may have removed or renamed it",
+        remedy: "correct or remove the setting that etcd's log names. This etcd version may not \
+         support it",
     },
     ExitCause {
         phrases: &["cannot assign requested address"],
         origin: Origin::Outside,
-        summary: "it listens on an address that the host does not have",
-        remedy: "give the host that address again, or put the new address in etcd's URLs and certificates",
+        summary: "its listen address does not exist on the host",
+        remedy: "add the listen address to the host, or put the host's current address in etcd's \
+         URLs and certificates",
     },
     ExitCause {
         phrases: &["address already in use"],
@@ -78,9 +80,9 @@ static CAUSES: [ExitCause; 11] = [
             "incompatible with current running cluster",
         ],
         origin: Origin::Outside,
-        summary: "its version is older than the version that wrote its data or that the cluster runs",
-        remedy: "install the newer etcd version again (a downgrade works only on a running cluster, \
-                 with etcd's own procedure)",
+        summary: "its version is too old for its data or for the cluster",
+        remedy: "install the newer etcd version again. To downgrade later, follow etcd's \
+         downgrade guide while the cluster runs",
     },
     ExitCause {
         phrases: &["custom content in v2store", "illegal v2store content", "disallowed v2 WAL"],
@@ -97,7 +99,8 @@ static CAUSES: [ExitCause; 11] = [
         ],
         origin: Origin::Outside,
         summary: "it cannot use a file",
-        remedy: "restore that file, or correct its owner, its mode or its mount",
+        remedy: "check the file that etcd's log names. If it is missing, put it back or correct \
+         its path. Otherwise, check its contents, owner, mode and mount",
     },
     ExitCause {
         phrases: &["recover v3 backend from snapshot", "recovering backend from snapshot error"],
@@ -139,7 +142,7 @@ static CAUSES: [ExitCause; 11] = [
     ExitCause {
         phrases: &["tocommit(", "has already been bootstrapped"],
         origin: Origin::Data,
-        summary: "its data is missing or outdated, but the cluster knows it as a member that had data",
+        summary: "its data is missing or outdated, so it cannot rejoin under its old member ID",
         remedy: REPAIR,
     },
 ];

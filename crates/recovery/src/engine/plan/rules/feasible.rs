@@ -96,10 +96,11 @@ fn hosts_can_receive(planner: Planner<'_>, source: &Source) -> Result<(), Stop> 
         return Ok(());
     }
     let refuse = |why: &str| {
-        let failure = Failure::refused(format!("cannot transfer the database over ssh: {why}"));
+        let failure = Failure::refused(format!("cannot transfer the database over ssh\n{why}"));
         Err(Stop::from(failure.remedy(
-            "remove -t and -n from --ssh, and make its wrappers pass standard input and output \
-             unchanged. If sudo needs a terminal, turn off its `requiretty` for this user",
+            "remove -t and -n from --ssh\n  \
+             - If --ssh is a script, make it pass standard input and output unchanged\n  \
+             - If sudo needs a terminal, turn off its `requiretty` for this user",
         )))
     };
     if let Some(host) = survey.hosts.iter().find(|host| host.has_terminal) {
@@ -254,25 +255,29 @@ fn no_quorum(serving: usize, voters: usize) -> Objection {
 /// The objection to a new member while the member `down` is listed.
 fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Objection {
     if let Some(mut objection) = still_down(planner.survey, planner.goal) {
-        objection.failure = objection
-            .failure
-            .append("etcd cannot add a member until the member that is down is started or removed");
+        objection.failure = objection.failure.append(&format!(
+            "etcd cannot add a member until {} is started or removed",
+            down.label()
+        ));
         return objection;
     }
     let rule = if cluster.needs_all_voters {
-        "etcd before 3.5.30 and 3.6.11 cannot add a member while a voting member is down"
+        "Adding a member while a voting member is down needs etcd 3.5.30, 3.6.11 or later"
     } else {
-        "the running members would be too few for a quorum after one more is added"
+        "With one more member, the cluster would lose its quorum"
     };
     Failure::refused(format!(
-        "cannot add a member: member {:x} ({}) is down too, and {rule}",
+        "cannot add a member: member {:x} ({}) is down too. {rule}",
         down.id,
         down.label()
     ))
     .remedy(advice!(
-        "start that member. If its host or its data is lost, remove it with ",
-        planner.remove_command(down),
-        ", then run this command again"
+        format!(
+            "do one of these, then run this command again:\n  - Start {0}\n  \
+             - If the host or the data of {0} is lost, remove the member with ",
+            down.label()
+        ),
+        planner.remove_command(down)
     ))
     .into()
 }
@@ -330,7 +335,8 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
             names.join(", ")
         );
         let remedy = remedy![
-            "keep the recovered cluster, or return it to an earlier time with ",
+            "choose one:\n  - Keep the recovered cluster\n  \
+             - To restore an earlier state, replace POINT with a time or revision, and run ",
             Action::RecoverPoint
         ];
         return Err(Objection::advising(Failure::refused(message), remedy).into());
@@ -341,12 +347,15 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         if planner.is_true(Question::Superseded(old.cluster))? {
             let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
-                "cannot roll back {id}: automatic recovery now accepts only the recovered cluster, \
+                "cannot roll back {id}: automatic recovery now protects the new cluster, \
                  so the agents would stop the old cluster"
             ));
             return Err(failure
                 .remedy(advice!(
-                    format!("restore the old data (*.fenced-{id}) as a new cluster with "),
+                    format!(
+                        "restore the old data as a new cluster. Replace OLD-DATA-DIR with a member's \
+                         *.fenced-{id} directory, and run "
+                    ),
                     recover.purpose("recover the cluster from its old data")
                 ))
                 .into());

@@ -28,8 +28,8 @@ pub(super) fn none_is_ahead(planner: Planner<'_>, draft: &Draft) -> Result<(), S
 /// The objection to continuing without the data of `host`.
 pub(super) fn objection(planner: Planner<'_>, host: &SurveyedHost) -> Objection {
     let failure = Failure::refused(format!(
-        "an unfinished replacement has moved {} aside, and that data has writes that the \
-         recovered cluster would lack",
+        "an unfinished replacement has moved {} aside. This old data has writes that the \
+         cluster would lose",
         member_source_label(&host.name)
     ));
     // The configuration and the ssh options of this command are valid only on this host.
@@ -41,9 +41,12 @@ pub(super) fn objection(planner: Planner<'_>, host: &SurveyedHost) -> Objection 
     let restore = restore.location(host.set_aside.display()).arg("--allow-healthy-cluster");
     let discard = ShellCommand::again().arg("--accept-loss");
     let remedy = advice!(
-        "to restore the cluster from that data, run ",
+        format!(
+            "choose one:\n  - To restore the whole cluster from the old data, go to the host of {} and run ",
+            host.name
+        ),
         host.host.locate(restore.purpose(Action::RecoverMember.purpose())),
-        Advice::from(" on that member's host. To continue without those writes, add --accept-loss")
+        Advice::from("\n  - To continue without those writes, add --accept-loss")
             .describing([discard.purpose("continue without those writes")])
     );
     Objection::from(failure.remedy(remedy)).unless(Statement::AcceptLoss)

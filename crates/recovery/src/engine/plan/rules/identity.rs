@@ -40,7 +40,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     if let Some(later) = &survey.later_recovery {
         let failure = Failure::refused(format!(
-            "recovery {} is outdated: the later recovery {later} has replaced the cluster that it restored",
+            "recovery {} is outdated, because recovery {later} has restored the cluster again",
             goal.id
         ));
         let remedy = match survey.holds_any_host() {
@@ -84,9 +84,10 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         let resume =
             goal.stating(&statement).same_command().purpose(Action::RecoverResume.purpose());
         let remedy = advice!(
-            "resume the recovery on the host that started it. To resume here (this host must be able to read that backup), run ",
+            "choose one:\n  - Resume the recovery on the host that started it\n  \
+             - If this host can read that backup, resume here with ",
             resume,
-            ". To roll it back, run ",
+            "\n  - To roll back, run ",
             rollback
         );
         return Err(Objection::from(failure.remedy(remedy)).unless(statement).into());
@@ -183,14 +184,14 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
         }
     };
     let failure = Failure::refused(format!(
-        "{} does not belong to cluster {:x}, which answers at the endpoints. That cluster does \
+        "{} does not belong to the cluster at the endpoints (ID {:x}). That cluster does \
          not list this member, and {contradiction}",
         host.name,
         cluster.id.unwrap_or_default()
     ))
     .remedy(
-        "give the endpoints of this member's cluster with --endpoints. To move this host to the cluster at the \
-         current endpoints and stop using its data, add --accept-loss",
+        "choose one:\n  - Set --endpoints to this member's own cluster\n  \
+         - To give up this member's data and join the cluster at the current endpoints, add --accept-loss",
     );
     Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
 }

@@ -128,8 +128,9 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
     } else if let Ok(Service::Unknown(silent)) = survey.service(goal) {
         planner.ask(Question::Service)?;
         let remedy = advice!(
-            "check those hosts, wait a minute, and run this command again. If the members still \
-             do not answer, start a new recovery with ",
+            "check etcd on each host that did not answer\n  \
+             1. Wait a minute, and run this command again\n  \
+             2. If there is still no answer, start a new recovery with ",
             again
         );
         return Err(unknown_service(&silent).remedy(remedy).into());
@@ -171,15 +172,14 @@ fn lacks_archived_writes(planner: Planner<'_>) -> Result<Option<Objection>, Stop
     let Some(left) = left else { return Ok(None) };
     let failure = Failure::refused(format!(
         "the backup (up to revision {}) has writes that the running cluster lacks. The cluster was started \
-         empty or from older data, and has accepted other writes since",
+         empty or from older data. It also has new writes that the backup lacks",
         left.revision
     ));
     let discard = ShellCommand::again().arg("--accept-loss");
     let remedy = remedy![
-        "run ",
+        "choose one:\n  - To get the command that restores the backup, run ",
         Action::Doctor,
-        ". It prints the command that restores those writes",
-        Advice::from(". To continue without them, add --accept-loss")
+        Advice::from("\n  - To continue without the backup's writes, add --accept-loss")
             .describing([discard.purpose("continue without those writes")])
     ];
     Ok(Some(Objection::advising(failure, remedy).unless(Statement::AcceptLoss)))
@@ -360,9 +360,9 @@ fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection 
         Lead::Revision { own, cluster } => planner.outdated_cluster(cluster, &source, own),
         Lead::Unknown => {
             let failure = Failure::refused(format!(
-                "cannot compare {source} with the cluster: this user may not read its keys"
+                "cannot compare {source} with the cluster. The etcd user lacks permission to read the keys"
             ));
-            let remedy = "use a user who may read all keys. To continue without the comparison, add --accept-loss";
+            let remedy = "choose one:\n  - Use an etcd user who can read all keys\n  - To continue without the comparison, add --accept-loss";
             let failure = failure
                 .remedy(remedy)
                 .or_again_with(["--accept-loss"], "continue without the comparison");
@@ -424,7 +424,7 @@ fn no_source_may_be_newer(planner: Planner<'_>, source: &Source) -> Result<(), S
     ))
     .remedy(advice!(
         fix.unwrap_or_else(|| "fix the errors above and run this command again".into()),
-        ". To restore without the newer data, run ",
+        "\n  - To continue and risk losing newer writes, run ",
         command.purpose("recover the cluster from the source in the plan")
     ));
     Err(Objection { statement, ..failure.into() }.into())
@@ -442,8 +442,9 @@ fn every_disk_was_read(planner: Planner<'_>) -> Result<(), Stop> {
         Failure::refused(format!("acknowledged writes could be lost: {}", reasons.join("\n")));
     let without = goal.stating(&Statement::AcceptLoss).same_command();
     let remedy = advice!(
-        "check that the disk is mounted and readable, and run this command again. If the disk is lost, mount \
-         an empty one in its place, or run ",
+        "check that the disk is mounted and readable, and run this command again\n  \
+         - If the disk is lost, mount an empty one in its place\n  \
+         - To continue and lose any newer writes on the disk, run ",
         without.purpose("recover without that disk")
     );
     Err(Objection::from(failure.remedy(remedy)).unless(Statement::AcceptLoss).into())
@@ -500,8 +501,8 @@ fn newer_corrupt_data(host: &SurveyedHost, source: &SurveyedHost) -> Option<Stri
     (host.fault.is_some() && own.cluster == best.cluster && own.revision > best.replayed_revision())
         .then(|| {
             format!(
-                "the corrupt data of {} reaches revision {}, so salvaging that data \
-                 may lose fewer writes than this plan",
+                "the corrupt data of {} reaches revision {}, which is newer than the data in this \
+                 plan. A salvage may recover some of the newer writes",
                 host.name, own.revision
             )
         })

@@ -136,7 +136,7 @@ fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
         return Ok(());
     }
     let failure = Failure::refused(format!(
-        "these members of the cluster are on none of the hosts in this recovery: {}",
+        "this recovery does not include the host of every member. Missing members: {}",
         names.join(", ")
     ));
     Err(planner.without_hosts(failure, "add the hosts of these members", names).into())
@@ -158,9 +158,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let mut names: Vec<_> = absent.iter().map(|voter| voter.label()).collect();
         names.sort_unstable();
         let mut failure = Failure::refused(format!(
-            "risk of two clusters: the old cluster has voting members that are not on the given \
-             hosts ({}). They are a quorum ({} of {}), so the old cluster can keep accepting \
-             writes",
+            "risk of two clusters: the old cluster can keep accepting writes. Its voting \
+             members {} are not on the given hosts, and they are a quorum ({} of {})",
             names.join(", "),
             absent.len(),
             voters.len()
@@ -168,15 +167,15 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
         if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
             failure = failure.append(
-                "a member's data was found at a new address, but the old machine does not answer \
-                 and may still be running. If the old machine is off, add --exclude-member. This \
-                 excludes only the old machine, not the host at the new address",
+                "a member has moved to a new address. Its old machine does not answer, but may \
+                 still run etcd\nif the old machine is off, exclude it with --exclude-member. The host \
+                 at the new address stays in the recovery",
             );
         } else if absent.iter().any(|voter| survey.hosts.iter().any(|it| it.name == voter.name)) {
             let urls: Vec<_> = absent.iter().map(|voter| voter.peer_urls.join(",")).collect();
             failure = failure.append(&format!(
-                "the given hosts use the same member names, but other peer URLs. The old \
-                 cluster's members are at {}",
+                "the members on the given hosts have the same names, but other peer URLs, so \
+                 they count as different members. The old cluster's members are at {}",
                 urls.join(", ")
             ));
         }
@@ -204,7 +203,7 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
             let copy = goal.same_source().arg("--copy").purpose("restore a copy of the cluster");
             let or_copy = |advice: advice::Advice| {
                 advice
-                    .then(". To restore a copy that runs beside the original cluster, add --copy")
+                    .then("\n  - To create a second cluster beside the original one, add --copy")
                     .describing([copy])
             };
             objection.failure.remedy = objection.failure.remedy.map(or_copy);
@@ -228,7 +227,10 @@ fn excluded_quorum_commits_nothing(planner: Planner<'_>, voters: &[Voter]) -> Re
     let anyway = goal.same_command().arg("--allow-live-peers");
     Err(failure
         .remedy(advice!(
-            "repair the network, or stop etcd on those hosts. To create a second cluster anyway, run ",
+            format!(
+                "choose one:\n  - Repair the network\n  - Stop etcd on {}\n  - To create a second cluster anyway, run ",
+                names.join(", ")
+            ),
             anyway.purpose("recover although the excluded members are running")
         ))
         .into())

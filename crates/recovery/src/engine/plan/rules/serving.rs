@@ -59,17 +59,17 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
         return Err(Objection::from(failure).unless(Statement::AllowHealthyCluster).into());
     }
     let remedy = if goal.all_members() {
-        remedy!["run ", Action::Doctor, " to see whether a problem remains. "]
+        remedy!["choose one:\n  - To see whether a problem remains, run ", Action::Doctor]
     } else {
         remedy![
-            "run ",
+            "choose one:\n  - If only one member is lost, run ",
             Action::ReplaceOther.on(Host::OfMember),
-            " if only one member is lost. A replacement loses no data. "
+            ". A replacement loses no data"
         ]
     };
     Err(Objection::advising(
         failure,
-        remedy.then("To restore from a backup anyway, add --allow-healthy-cluster"),
+        remedy.then("\n  - To restore from a backup anyway, add --allow-healthy-cluster"),
     )
     .into())
 }
@@ -119,7 +119,7 @@ pub(super) fn no_second_cluster_is_stopped(
 pub(super) fn unknown_service(silent: &[String]) -> Failure {
     Failure::refused(format!(
         "cannot determine whether the cluster is serving requests: {} did not answer, but may be \
-         running. A slow disk, a defragmentation or a network fault can cause this too",
+         running. Possible causes are a slow disk, a defragmentation or a network fault",
         silent.join(", ")
     ))
 }
@@ -131,7 +131,9 @@ fn may_be_serving(planner: Planner<'_>, silent: &[String]) -> Objection {
     let statement = if is_chosen { Statement::AllowHealthyCluster } else { Statement::AllowStop };
     let failure = unknown_service(silent);
     let remedy = advice!(
-        "check those hosts, wait a minute, and run this command again. To stop etcd even if it is available, run ",
+        "check etcd on each host that did not answer\n  \
+         - Wait a minute, and run this command again\n  \
+         - To stop etcd even if it is available, run ",
         goal.stating(&statement)
             .same_command()
             .purpose("stop the members even if they are available")
@@ -175,8 +177,8 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
         Service::Unavailable => return Ok(()),
     };
     let failure = Failure::refused(format!(
-        "{state}. After a rollback, the writes made since the recovery would exist only in a \
-         renamed data directory"
+        "{state}. A rollback would remove all writes made since the recovery from the cluster. \
+         They would remain only in a renamed data directory"
     ))
     .remedy(format!("add {flag} to roll back anyway"))
     .or_again_with([flag], Action::RecoverRollback.purpose());

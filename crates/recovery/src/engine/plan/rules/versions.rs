@@ -15,8 +15,11 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     match &draft.kind {
         Kind::Restore(Source::Backup(backup)) => {
             let Some(why) = planner.newer_backup(backup, Boots::No) else { return Ok(()) };
-            Err(Failure::refused(format!("etcd would not start: {why}"))
-                .remedy("install the backup's etcd version on all hosts, or restore a backup that was taken with the installed version")
+            Err(Failure::refused(format!("etcd cannot start with this backup\n{why}"))
+                .remedy(
+                    "choose one:\n  - Install the backup's etcd version on all hosts\n  \
+                - Restore a backup that was taken with the installed version",
+                )
                 .into())
         }
         // Before 3.6, etcd starts on a restore of newer data.
@@ -60,7 +63,7 @@ fn can_join(survey: &Survey, host: &SurveyedHost) -> Result<(), Stop> {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "etcd would not start: the other members have etcd {line}, but the host of {} has etcd {}",
+        "etcd cannot join the cluster: the other members have etcd {line}, but the host of {} has etcd {}",
         host.name, installed.version
     ))
     .remedy(format!("install etcd {line} on that host. Then run this command again"))
@@ -71,7 +74,7 @@ fn accepts_own_data(host: &SurveyedHost) -> Result<(), Stop> {
     let Some(installed) = &host.installed else { return Ok(()) };
     let Some(line) = &installed.newer_data else { return Ok(()) };
     Err(Failure::refused(format!(
-        "etcd would not start: the data of {} is from etcd {line}, but its host has etcd {}",
+        "the installed etcd is too old: the data of {} is from etcd {line}, but its host has etcd {}",
         host.name, installed.version
     ))
     .remedy(format!("install etcd {line} on that host again. Then run this command again"))

@@ -95,7 +95,7 @@ fn records_are_readable(planner: Planner<'_>) -> Result<(), Stop> {
 /// The data that another operation has moved aside would count as lost.
 fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objection {
     let failure = Failure::refused(format!(
-        "another operation that has not finished ({id}) has blocked etcd from starting on {}",
+        "the operation {id} is unfinished. It has blocked etcd from starting on {}",
         host.name
     ));
     if id.starts_with(auto_recovery::FENCE_PREFIX) {
@@ -116,8 +116,8 @@ fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objecti
         advice!("roll that recovery back first: ", rollback)
     } else {
         let text = format!(
-            "run `rekindle recover` with `--resume {id}` to continue that recovery, or with `--resume {id} \
-             --rollback` to roll it back"
+            "choose one:\n  - To continue, run `rekindle recover` with `--resume {id}`\n  \
+             - To roll back, run it with `--resume {id} --rollback`"
         );
         let by_id = Advice::from(text).describing(planner.goal.resume_or_rollback(id));
         by_id.then(without_coordinator(planner, host, id))
@@ -134,12 +134,12 @@ fn without_coordinator(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> A
         return Advice::default();
     }
     let text = format!(
-        ". If the host of {} is permanently switched off, continue with ",
+        "\n  - Only if the host of {} is permanently switched off:\n    - Continue with ",
         names.join(", ")
     );
     let backup = host.backup_of_fence.clone().map(Statement::Backup);
     let stated = goal.stating(&Statement::Exclude(names));
     let stated = backup.iter().fold(stated, |goal, backup| goal.stating(backup));
     let [resume, rollback] = stated.resume_or_rollback(id);
-    advice!(text, resume, ", or roll back with ", rollback)
+    advice!(text, resume, "\n    - Or roll back with ", rollback)
 }
