@@ -35,14 +35,14 @@ impl OldFile {
     }
 
     /// Truncates the file in steps, if it has no name and no reader left. Sync its directory first, so that a power
-    /// failure cannot bring the name back.
+    /// failure cannot undo the removal.
     pub fn free(self) {
         if self.take_lease() {
             free_if_unlinked(&self.0);
         }
     }
 
-    /// Linux grants a write lease only while nobody else has the file open or mapped (fcntl(2)). Unlike `/proc`, this
+    /// Linux grants a write lease only if no other process has the file open or mapped (fcntl(2)). Unlike `/proc`, this
     /// covers other users and containers. It requires the file's owner or `CAP_LEASE`.
     #[expect(unsafe_code, reason = "neither rustix nor nix wraps leases")]
     fn take_lease(&self) -> bool {
