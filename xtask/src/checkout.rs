@@ -71,13 +71,6 @@ pub fn members() -> Result<Vec<PathBuf>> {
     Ok(manifests.filter_map(|path| Path::new(path).parent().map(Path::to_path_buf)).collect())
 }
 
-/// Builds rekindle without optimisation, as the tests do.
-pub fn build_unoptimised() -> Result<PathBuf> {
-    let mut build = cargo();
-    build.args(["build", "--locked", "--package", "rekindle"]);
-    build_binary(build, "rekindle")
-}
-
 /// Builds a binary with the same workspace selection as the tests, and returns its path.
 pub fn build_workspace(name: &str) -> Result<PathBuf> {
     let mut build = cargo();

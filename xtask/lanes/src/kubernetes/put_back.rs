@@ -46,7 +46,7 @@ const OF_SERVER: &[&str] = &[
 const KILLED_AFTER: usize = 10;
 
 pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
-    let rekindle = checkout::build_unoptimised()?;
+    let rekindle = checkout::build_workspace("rekindle")?;
     println!("{version}");
     let server = ApiServer::start(version, None, interrupt)?;
     server.fill()?;

@@ -93,7 +93,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         }
     }
     packages::install(&PACKAGES)?;
-    let program = checkout::build_program("fleet")?;
+    let program = checkout::build_workspace("fleet")?;
     let interrupt = Interrupt::listen()?;
     let folder = tempfile::tempdir()?;
     let pictures = checkout::root().join("target/pages");
