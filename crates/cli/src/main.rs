@@ -122,7 +122,6 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
     let (config, cluster) = (config.as_deref(), config_cluster.as_deref());
     let default_config = config.filter(|_| config_note.is_some());
     let context = Context::new(Arc::new(Terminal))
-        .with_default_config(default_config.is_some())
         .with_inherited_flags(Arc::new(access_flags))
         .with_host_configs(command_line::host_configs().into_iter().map(Into::into));
     if let Some(note) = config_note {

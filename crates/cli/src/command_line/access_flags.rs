@@ -3,12 +3,12 @@
 
 use super::old_versions::is_withheld;
 use super::table::{Row, Trait};
+use super::tokens::{has_group, uses_connection_flags};
 use super::{definition, host_configs, short_form};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use rekindle_ops::access::arguments::{Arguments, Audience, ToArgs};
 use rekindle_ops::access::cluster::env_var;
 use rekindle_ops::access::key_files::is_pipe;
-use rekindle_ops::inspect::browse::open::LIVE_SOURCE;
 use rekindle_ops::runtime::context::InheritedFlags;
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_os::command::{Input, ShellCommand};
@@ -89,11 +89,7 @@ impl InheritedFlags for AccessFlags {
             names.push(subcommand.get_name());
         }
         let names = names.join(" ");
-        let connects = has_group::<ConnectOptions>(target)
-            && (!Row::of(&names).has(Trait::ConnectsOnlyToLiveSource)
-                || words.iter().any(|word| word == LIVE_SOURCE))
-            // The other methods of `put-back` use the Kubernetes API, and reject these flags.
-            && (names != "put-back" || words.iter().any(|word| word == "raw" || word == "--as=raw"));
+        let connects = has_group::<ConnectOptions>(target) && uses_connection_flags(&names, words);
         let present: Vec<_> = words.iter().filter_map(|word| find_flag(target, word)).collect();
         let excludes = |one: &Arg, other: &Arg| target.get_arg_conflicts_with(one).contains(&other);
         let is_inherited = |word: &&Argument| {
@@ -107,10 +103,6 @@ impl InheritedFlags for AccessFlags {
         let connection = self.connection.iter().filter(|_| connects);
         self.common.iter().chain(connection).filter(is_inherited).cloned().collect()
     }
-}
-
-fn has_group<T: Args>(command: &Command) -> bool {
-    command.get_groups().any(|group| Some(group.get_id()) == T::group_id().as_ref())
 }
 
 /// The values of a group of options, or its defaults if the command lacks the group.

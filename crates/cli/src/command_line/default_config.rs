@@ -10,13 +10,14 @@ use super::tokens::Invocation;
 use crate::operator_node::operator_config;
 use crate::terminal::Terminal;
 use rekindle_config::{Cluster, Config};
-use rekindle_ops::access::cluster::{EnvLookup, variables_lead_to};
+use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, EnvLookup, etcdctl_var};
 use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
 use rekindle_ops::inspect::browse::open::LIVE_SOURCE;
 use rekindle_ops::local_etcd::{LOCAL_ETCD_VAR, is_configured_member};
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::url::canonical_address;
 use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,6 +39,8 @@ const OVERRIDING_FLAGS: [&str; 12] = [
 ];
 /// `ETCDCTL_*` variables that a configuration would override.
 const ETCDCTL_VARIABLES: [&str; 4] = ["ENDPOINTS", "CACERT", "CERT", "USER"];
+/// The flags whose variables keep their effect for the configured endpoints.
+pub(super) const CERTIFICATE_FLAGS: [&str; 3] = ["cacert", "cert", "key"];
 /// The usual endings of a snapshot's file name.
 const SNAPSHOT_SUFFIXES: [&str; 6] = [".age", ".db", ".gz", ".snap", ".snapshot", ".zip"];
 /// Other variables that a configuration would override.
@@ -111,6 +114,9 @@ pub(super) fn insert(
         return Ok(Some(format!("warning: {why}. To use them, {remedy}")));
     }
     let note = describe_choice(path, &cluster, named_backup(invocation, &omission).as_deref());
+    if invocation.connects_to_etcd() && variables_lead_to(env, &cluster) {
+        keep_certificates(invocation, env);
+    }
     invocation.push_flag("config", path.into());
     if !invocation.has_flag("config-cluster") {
         invocation.push_flag("config-cluster", cluster.name.into());
@@ -162,6 +168,27 @@ fn overriding_variable(env: EnvLookup<'_>, cluster: &Cluster) -> Option<String> 
         .find(|name| env(name).is_some_and(|it| !it.is_empty()))
 }
 
+/// Whether the variables name endpoints, and only those of `cluster`.
+fn variables_lead_to(env: EnvLookup<'_>, cluster: &Cluster) -> bool {
+    let is_own = |endpoint: &str| {
+        let address = canonical_address(endpoint);
+        cluster.endpoints.iter().any(|own| canonical_address(own) == address)
+            || (cluster.manifest.is_some() && address == DEFAULT_ENDPOINT)
+    };
+    etcdctl_var(env, "ENDPOINTS").is_some_and(|list| list.split(',').all(is_own))
+}
+
+/// Turns the certificates of the environment into flags, because the configured ones may have fewer rights. Flags take
+/// precedence over the configuration, also in child processes and suggested commands.
+fn keep_certificates(invocation: &mut Invocation, env: EnvLookup<'_>) {
+    for flag in CERTIFICATE_FLAGS {
+        let path = etcdctl_var(env, &flag.to_uppercase());
+        if let Some(path) = path.filter(|_| !invocation.has_flag(flag)) {
+            invocation.push_flag(flag, path.into());
+        }
+    }
+}
+
 /// Completes advice that names a flag with which the next command would no longer use the default configuration.
 pub(crate) fn keep_in_advice(failure: Failure, path: &Path) -> Failure {
     let text = failure.remedy_text();
@@ -170,7 +197,7 @@ pub(crate) fn keep_in_advice(failure: Failure, path: &Path) -> Failure {
         .flat_map(|part| part.split(|it: char| !it.is_ascii_alphanumeric() && it != '-'));
     let names_flag =
         words.any(|word| word.strip_prefix("--").is_some_and(|it| OVERRIDING_FLAGS.contains(&it)));
-    let more = format!(". With such a flag, also add --config {}", path.display());
+    let more = format!("\n  If you add one of these flags, also add --config {}", path.display());
     let remedy = failure.remedy.map(|remedy| if names_flag { remedy.then(more) } else { remedy });
     Failure { remedy, ..failure }
 }
@@ -319,6 +346,30 @@ mod tests {
         ] {
             let note = note(clusters, line, endpoints);
             assert!(note.contains(expected), "{line}: {note}");
+        }
+    }
+
+    #[test]
+    fn certificates_for_the_configured_endpoints_become_flags() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "clusters: [{name: a, endpoints: ['https://a:1'], archives: [{url: /a}]}]";
+        std::fs::write(&file, text).unwrap();
+        for (line, endpoints, cert) in [
+            ("recover --all-members", "a:1", Some("/own")),
+            ("put-back @1h /key --as raw", "a:1", Some("/own")),
+            ("diff @1h live", "a:1", Some("/own")),
+            ("diff @1h live --cert /flag", "a:1", Some("/flag")),
+            ("put-back @1h -n shop", "a:1", None),
+            ("archive list", "a:1", None),
+            ("doctor --config /named", "a:1", None),
+            ("drill", "b:1", None),
+        ] {
+            let words: Vec<_> = format!("rekindle {line}").split(' ').map(OsString::from).collect();
+            let mut invocation = Invocation::scan(&super::super::definition(), &words).unwrap();
+            let variables = [("ETCDCTL_ENDPOINTS", endpoints), ("ETCDCTL_CERT", "/own")];
+            let env = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
+            insert(&mut invocation, &[file.path().to_str().unwrap()], &env).unwrap();
+            assert_eq!(invocation.value("cert").and_then(OsStr::to_str), cert, "{line}");
         }
     }
 

@@ -1,10 +1,11 @@
 //! Shortens a suggested command by what this host's configuration supplies. A word is left out only if the parser
 //! would put it back, so the short form always means the same.
 
+use super::default_config::CERTIFICATE_FLAGS;
 use super::tokens::Invocation;
 use super::{configured_archive, default_config, definition};
 use clap::Command;
-use rekindle_ops::access::cluster::EnvLookup;
+use rekindle_ops::access::cluster::{EnvLookup, etcdctl_var};
 use rekindle_ops::runtime::configured;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::suggestion::Argument;
@@ -32,7 +33,9 @@ pub(super) fn shorten(command: &ShellCommand, paths: &[&str], env: EnvLookup<'_>
     }
     let root = definition();
     let Some(wanted) = meaning(&root, &full, paths, env) else { return command.clone() };
-    let plain = without_config(&full);
+    let is_set = |flag: &&str| etcdctl_var(env, &flag.to_uppercase()).is_some();
+    let supplied = CERTIFICATE_FLAGS.into_iter().filter(is_set).chain(CONFIG_FLAGS);
+    let plain = without_flags(&full, &supplied.collect::<Vec<_>>());
     let shortest =
         plain.iter().filter_map(|word| without_archive(word, &wanted.archives)).collect();
     let is_same = |words: &Vec<_>| meaning(&root, words, paths, env).as_ref() == Some(&wanted);
@@ -54,22 +57,26 @@ fn meaning(
     let config = configured::read(&path).ok()?;
     let cluster = config.cluster(invocation.value("config-cluster").and_then(|it| it.to_str()))?;
     let flags = invocation.flags().filter(|(name, _)| !CONFIG_FLAGS.contains(name));
+    let mut flags: Vec<_> =
+        flags.map(|(name, value)| (name.to_owned(), value.map(OsString::from))).collect();
+    // Only the order among the values of one flag has a meaning.
+    flags.sort_by(|(left, _), (right, _)| left.cmp(right));
     Some(Meaning {
         config: path,
         cluster: cluster.name.clone(),
         archives: cluster.archives.iter().map(|archive| archive.place.clone()).collect(),
-        flags: flags.map(|(name, value)| (name.to_owned(), value.map(OsString::from))).collect(),
+        flags,
         positionals: invocation.positionals.clone(),
     })
 }
 
-fn without_config(words: &[Argument]) -> Vec<Argument> {
+fn without_flags(words: &[Argument], names: &[&str]) -> Vec<Argument> {
     let mut kept = Vec::new();
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let text = word.text();
         let flag = text.strip_prefix("--").and_then(|flag| flag.split('=').next());
-        if !flag.is_some_and(|name| CONFIG_FLAGS.contains(&name)) {
+        if !flag.is_some_and(|name| names.contains(&name)) {
             kept.push(word.clone());
         } else if !text.contains('=') {
             words.next();
@@ -124,5 +131,12 @@ mod tests {
             assert_eq!(short(line, ""), line);
         }
         assert_eq!(short("doctor --config FILE", "ETCDCTL_ENDPOINTS"), "doctor --config FILE");
+
+        let variables = [("ETCDCTL_ENDPOINTS", "h:1"), ("ETCDCTL_CERT", "/own")];
+        let env = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
+        let full = |cert| ShellCommand::rekindle("recover").args([cert, "--yes", "--config", path]);
+        assert_eq!(shorten(&full("--cert=/own"), &[path], &env).words()[1..], ["recover", "--yes"]);
+        let other = full("--cert=/other");
+        assert_eq!(shorten(&other, &[path], &env).words(), other.words());
     }
 }

@@ -1,7 +1,10 @@
 //! Splits a command line into command, flags and positional arguments, in any order that etcdctl
 //! accepts. clap then validates the result.
 
-use clap::{Arg, ArgAction, Command};
+use super::table::{Row, Trait};
+use clap::{Arg, ArgAction, Args, Command};
+use rekindle_ops::inspect::browse::open::LIVE_SOURCE;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_ops::runtime::options::parse_switch;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -22,6 +25,7 @@ pub(super) struct Invocation {
     program: OsString,
     /// The command and its subcommand, separated by a space.
     pub command: String,
+    has_connection_flags: bool,
     flags: Vec<Flag>,
     pub positionals: Vec<OsString>,
     /// Arguments that contain a mistake or a request for help. They are passed to clap unchanged.
@@ -72,7 +76,8 @@ impl Invocation {
         if mistaken.is_some() {
             return mistaken;
         }
-        let mut found = Self::default();
+        let has_connection_flags = has_group::<ConnectOptions>(command);
+        let mut found = Self { has_connection_flags, ..Self::default() };
         // A group such as `member` is reached only if its subcommand is missing or mistyped.
         if command.is_subcommand_required_set() {
             let unparsed = if arguments.is_empty() { leading } else { arguments }.to_vec();
@@ -150,6 +155,13 @@ impl Invocation {
         self.unparsed.is_empty()
     }
 
+    /// Whether the command connects to etcd, and takes the flags for that.
+    pub(super) fn connects_to_etcd(&self) -> bool {
+        let words = self.positionals.iter().map(OsString::as_os_str).chain(self.value("as"));
+        let words: Vec<_> = words.map(|word| word.to_string_lossy().into_owned()).collect();
+        self.has_connection_flags && uses_connection_flags(&self.command, &words)
+    }
+
     /// The names and values of the flags.
     pub(super) fn flags(&self) -> impl Iterator<Item = (&str, Option<&OsStr>)> {
         self.flags.iter().map(|flag| (flag.name.as_str(), flag.value.as_deref()))
@@ -174,6 +186,20 @@ impl Invocation {
         arguments.extend(self.positionals);
         arguments
     }
+}
+
+pub(super) fn has_group<T: Args>(command: &Command) -> bool {
+    command.get_groups().any(|group| Some(group.get_id()) == T::group_id().as_ref())
+}
+
+/// Whether a command that has the flags of [`ConnectOptions`] uses them with these arguments.
+pub(super) fn uses_connection_flags(command: &str, words: &[String]) -> bool {
+    let has = |wanted: &str| words.iter().any(|word| word == wanted);
+    if command == "put-back" {
+        // Its other methods use the Kubernetes API, and reject these flags.
+        return has("raw") || has("--as=raw");
+    }
+    !Row::of(command).has(Trait::ConnectsOnlyToLiveSource) || has(LIVE_SOURCE)
 }
 
 /// The definition of the flag in `word`, and the value attached to it (`--flag=VALUE`, `-wVALUE`).

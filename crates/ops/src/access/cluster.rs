@@ -8,7 +8,6 @@ use crate::runtime::error::Failure;
 use crate::runtime::options::ConnectOptions;
 use rekindle_client::{Client, Config, Credentials, Timeouts, TlsFiles};
 use rekindle_config::{Cluster, parse_duration};
-use rekindle_os::url::canonical_address;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -169,16 +168,6 @@ pub fn etcdctl_var(env: EnvLookup<'_>, name: &str) -> Option<String> {
     env(&format!("REKINDLE_{name}")).or_else(|| env(&format!("ETCDCTL_{name}")))
 }
 
-/// Whether the variables name endpoints, and only those of `cluster`.
-pub fn variables_lead_to(env: EnvLookup<'_>, cluster: &Cluster) -> bool {
-    let is_own = |endpoint: &str| {
-        let address = canonical_address(endpoint);
-        cluster.endpoints.iter().any(|own| canonical_address(own) == address)
-            || (cluster.manifest.is_some() && address == DEFAULT_ENDPOINT)
-    };
-    etcdctl_var(env, "ENDPOINTS").is_some_and(|list| list.split(',').all(is_own))
-}
-
 /// Parses a boolean with the spellings that etcdctl accepts.
 pub fn parse_switch(text: &str) -> Option<bool> {
     match text {
@@ -196,14 +185,8 @@ fn build_config(
     configured: Option<&Cluster>,
 ) -> Result<(Config, bool), Failure> {
     let environment = env;
-    // Ignore the environment if a cluster is configured: the variables may describe another cluster. A
-    // configuration that the user did not ask for must not replace certificates that are meant for its cluster.
-    let keeps_certificates = context.has_default_config()
-        && configured.is_some_and(|cluster| variables_lead_to(environment, cluster));
-    let env = |name: &str| {
-        let is_certificate = ["CERT", "KEY"].iter().any(|it| name.ends_with(it));
-        environment(name).filter(|_| configured.is_none() || (keeps_certificates && is_certificate))
-    };
+    // Ignore the environment if a cluster is configured: the variables may describe another cluster.
+    let env = |name: &str| environment(name).filter(|_| configured.is_none());
     let env: EnvLookup<'_> = &env;
     if options.discovery_srv.is_some() || etcdctl_var(env, "DISCOVERY_SRV").is_some() {
         return Err(Failure::usage("--discovery-srv is not supported")
@@ -333,22 +316,6 @@ mod tests {
 
     fn default_options() -> ConnectOptions {
         ConnectOptions::default()
-    }
-
-    #[test]
-    fn the_default_configuration_keeps_the_certificates_for_its_own_endpoints() {
-        let text = "clusters: [{name: a, endpoints: ['https://a:1'], cert: /agent, key: /key, archives: [{url: /a}]}]";
-        let config = rekindle_config::Config::parse(text).unwrap();
-        for (is_default, endpoints, cert) in
-            [(true, "a:1", "/own"), (true, "b:1", "/agent"), (false, "a:1", "/agent")]
-        {
-            let env = BTreeMap::from([("ETCDCTL_ENDPOINTS", endpoints), ("ETCDCTL_CERT", "/own")]);
-            let env = |name: &str| env.get(name).map(ToString::to_string);
-            let context = test_context().with_default_config(is_default);
-            let built =
-                build_config(&context, &default_options(), &env, None, config.clusters.first());
-            assert_eq!(built.unwrap().0.tls.unwrap().cert, Some(cert.into()));
-        }
     }
 
     #[test]

@@ -27,8 +27,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub struct Context {
     ui: Arc<dyn Ui>,
     selection: Option<Arc<Selection>>,
-    /// Whether the configuration was taken without `--config`.
-    has_default_config: bool,
     /// The files in which this host's agent may have its configuration.
     host_configs: Arc<[PathBuf]>,
     /// The flags that [`Context::suggest`] adds.
@@ -108,7 +106,6 @@ impl Context {
         Self {
             ui,
             selection: None,
-            has_default_config: false,
             host_configs: Arc::default(),
             inherited_flags: None,
             archives: Arc::default(),
@@ -233,16 +230,6 @@ impl Context {
         let cluster = configured::select_cluster(&config, path, cluster)?.name.clone();
         let selection = Selection { path: path.to_owned(), config, cluster };
         Ok(Self { selection: Some(Arc::new(selection)), ..self.clone() })
-    }
-
-    /// Says whether the configuration is the host's default one, which the user did not name.
-    #[must_use]
-    pub fn with_default_config(self, has_default_config: bool) -> Self {
-        Self { has_default_config, ..self }
-    }
-
-    pub(crate) fn has_default_config(&self) -> bool {
-        self.has_default_config
     }
 
     /// The same user interface without a configuration.
