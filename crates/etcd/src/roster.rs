@@ -4,8 +4,8 @@
 //!
 //! - The `members` bucket has the names and URLs. But etcd 3.5.1 to 3.5.19 never update an entry, so a promoted member stays a
 //!   learner without a name (etcd issue 19557), and before 3.5.26 removed members can remain.
-//! - `meta/confState` has raft's voters. But 3.4 does not write it, and after `etcdutl snapshot restore` it describes the old
-//!   cluster until the next membership change.
+//! - `meta/confState` has raft's voters. But 3.4 neither writes it nor updates the one that a restore wrote. After
+//!   `etcdutl snapshot restore`, it describes the old cluster until the next membership change.
 //! - The WAL is what etcd starts from. But a backup has none, and it also holds changes that etcd rejected.
 
 use crate::backend::Backend;
@@ -15,6 +15,7 @@ use crate::log::LogState;
 use crate::membership::Member;
 use crate::raft::{ConfChange, ConfChangeKind, ConfState};
 use crate::schema;
+use crate::version::{Line, Version};
 use rekindle_bolt::ReadAt;
 use std::collections::BTreeSet;
 
@@ -56,16 +57,34 @@ impl<S: ReadAt> Backend<S> {
     }
 
     fn evidence(&self) -> Result<Evidence, Error> {
-        let conf_state = match self.bucket(schema::META)? {
-            Some(meta) => self.db().get(&meta, schema::meta::CONF_STATE)?,
-            None => None,
-        };
         let has_removed = match self.bucket(schema::MEMBERS_REMOVED)? {
             Some(removed) => self.db().last_key(&removed)?.is_some(),
             None => false,
         };
-        let conf_state = conf_state.and_then(|json| ConfState::parse_json(&json));
-        Ok(Evidence { bucket: self.members_bucket()?, conf_state, has_removed })
+        Ok(Evidence { bucket: self.members_bucket()?, conf_state: self.conf_state()?, has_removed })
+    }
+
+    /// `meta/confState`, unless the database shows that etcd has not kept it up to date.
+    fn conf_state(&self) -> Result<Option<ConfState>, Error> {
+        let version = self.value(schema::CLUSTER, schema::cluster::VERSION)?;
+        let version = version.and_then(|text| Version::parse(&String::from_utf8_lossy(&text)));
+        if version.map(Version::line) == Some(Line::V3_4) {
+            return Ok(None);
+        }
+        let json = self.value(schema::META, schema::meta::CONF_STATE)?;
+        let state = json.and_then(|json| ConfState::parse_json(&json));
+        // An outdated value can survive an upgrade. A removed ID never returns to a cluster.
+        for id in state.iter().flat_map(|state| state.voters.iter().chain(&state.learners)) {
+            if self.value(schema::MEMBERS_REMOVED, id.to_string().as_bytes())?.is_some() {
+                return Ok(None);
+            }
+        }
+        Ok(state)
+    }
+
+    fn value(&self, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let Some(bucket) = self.bucket(bucket)? else { return Ok(None) };
+        Ok(self.db().get(&bucket, key)?)
     }
 }
 

@@ -710,6 +710,23 @@ mod tests {
         check(Some(LeaseAction::Detach), &[], 0);
     }
 
+    /// A restore wrote the voter 26, and etcd then changed the members without updating it.
+    #[test]
+    fn outdated_voters_of_a_restore_are_ignored() {
+        for (version, removed, want) in [("3.4.0", "2", 7), ("3.5.0", "1a", 7), ("3.5.0", "2", 26)]
+        {
+            let database = pairs(&[
+                (schema::CLUSTER, &[(schema::cluster::VERSION, version.as_bytes())]),
+                (schema::KEY, &[]),
+                (schema::MEMBERS, &[(b"7", br#"{"id":7,"peerURLs":["http://h:2380"]}"#)]),
+                (schema::MEMBERS_REMOVED, &[(removed.as_bytes(), b"removed")]),
+                (schema::META, &[(schema::meta::CONF_STATE, br#"{"voters":[26]}"#)]),
+            ]);
+            let members = Backend::open(database).unwrap().roster().unwrap().members;
+            assert_eq!(Vec::from_iter(members.iter().map(|member| member.id.0)), [want]);
+        }
+    }
+
     #[test]
     fn restore_replaces_voters_and_cancels_a_downgrade() {
         let old_voters = br#"{"voters":[7],"auto_leave":false}"#;

@@ -1,6 +1,7 @@
 //! `recover` gives the members the IDs that their settings compute, if every host can.
 
 use crate::harness::{done, exits, rekindle};
+use crate::recovery::all_members::recover;
 use crate::recovery::scene::Scene;
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
@@ -62,6 +63,24 @@ fn two_emptied_members_exit_after_a_recovery() {
             let log = host.wait_for_exit();
             assert!(log.contains("has already been bootstrapped"), "{log}");
         }
+    }
+}
+
+/// etcd 3.4 never updates the list of voters that a restore writes into the database.
+#[test]
+fn a_backup_lists_a_member_that_was_replaced_after_a_recovery() {
+    for version in Version::OLDEST_AND_LATEST {
+        let scene = static_cluster(version);
+        restore(&scene, "r1");
+        scene.hosts.take_down(2, Host::lose);
+        done(["replace", "--yes", "--config", &scene.path("m2.yaml")]);
+        scene.fill(5, 9);
+        let snapshot = scene.path("replaced.db");
+        done(["save", &snapshot, "--endpoints", &scene.hosts.endpoints()]);
+
+        scene.hosts.iter().for_each(Host::lose);
+        done(recover(&scene, &["--all-members", &snapshot]));
+        scene.has(9);
     }
 }
 
