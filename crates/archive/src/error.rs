@@ -263,7 +263,8 @@ pub enum Error {
     },
     /// A range of the change log that a restore depends on is missing.
     #[error(
-        "the change log is missing revision {missing}, so the base backup {base} cannot be restored"
+        "the change log is missing revision {missing}, so a base backup that depends on it \
+         cannot be restored: {base}"
     )]
     LogMissing {
         /// The name of the affected base backup.
@@ -522,8 +523,8 @@ impl fmt::Display for KeyUnavailableReason {
                 let open: Vec<_> = open.iter().map(ToString::to_string).collect();
                 write!(
                     f,
-                    "the private keys (--identity) work only for backups with encryption key \
-                     generation {}",
+                    "the private keys (--identity) can decrypt only the backups with encryption \
+                     key generation {}. `rekindle archive rekey` has changed the keys",
                     open.join(" or ")
                 )
             }

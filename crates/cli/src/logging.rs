@@ -296,7 +296,7 @@ impl Fields {
             (Mode::Service(LogFormat::Text), _) | (_, LogLevel::Debug | LogLevel::Trace) => {
                 let about = [cluster, job].into_iter().flatten().collect::<Vec<_>>().join(" ");
                 let colon = if about.is_empty() { "" } else { ": " };
-                let text = text.lines().map(str::trim).collect::<Vec<_>>().join("; ");
+                let text = rekindle_os::text::join_lines(&text);
                 let time = now.strftime("%Y-%m-%dT%H:%M:%S%.3fZ");
                 let (about, text) = (escape_controls(&about), escape_controls_in_lines(&text));
                 format!("{time} {} {about}{colon}{text}", paint(label))

@@ -118,7 +118,8 @@ pub enum Error {
         id: String,
     },
     /// Another operation has fenced the directory.
-    #[error("etcd cannot start on {}, because the recovery or restore \"{id}\" has blocked it", path.display())]
+    #[error("etcd cannot start on {}, because an unfinished Rekindle operation (ID \"{id}\") has \
+         blocked it", path.display())]
     FencedBy {
         /// The fenced path.
         path: PathBuf,

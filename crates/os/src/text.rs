@@ -80,6 +80,18 @@ pub fn group_digits(number: impl ToString) -> String {
     text
 }
 
+/// Puts a message with several lines or list items on one line, for a log or an alert.
+pub fn join_lines(text: &str) -> String {
+    let mut joined = String::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        if !joined.is_empty() {
+            joined += if joined.ends_with([':', '.']) { " " } else { "; " };
+        }
+        joined += line.strip_prefix("- ").unwrap_or(line);
+    }
+    joined
+}
+
 /// A number and its noun, such as `1 key` or `1,200 keys`. The plural of `noun` must end in `s` or `ies`.
 pub fn count(number: impl ToString, noun: &str) -> String {
     let number = group_digits(number);

@@ -72,7 +72,9 @@ pub(crate) fn findings_text(
             out += &format!("{sign} {}{member}{}\n", title(finding), finding_text(finding));
         }
         let remedy = alike.first().map(|it| &*it.remedy).filter(|remedy| shown != Some(remedy));
-        out.extend(remedy.map(|remedy| format!("   what to do: {remedy}\n")));
+        out.extend(
+            remedy.map(|remedy| format!("   what to do: {}\n", remedy.replace('\n', "\n   "))),
+        );
     }
     out
 }

@@ -4,7 +4,7 @@ mod backups;
 mod health;
 
 use super::remedies::{Remedies, test_connections};
-use super::summary::{one_line, remedy_line, sanitize};
+use super::summary::{one_line, sanitize};
 use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
 use crate::state::cause::{Cause, Component};
@@ -395,7 +395,7 @@ impl AlertEvaluator<'_> {
                 Outcome::Refused => Severity::Critical,
                 _ => Severity::Warning,
             };
-            let own = split_remedy(reason).1.map(remedy_line);
+            let own = split_remedy(reason).1.map(sanitize);
             let own = own.map(|own| format!("{own}; then ")).unwrap_or_default();
             let remedy = match &*last.command {
                 [program, args @ ..] => {

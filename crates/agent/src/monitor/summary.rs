@@ -1,6 +1,6 @@
 //! Makes text from errors, etcd and users safe to send in an alert.
 
-use rekindle_os::text::escape_controls;
+use rekindle_os::text::{escape_controls, join_lines};
 
 /// Maximum length of a summary, in characters.
 const SUMMARY_CHARS_MAX: usize = 1000;
@@ -8,17 +8,7 @@ const PRIVATE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
 
 /// Joins the lines of `text`, and escapes unprintable characters.
 pub(super) fn one_line(text: &str) -> String {
-    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    escape_controls(&lines.join("; ")).into_owned()
-}
-
-/// The first line of a job's remedy, with the indented steps or alternatives that follow it. Later lines may be
-/// other output of the job.
-pub(super) fn remedy_line(remedy: &str) -> String {
-    let mut lines = remedy.lines();
-    let first = lines.next().into_iter();
-    let lines = first.chain(lines.take_while(|line| line.starts_with(' ')));
-    lines.map(str::trim).collect::<Vec<_>>().join(" ")
+    escape_controls(&join_lines(text)).into_owned()
 }
 
 /// Like [`one_line`], but also limits the length, and removes private keys and the credentials and
@@ -61,7 +51,7 @@ mod tests {
 
     #[test]
     fn a_remedy_keeps_its_alternatives() {
-        let remedy = "choose one:\n  - Wait\n  - Add --yes\nexit status 1";
-        assert_eq!(remedy_line(remedy), "choose one: - Wait - Add --yes");
+        let remedy = "choose one:\n  - Wait\n  - Add --yes.\nThen retry";
+        assert_eq!(sanitize(remedy), "choose one: Wait; Add --yes. Then retry");
     }
 }

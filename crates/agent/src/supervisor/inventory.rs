@@ -233,7 +233,7 @@ fn refresh_listing(
     let opened = context.archives.open(archive);
     let mut found = opened.as_ref().map_err(Clone::clone).and_then(|opened| {
         list_restore_points(opened, looked, loss.as_deref())
-            .map_err(|error| error.to_string().replace('\n', "; "))
+            .map_err(|error| rekindle_os::text::join_lines(&error.to_string()))
     });
     if let Ok(listed) = &mut found {
         gaps::update(context, archive, std::mem::take(&mut listed.histories), written);

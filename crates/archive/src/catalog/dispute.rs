@@ -30,9 +30,9 @@ impl fmt::Display for Dispute {
         let Self { timeline, first, disputed_by: by } = self;
         write!(
             f,
-            "the change log may be wrong from revision {first} onwards, because the cluster's next \
-             snapshot has different data. They are kept as separate histories: the change log has \
-             timeline ID {timeline}, and the snapshot has timeline ID {by}"
+            "the change log may be wrong from revision {first} onwards, because the cluster's \
+             next snapshot has different data. Both are kept: the change log under timeline ID \
+             {timeline}, and the snapshot under timeline ID {by}"
         )
     }
 }

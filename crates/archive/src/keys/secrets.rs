@@ -148,8 +148,7 @@ pub(crate) fn check_key_file(object: &str, sealed: &[u8]) -> Result<(), Error> {
         true => Ok(()),
         false => Err(Error::InvalidKeyFile {
             object: object.to_owned(),
-            fault: "checksum mismatch: the content of the key file does not match the digest in \
-                    its name"
+            fault: "checksum mismatch: this file of the archive is corrupt or was modified"
                 .to_owned(),
         }),
     }

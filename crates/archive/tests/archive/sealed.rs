@@ -369,7 +369,7 @@ fn added_recipient_reads_all_and_removed_only_old_data() {
         assert_eq!(older.header.generation, Generation(1));
         read_base(&archive, older).expect("the older generation stays readable");
     }
-    let want = "generation 2): the private keys (--identity) work only for backups with \
+    let want = "generation 2): the private keys (--identity) can decrypt only the backups with \
                 encryption key generation 1";
     check_told(place.read_as(std::slice::from_ref(second)), want);
 }
@@ -539,5 +539,5 @@ fn distinguishes_missing_keys_from_wrong_identity() {
     std::fs::remove_file(key).unwrap();
     check_told(place.read_as(&place.owners), "missing encryption key");
     std::fs::write(key, "age-encryption.org/v1\n").unwrap();
-    check_told(place.read_as(&place.owners), "does not match the digest in its name");
+    check_told(place.read_as(&place.owners), "this file of the archive is corrupt");
 }

@@ -210,7 +210,7 @@ fn user_removed_after_restore_is_not_restored() {
     host.archive(&[(9, 1, 40, both), (8, 1, 50, both), (3, 2, 60, both), (2, 2, 70, &["root"])]);
     let told = host.restore(4, "archive@8h30m", &[]);
     assert!(told.contains("user mallory"), "{told}");
-    assert!(told.contains("from a later cluster (ID 2)"), "{told}");
+    assert!(told.contains("from the newer cluster 2)"), "{told}");
     let has_user = |name: &str| {
         let database = fs::read(host.path("data/member/snap/db")).unwrap();
         database.windows(name.len()).any(|bytes| bytes == name.as_bytes())
@@ -283,7 +283,7 @@ fn time_between_clusters_notes_possible_successor_data() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (48, 2, 60, &[])]);
     let told = host.restore(0, "archive@49h", &["--dry-run"]);
-    for part in ["first base backup is at revision 60 (", "@2:REVISION to select any "] {
+    for part in ["with cluster 2, at revision 60 (", "use @2:REVISION"] {
         assert!(told.contains(part), "{told}");
     }
     let told = host.restore(0, "archive@2:59", &["--dry-run"]);
@@ -295,7 +295,7 @@ fn time_between_clusters_notes_possible_successor_data() {
 fn plan_reports_omitted_successor_cluster() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (24, 2, 70, &[])]);
-    let later = "the data of a later cluster (ID 2)";
+    let later = "a newer cluster in this archive (cluster ID 2,";
     for point in ["1:49", "1:latest", "30h"] {
         let told = host.restore(0, &format!("archive@{point}"), &["--dry-run"]);
         assert!(told.contains("not restored") && told.contains(later), "{point}: {told}");
@@ -311,7 +311,7 @@ fn revision_before_first_base_has_no_time() {
     host.archive(&[(1, 1, 40, &[])]);
     let told = host.restore(0, "archive@39", &["--dry-run"]);
     assert!(told.contains("using only the data up to revision 39 (some time before "), "{told}");
-    assert!(told.contains("1 later revision; the archive reaches"), "{told}");
+    assert!(told.contains("1 later revision; the newest revision"), "{told}");
 }
 
 /// Hosts that are restored one after another must compute the same cluster ID, even if the first

@@ -45,11 +45,11 @@ impl WalCorruption {
 
 impl fmt::Display for WalCorruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "reading stopped at raft index {}", self.last_read)?;
+        write!(f, "it is readable only up to raft index {}", self.last_read)?;
         if let Some(last) = self.last_seen {
-            write!(f, ", but the WAL continues to index {last}")?;
+            write!(f, ", although it has entries up to index {last}")?;
         }
-        write!(f, " ({})", self.damage)
+        write!(f, ". Details: {}", self.damage)
     }
 }
 

@@ -59,7 +59,8 @@ pub(crate) fn check_fingerprint(
     let actual = archive.fingerprint();
     if let Some(expected) = expected.filter(|expected| *expected != actual) {
         let message = format!(
-            "fingerprint mismatch: the archive's fingerprint is {actual}, but you expected {expected}"
+            "fingerprint mismatch: the archive's encryption keys have the fingerprint {actual}, \
+             but you expected {expected}"
         );
         return Err(Failure::refused(message).remedy(
             "check the archive's location. If it is correct, ask the archive's administrator \

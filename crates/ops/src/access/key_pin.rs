@@ -140,9 +140,10 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "for {}, this host now accepts only the public keys with fingerprint {}. Check that \
-                 `rekindle archive init` or `rekindle archive rekey` printed the same fingerprint. \
-                 If not, someone may have replaced the keys",
+                "the encryption keys of {} have the fingerprint {}. This host has saved it, and \
+                 will reject other keys. Compare it with the fingerprint that `rekindle archive \
+                 init` or `rekindle archive rekey` printed. If they differ, someone may have \
+                 replaced the keys",
                 self.location, self.fingerprint
             ));
         }

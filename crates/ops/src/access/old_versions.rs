@@ -126,10 +126,10 @@ fn recovery_advice(context: &Context, read: &'static str, source: &str, store: &
     let undelete =
         context.suggest(ShellCommand::rekindle("archive undelete").location(store.location()));
     advice!(
-        "read the older versions with ",
+        "choose one:\n  - To read the deleted backups, run ",
         read.purpose("read the deleted and overwritten objects"),
-        ". To restore etcd directly from them, add --old-versions to `rekindle restore`. To \
-         undelete them, run ",
+        "\n  - To restore etcd directly from them, add --old-versions to `rekindle restore`\n  - \
+         To undelete them, run ",
         undelete.purpose("recover the deleted and overwritten objects")
     )
 }

@@ -122,14 +122,15 @@ pub(crate) fn ensure_checks_passed(
     }
     let needs = match failed.all(|finding| finding.capability.is_for_snapshots()) {
         true => {
-            "can hold an archive, but not separate snapshot files (.db). They need these features"
+            "can hold an archive, but not separate snapshot files (.db). Snapshot files need \
+             these operations, which failed"
         }
         false => "cannot hold an archive. These checks did not pass",
     };
     let message = format!("{} {needs}:{}", store.location(), problems.concat());
     Err(Failure::refused(message).remedy(
-        "see why the checks failed:\n  - If access was denied, grant read, write, list and delete \
-         permissions.\n  - Otherwise, upgrade the storage server, or use other object storage or \
-         a directory.",
+        "correct the cause of the failed checks:\n  - If access was denied, grant read, write, \
+         list and delete permissions.\n  - Otherwise, upgrade the storage server, or use other \
+         object storage or a directory.",
     ))
 }

@@ -308,7 +308,8 @@ impl Report for ForgetReport<'_> {
         (
             "next backup",
             "If etcd still has the key, delete it there too. Otherwise, the next backup will \
-             contain it again.\nThe next backup may be a full backup."
+             contain it again.\nThe next backup may take longer, because it may have to upload \
+             all data again."
                 .into(),
         ),
         (

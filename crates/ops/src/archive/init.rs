@@ -263,8 +263,9 @@ impl NewKeys {
             rows.push((
                 "fingerprint",
                 format!(
-                    "{}\nWrite down this fingerprint of the archive's public keys.\nTo detect \
-                     replaced keys before a backup, pass it to `rekindle save` with --fingerprint.",
+                    "{}\nWrite down this fingerprint of the archive's public keys.\nIf you pass \
+                     it to `rekindle save --fingerprint`, the backup stops if someone has \
+                     replaced these public keys.",
                     archive.fingerprint()
                 ),
             ));

@@ -132,8 +132,7 @@ fn describe_record(record: &HistoryRecord) -> String {
     let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
     if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
         text += &format!(
-            ".\nIt started from revision {revision}. To select that backup, use \
-             --timeline={timeline}"
+            ".\nIts data came from the backup at revision {revision} (timeline ID {timeline})"
         );
     }
     let cluster = &record.cluster;
@@ -141,8 +140,8 @@ fn describe_record(record: &HistoryRecord) -> String {
     match given_up.collect::<Vec<_>>().join(" or ") {
         none if none.is_empty() => text,
         timelines => format!(
-            "{text}.\nThe earlier backups may contain writes that cluster {cluster} lacks \
-             (timeline ID {timelines})"
+            "{text}.\nThe earlier backups (timeline ID {timelines}) may contain writes that \
+             cluster {cluster} lacks"
         ),
     }
 }

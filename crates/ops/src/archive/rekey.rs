@@ -134,8 +134,8 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
         Some(begins) => (
             "encryption",
             format!(
-                "the archive will use a new key pair internally (generation {begins}). The \
-             recipients below keep their private keys"
+                "new backups will be encrypted with a new archive key (generation {begins}). The \
+                 private keys of the recipients below will still work"
             ),
         ),
         None => (
@@ -181,9 +181,10 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.new_generation.is_some() {
         rows.push((
             "hosts",
-            "Other hosts cannot save to this archive until you confirm the new key on each \
-             host.\nRekindle will print the command for this after the change.\nUntil you \
-             confirm, continuous backup keeps new changes on each host's own disk."
+            "Other hosts cannot save to this archive until you confirm the archive's new \
+             fingerprint on each host.\nRekindle will print the command for this after the \
+             change.\nUntil you confirm, continuous backup keeps new changes on each host's own \
+             disk."
                 .to_owned(),
         ));
     }
@@ -218,7 +219,10 @@ fn result_text(archive: &Archive, plan: &RekeyPlan, next: Option<String>) -> Str
     let mut rows = vec![
         (
             "encryption",
-            format!("archive {place} now uses encryption key generation {}", archive.generation()),
+            format!(
+                "archive {place} now encrypts new backups with a new key (generation {})",
+                archive.generation()
+            ),
         ),
         ("protection", protection_text(archive, &plan.recipients)),
         ("fingerprint", fingerprint.to_string()),

@@ -142,9 +142,9 @@ impl Report for StatsReport<'_> {
             data += &format!(" (compression makes them {ratio:.1} times smaller)");
         }
         let mut bases = match stats.bases_bytes {
-            0 => "none with etcd data".to_owned(),
+            0 => "none, or all are empty".to_owned(),
             bytes => format!(
-                "{} of etcd data in total, before compression and deduplication",
+                "{} in total, if each were stored as a separate, uncompressed copy",
                 text::format_bytes(bytes)
             ),
         };

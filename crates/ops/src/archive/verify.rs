@@ -249,11 +249,11 @@ fn verdict_word(verdict: &Verdict) -> String {
 fn member_hashes_line(verdict: &Verdict) -> String {
     let mut line = match verdict.matching_witnesses {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
-        0 => "skipped, because no HashKV from etcd is available to compare. This is not an \
-         error.\nThe restore points were checked only against their own checksums"
+        0 => "not compared, because the archive has no usable HashKV from the cluster. This is \
+             not an error.\nThe restore points were checked only against their own checksums"
             .to_owned(),
         count => format!(
-            "matches {} from etcd, up to revision {}",
+            "the backups match {} from etcd, up to revision {}",
             text::count(count, "HashKV value"),
             verdict.newest_witness
         ),
@@ -322,7 +322,9 @@ fn points_line(verdict: &Verdict, remain: &[&RestorePoint]) -> String {
         match points {
             [] => String::new(),
             [one] => format!(": {}", show(one)),
-            [first, .., last] => format!(": {} to {}", show(first), show(last)),
+            [first, .., last] => {
+                format!(": the oldest is {}, the newest is {}", show(first), show(last))
+            }
         }
     };
     match (remain.len(), all) {
@@ -388,7 +390,9 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             );
             let mut lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
             let remedy = match lost.all(Finding::is_name_or_record) {
-                true => repair.then("\n  - If you have no copy, do what each finding says"),
+                true => repair.then(
+                    "\n  - If you have no copy, follow the advice for each problem in the report",
+                ),
                 false => advice!(
                     repair,
                     "\n  - If you have no copy, take a new backup with ",

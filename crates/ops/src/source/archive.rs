@@ -126,8 +126,8 @@ fn find_fallback_base(
     let other = resolve_point(context, &others, &same).ok()?;
     let base = read_base(catalog.archive(), &other.entry).ok()?;
     context.warn(format!(
-        "a base backup is corrupt, so revision {revision} is read from another backup. Corrupt: \
-         {}. Used instead: {}",
+        "a base backup is corrupt, so revision {revision} is read from another backup\n  corrupt \
+         file: {}\n  file used instead: {}",
         resolved.entry.name, other.entry.name
     ));
     Some((ResolvedPoint { entry: other.entry, target: other.target, ..*resolved }, base))
@@ -415,7 +415,7 @@ impl ArchivePoint {
         let Relation::Forked { at } = relation else { return Ok(()) };
         let message = format!(
             "the archives have different histories after revision {at}: {} and {}. etcd was \
-             started empty or from older data",
+             started with an empty or old data directory",
             self.exact_argument(),
             other.exact_argument()
         );
@@ -431,8 +431,8 @@ impl ArchivePoint {
         let (revision, at) = newest_in_log.unwrap_or((facts.last, facts.state_at));
         if !self.is_newest_history {
             return Some(format!(
-                "all changes in the cluster's other history (the newer timeline {}), which reaches \
-                 revision {revision} ({})",
+                "the newer backups of this cluster (timeline ID {}), which do not continue from \
+                 this restore point. They reach revision {revision} ({})",
                 facts.timeline,
                 format_time(at)
             ));
@@ -446,7 +446,7 @@ impl ArchivePoint {
         };
         (revision > self.revision()).then(|| {
             format!(
-                "{}{time}; the archive reaches revision {revision} ({})",
+                "{}{time}; the newest revision in the archive is {revision} ({})",
                 text::count(count, "later revision"),
                 format_time(at)
             )
@@ -463,7 +463,8 @@ impl ArchivePoint {
         self.successors.iter().map(|newest| {
             let (cluster, until) = (newest.cluster(), format_time(newest.time()));
             format!(
-                "the data of a later cluster (ID {cluster}), whose newest base backup is from {until}"
+                "the backups of a newer cluster in this archive (cluster ID {cluster}, last base \
+                 backup at {until})"
             )
         })
     }
@@ -483,8 +484,8 @@ impl ArchivePoint {
         let objects = objects_to_read(&self.archive, &self.entry, &self.base, self.tail.as_ref())?;
         let bytes = objects.iter().map(|object| object.bytes).sum();
         Ok(format!(
-            "{} from the archive, at most {}",
-            text::count(objects.len(), "object"),
+            "{} will be read from the archive (at most {})",
+            text::count(objects.len(), "file"),
             text::format_bytes(bytes)
         ))
     }
@@ -598,9 +599,9 @@ impl ArchivePoint {
         let first = self.successors.iter().filter_map(first_of).find(|it| it.time() > requested)?;
         let next = first.cluster();
         Some(format!(
-            ". The next cluster is {next}, and its first base backup is at revision {} ({}). The \
-             earlier revisions of that cluster have no timestamps, and some may be older than the \
-             requested time. Use @{next}:REVISION to select any of them that was not compacted",
+            "\nthe backups continue with cluster {next}, at revision {} ({})\nits earlier \
+             revisions have no timestamps. To select one that was not compacted, use \
+             @{next}:REVISION",
             first.revision(),
             format_time(first.time())
         ))
@@ -610,9 +611,9 @@ impl ArchivePoint {
     fn uncertain_revisions_warning(&self, uncertain_until: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(uncertain_until);
         format!(
-            "the timestamps are uncertain for {}. These writes are left out, but may be older \
-             than the requested time. To include them, select revision \
-             {uncertain_until} instead of a time",
+            "the exact time of {} is unknown, so these writes are left out. They may have been \
+             made before the requested time. To include them, select revision {uncertain_until} \
+             instead of a time",
             text::revision_range(next, uncertain_until)
         )
     }

@@ -108,8 +108,8 @@ pub(super) fn base_before<'a>(
                 return Err(error.into());
             }
             Err(error) => context.warn(format!(
-                "cannot read the users and roles from one base backup, so that backup is skipped. \
-                 Cause: {error}"
+                "cannot read the users and roles from one base backup, so Rekindle looks for them \
+                 in an earlier one\n  cause: {error}"
             )),
         }
     }
@@ -188,7 +188,7 @@ fn newest_comparable_base<'a>(
             Err(error) => {
                 context.warn(format!(
                     "users or passwords may have changed after this restore point. Rekindle \
-                     cannot read a later base backup to check. Cause: {error}"
+                     cannot read a later base backup to check\n  cause: {error}"
                 ));
                 unread = Some(error);
             }
@@ -256,13 +256,13 @@ fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) 
     let facts = &newest.header.facts;
     let of = match facts.cluster == own {
         true => String::new(),
-        false => format!(" from a later cluster (ID {})", facts.cluster),
+        false => format!(", from the newer cluster {}", facts.cluster),
     };
     Failure::refused(message)
         .remedy(format!(
-            "choose which users, roles and passwords to restore.\n  - For the newest (as of \
-             {}{of}), add --accept-auth-from=latest\n  - For the old ones of this restore point, \
-             add --accept-auth-from=point",
+            "choose which users, roles and passwords to restore.\n  - For those of the newest \
+             backup ({}{of}), add --accept-auth-from=latest\n  - For those of this restore \
+             point, add --accept-auth-from=point",
             format_time(facts.state_at)
         ))
         .of_kind(FailureKind::RevokedAccess)

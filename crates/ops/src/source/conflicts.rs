@@ -20,8 +20,8 @@ pub(super) fn check_one_history(
     let found = catalog.archive().check_point(catalog.listing(), &resolved.entry, to)?;
     if let Some(error) = found.not_compared.iter().find_map(|skipped| skipped.error.as_ref()) {
         context.warn(format!(
-            "revision {to} could not be compared with the other backups. The command continues \
-             without this check. Cause: {error}"
+            "cannot check that the other backups have the same data at revision {to}. The \
+             command continues without this check\n  cause: {error}"
         ));
     }
     let Some(conflict) = found.conflicts.last() else { return Ok(None) };

@@ -64,7 +64,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
         }
         Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
             "using revision {revision}. Cluster {cluster} was restored to this revision, and had \
-             no newer backup yet. To get the later revisions that this restore discarded, use {}",
+             no newer backup yet. To read the revisions from before that restore, use {}",
             source_argument(location, &given_up)
         )),
         Note::Discarded(selector) => context.warn(format!(
@@ -74,7 +74,8 @@ fn report_note(context: &Context, location: &str, note: Note) {
             source_argument(location, &selector)
         )),
         Note::RecordIgnored(reason) => context.warn(format!(
-            "ignoring a history marker (the file that records an earlier recovery). Cause: {reason}"
+            "cannot read the archive's note about an earlier recovery (a history marker). Cause: \
+             {reason}"
         )),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
@@ -190,9 +191,9 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
              restored on other hosts, and may be only a test copy"
         ),
         AmbiguityCause::Forked(Fork { earlier, later, shared, .. }) => format!(
-            "etcd was started empty or from older data. The backups since {} lack writes that \
-             the earlier backups contain{}. The earlier backups end at revision {}, and the newer \
-             backups at revision {}",
+            "etcd was started with an empty or old data directory, so the backups since {} lack \
+             some earlier writes{}. Last revision before that start: {}. Last revision after it: \
+             {}",
             format_time(later.first_seen),
             shared.map(|shared| format!(" after revision {shared}")).unwrap_or_default(),
             earlier.last_revision,
@@ -221,8 +222,8 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         }
         AmbiguityCause::LongerTimeline { started, last, older, reached, may_be_one_history } => {
             let message = format!(
-                "etcd was started empty or from older data. The backups since {} end at revision \
-                 {last}, but earlier backups reach revision {reached}",
+                "etcd was started with an empty or old data directory. The backups since {} \
+                 reach only revision {last}, but the earlier backups reach revision {reached}",
                 format_time(started)
             );
             if may_be_one_history {
@@ -268,8 +269,7 @@ fn refuse_with_choices(
         "check the cluster ID of the recommended backup, because another cluster was backed up at \
          the same time"
     } else {
-        "check the dates and the number of keys of the recommended backup. The recommendation is \
-         only an estimate"
+        "check that the recommended backup has the dates and the number of keys that you expect"
     };
     failure.remedy(format!(
         "{caution}.\n  If it is the right backup, run the command again with {} as the source.\

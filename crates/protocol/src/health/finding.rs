@@ -177,7 +177,7 @@ findings! {
     /// The endpoint is a gRPC proxy that hides the members.
     Proxy: Warning, "Endpoint is a proxy";
     /// A member's database is close to its quota.
-    Quota: Urgent, "Database quota is running out";
+    Quota: Urgent, "Database is near or over its quota";
     /// The newest raft snapshot is unusable, but etcd can replay the WAL.
     RaftSnapshot: Warning, "Raft snapshot is unusable";
     /// The hosts run different versions of Rekindle.

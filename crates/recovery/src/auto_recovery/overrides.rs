@@ -72,9 +72,9 @@ pub fn declare_dead(
     let hosts = names.join(", ");
     context.print(&format!(
         "The cluster will continue without the data on {hosts}. etcd must never start with that \
-         data again.\nIf `rekindle reconfigure` runs there before every start of etcd, you need \
-         not erase the data.\nOtherwise, erase etcd's data on {hosts} before you let etcd start \
-         there.\n"
+         data again.\nErase etcd's data on {hosts} before you let etcd start there.\nYou can \
+         skip this if you have set up etcd's service to run `rekindle reconfigure` before every \
+         start.\n"
     ))?;
     if !yes {
         context.confirm(&format!("{hosts} will be declared dead (permanently switched off)."))?;
@@ -248,7 +248,7 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
             local_state::remember_superseded(context, &replaces);
             empty_start::accept_data(&local.paths.data_dir)?;
             context.print(&format!(
-                "{}: automatic recovery now protects cluster {cluster:x}.\n",
+                "{}: automatic recovery is now enabled for the recovered cluster {cluster:x}.\n",
                 local.name
             ))
         }

@@ -121,7 +121,7 @@ impl StatusPublisher {
                 Phase::Asks,
                 if has_forked(view) {
                     "a member's data and the archive each have writes that the other lacks. etcd was \
-                     started empty or from older data"
+                     started with an empty or old data directory"
                 } else {
                     "no usable data or backup was found, or the cluster has members that are not in \
                      autoRecovery.hosts"

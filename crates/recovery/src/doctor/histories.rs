@@ -173,7 +173,7 @@ impl KeySample {
         finding.remedy = remedy![
             &*format!(
                 "do not replace {source}. Restore the cluster from the data of {source} instead. \
-                 Writes that exist only on {lacking} will be lost. Run "
+                 Writes that exist only on {lacking} will be lost.\n  Run "
             ),
             Action::RecoverDiverged
         ];

@@ -174,8 +174,7 @@ pub(super) fn check_exit(
         Some(cause) => {
             let remedy = remedy![
                 cause.remedy,
-                ". Then start etcd. If the member is still down, \
-             run ",
+                "\n  Then start etcd. If the member is still down, run ",
                 Action::Recover
             ];
             findings.push(Finding::new(FindingKind::FailsToStart, exit.describe(), remedy));

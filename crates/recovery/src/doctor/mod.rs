@@ -284,7 +284,8 @@ impl Examination {
             };
             self.notes.push(format!(
                 "{why}, so data, flags and disks were not checked. Run `rekindle doctor` on a \
-                 member's host. If it finds no etcd there, add --local-etcd."
+                 member's host. If it does not detect etcd there, name etcd's unit or \
+                 configuration file with --local-etcd=NAME."
             ));
             return Ok(());
         }
@@ -431,7 +432,7 @@ impl Examination {
         let topic = advisor.topic(cause, &self.findings);
         advisor.shortened(match remedy.first_step() {
             Some(first) => advisor.advise(&first, topic).then(format!(
-                " (see \"{}\" in doctor's findings for the full advice)",
+                "\n  The full advice is under \"{}\" in the report",
                 cause.kind.title()
             )),
             None => advisor.advise(remedy, topic),

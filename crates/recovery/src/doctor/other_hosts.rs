@@ -43,7 +43,7 @@ pub(super) fn check_other_hosts(
         let finding = match report {
             Ok(report) => check_version(report.version())?,
             Err(failure) => warning(format!(
-                "Rekindle cannot be run on the member's host ({})",
+                "this host cannot run Rekindle on the member's host. Cause: {}",
                 failure.message
             )),
         };

@@ -50,9 +50,9 @@ pub(super) async fn check_second_cluster(
             format!("the cluster is split: {members} {cause}"),
             remedy![
                 &*format!(
-                    "stop etcd on {members} now, so that clients cannot write to it. If you need \
-                     its data, do not replace it, and stop etcd on the other members too. If you \
-                     do not need its data, run "
+                    "stop etcd on {members} now, so that clients cannot write to it. Then \
+                     choose:\n  - If you need its data, do not replace it, and stop etcd on the \
+                     other members too\n  - If you do not need its data, run "
                 ),
                 Action::ReplaceOther.on(Host::OfMember),
                 " there"
@@ -76,9 +76,9 @@ pub(super) async fn check_second_cluster(
                 ),
                 remedy![
                     &*format!(
-                        "stop etcd on {own} now, so that clients cannot write to it. If you need \
-                         the data of {own}, do not replace it, and stop etcd on the other members \
-                         too. If you do not need its data, run "
+                        "stop etcd on {own} now, so that clients cannot write to it. Then \
+                         choose:\n  - If you need the data of {own}, do not replace it, and stop \
+                         etcd on the other members too\n  - If you do not need its data, run "
                     ),
                     Action::ReplaceSeparated.on(Host::Each),
                     " on its host"

@@ -234,7 +234,9 @@ impl RecoverOptions {
             names = "recover.markCompacted, and recover.bumpRevision";
         }
         if self.bump_revision.is_some_and(|amount| amount > 0) != self.mark_compacted {
-            return Err(Failure::usage(format!("set both or neither: {names} above 0")));
+            return Err(Failure::usage(format!(
+                "these settings must be used together: {names} above 0"
+            )));
         }
         Ok(self)
     }

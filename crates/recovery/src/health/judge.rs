@@ -102,12 +102,12 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
 /// majority that was emptied agrees with itself.
 pub(crate) fn inconsistency_remedy() -> Remedy {
     remedy![
-        "do not replace any member yet. Any member may have the only complete copy of the data. \
-         Save each member to its own file, as in ",
+        "do not replace any member yet. Any member may have the only complete copy of the \
+         data.\n  1. Save each member to its own file, as in ",
         Action::SaveMember,
-        ". Then verify the archive with ",
+        "\n  2. Verify the archive with ",
         Action::ArchiveVerify,
-        ". Then find the file that matches the archive. Compare each file, as in ",
+        "\n  3. Find the file that matches the archive. Compare each file, as in ",
         Action::Diff
     ]
 }
@@ -126,28 +126,30 @@ fn split_finding(split: &Split) -> Finding {
     );
     let repair = if split.has_only_lone_members() {
         let rename = if split.sides.iter().any(|side| split.shares_name(side)) {
-            ". Stop etcd on each host, and give each member its own name and peer URL"
+            "\n     Afterwards, stop etcd on each host, and give each member its own name and \
+             peer URL"
         } else {
             ""
         };
         remedy![
             rename,
-            ". Then choose the member whose data you want to keep. Writes to the other members \
-             will be lost. To form one cluster from the chosen member, run ",
+            "\n  3. Choose the member whose data you want to keep. Writes to the other members \
+             will be lost\n  4. To form one cluster from the chosen member, run ",
             Action::RecoverSplit
         ]
     } else {
         remedy![
-            ". Then stop etcd in all clusters but the one to keep, and remove their endpoints from \
-             all clients. If a stopped host must be a member, run ",
+            "\n  3. Stop etcd in all clusters but the one to keep, and remove their endpoints \
+             from all clients\n  4. If a stopped host must be a member, run ",
             Action::ReplaceSeparated.on(Host::OfMember),
             " there, with an endpoint of the cluster that you keep"
         ]
     };
     let remedy = remedy![
-        "stop the clients, because each cluster keeps its own writes. Save each cluster with ",
+        "stop the clients, because each cluster keeps its own writes. Then:\n  1. Save each \
+         cluster with ",
         Action::SaveSplit,
-        ". Compare the snapshots, as in ",
+        "\n  2. Compare the snapshots, as in ",
         Action::DiffSplit,
         repair
     ];

@@ -336,7 +336,9 @@ fn inspect_source(source: Source, since: Option<Revision>) -> Result<Inspection,
                 "no data: etcd has exited before it stored any",
             ));
         }
-        let message = wal_fault.as_deref().unwrap_or("the WAL has no cluster ID or member ID");
+        let message = wal_fault
+            .as_deref()
+            .unwrap_or("the WAL is corrupt or incomplete: it has no cluster ID or member ID");
         return Err(corrupt(FailureKind::CorruptWal, message));
     };
     let backend = Backend::open(&source).map_err(Failure::from)?;

@@ -148,7 +148,8 @@ impl LocalMember {
         advice!(
             "run ",
             Advice::sequence(commands, "start the kubelet without etcd"),
-            ". With the manifest in place, etcd could start a new cluster"
+            ". The manifest must be moved first, or the kubelet could start etcd as a new, empty \
+             cluster"
         )
     }
 

@@ -117,12 +117,13 @@ fn read_text(path: &Path) -> Result<Option<String>, Failure> {
 
 fn unreadable(path: &Path, why: impl Display) -> Failure {
     let message = format!(
-        "cannot read the recovery state in {}: {why}. Rekindle cannot tell what that recovery did on this host",
+        "cannot read the recovery state in {}: {why}. Rekindle cannot tell which steps of the \
+         recovery have run on this host",
         path.display()
     );
     Failure::new(Code::BadData, message).remedy(
-        "if the file's permissions are wrong, correct them. If the file is damaged, replace it \
-         with the same file from another member's host",
+        "repair the file:\n  - If its permissions are wrong, correct them\n  - If it is corrupt, \
+         replace it with the same file from another member's host",
     )
 }
 

@@ -127,7 +127,7 @@ fn refuse_other_writes(
     own: Option<i64>,
     serving: Option<i64>,
 ) -> Option<StartDecision> {
-    const CAUSE: &str = "The cluster was started empty or from older data";
+    const CAUSE: &str = "The cluster was started with an empty or old data directory";
     // A higher revision proves other writes, whatever the histories are.
     if let Some((own, serving)) = own.zip(serving).filter(|(own, serving)| own > serving) {
         let why = format!(
@@ -244,8 +244,8 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
         ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
         ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
             "this host has lost its data. etcd will not start until the other members are \
-             available. If all hosts report data loss ({gone} of {all} hosts so far), the backup \
-             will be restored"
+             available\nRekindle will restore the backup only if all hosts report data loss \
+             ({gone} of {all} hosts so far)"
         )),
     }
 }

@@ -274,8 +274,9 @@ fn explain(error: Error) -> Failure {
     let remedy = match &error {
         Error::InUse { .. } => "stop the pod that still uses this volume".to_owned(),
         Error::FencedBy { path, id } => format!(
-            "to roll back, delete the EtcdRestore with the ID {id}. If that EtcdRestore no longer \
-             exists, replace the file {0} with the directory {0}.fenced-{id}",
+            "to roll back, delete the EtcdRestore with the ID {id}. If that EtcdRestore no \
+             longer exists, delete the placeholder file {0}, and rename the directory \
+             {0}.fenced-{id} to that name",
             path.display()
         ),
         _ => return error.into(),

@@ -11,7 +11,7 @@ pub fn faults(printed: &str) -> Vec<String> {
     let fault = |line: &str| {
         let reason = if has_recovered && line.contains("restart kube-apiserver") {
             "advises to restart what it has restarted"
-        } else if line.contains("With other data") || line.contains("unless the data is") {
+        } else if line.contains("such as APISIX") {
             "does not recognise the data of Kubernetes"
         } else if line.contains("lost") && counts_bump(line) {
             "counts the revision bump as lost revisions"

@@ -191,7 +191,8 @@ impl Selection {
         }
         for ReusedName { name, kept, other } in self.reused_names() {
             tracing::warn!(
-                "several backups are named \"{name}\". Rekindle uses {}, and not {}",
+                "several backups are named \"{name}\". The name selects the backup {}. It does \
+                 not select {}",
                 kept.backup().escape_debug(),
                 other.backup().escape_debug()
             );

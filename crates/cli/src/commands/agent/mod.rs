@@ -461,7 +461,7 @@ fn open_pinned(archive: &rekindle_config::Archive, spool: &Path) -> Result<Archi
     });
     opened.map_err(|failure| OpenFailure {
         is_missing: failure.code == Code::NotFound,
-        message: failure.message.replace('\n', "; "),
+        message: rekindle_os::text::join_lines(&failure.message),
     })
 }
 

@@ -69,7 +69,7 @@ fn the_choice_after_an_empty_start_is_made_once() {
     assert_eq!((keys_at(&archive, "latest"), keys_at(&archive, &while_empty)), (9, 8));
     let doctor = rekindle(["doctor", "--config", &scene.path("m0.yaml")]).output().unwrap();
     let report = String::from_utf8(doctor.stdout).unwrap();
-    assert!(report.starts_with("Healthy") && !report.contains("requires a choice"), "{report}");
+    assert!(report.starts_with("Healthy") && !report.contains("(AmbiguousLatest)"), "{report}");
     let listed = done(rekindle(["archive", "list", &archive]));
     assert!(listed.contains(&format!("cluster {} was restored", cluster_id(&scene))), "{listed}");
 

@@ -157,7 +157,7 @@ fn the_running_etcd_keeps_room_for_its_own_quota() {
         Hosts::with(Version::LATEST, Members(1)).flag("--quota-backend-bytes=8000000000000");
     let scene = Scene::of(setup.start(), None).with_later_writes();
     let text = done(scene.go_back("r1").arg("--dry-run"));
-    assert!(text.contains("etcd will stop before the restore"), "{text}");
+    assert!(text.contains("will stop etcd before it prepares the restore"), "{text}");
 }
 
 /// The restored cluster would lack that member.

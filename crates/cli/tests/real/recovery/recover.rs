@@ -114,7 +114,7 @@ fn prefers_surviving_disk_to_older_backup() {
     )
     .all();
     // The restored cluster has another ID, but continues the history of this backup.
-    assert!(text.contains("will be lost (etcd keys: 4 created)"), "{text}");
+    assert!(text.contains("will be lost (those writes created 4 keys)"), "{text}");
     scene.has(5);
 }
 
@@ -232,13 +232,13 @@ fn never_recovers_from_cluster_started_empty() {
     scene.hosts.iter().for_each(|host| host.begin_as(&all.join(","), "new"));
     scene.hosts.wait_until_they_serve();
     let refused = told(&scene.run(&[&archive]));
-    assert!(refused.contains("The cluster was started empty"), "{refused}");
+    assert!(refused.contains("etcd was started with an empty"), "{refused}");
     // The agent backs up the empty cluster. That newest timeline must not be chosen either.
     scene.save();
     let refused = scene.run(&[&archive, "--allow-healthy-cluster"]);
     assert_eq!(refused.status.code(), Some(4));
     let refused = told(&refused);
-    assert!(refused.contains("etcd was started empty"), "{refused}");
+    assert!(refused.contains("error: etcd was started with an empty"), "{refused}");
     let recommended = refused.lines().find(|line| line.ends_with("(recommended)")).unwrap();
     let further = recommended.split(['@', ' ']).find(|word| word.ends_with(":latest")).unwrap();
     let restore = rekindle(["restore", &archive, "--data-dir", &scene.path("data"), "--dry-run"])
@@ -249,7 +249,10 @@ fn never_recovers_from_cluster_started_empty() {
     // A time may select the empty timeline, so it causes a warning.
     let mut by_time = rekindle(["restore", &archive, "--to-time=1ms", "--dry-run", "--data-dir"]);
     let warned = told(&by_time.arg(scene.path("data")).output().unwrap());
-    assert!(warned.contains("warning: etcd was started empty or from older data"), "{warned}");
+    assert!(
+        warned.contains("warning: etcd was started with an empty or old data directory"),
+        "{warned}"
+    );
     let text =
         exits(0, scene.recover(&[&format!("{archive}@{further}"), "--allow-healthy-cluster"]))
             .all();
@@ -321,7 +324,8 @@ fn reports_a_rollback_after_which_etcd_stays_down() {
         scene.run(&["--from=backup", "--allow-healthy-cluster", "--ready-timeout=10s", &archive]);
     let text = told(&failed);
     assert_eq!(failed.status.code(), Some(1), "{text}");
-    let outcome = "all hosts were rolled back: the members have their previous data, but no member";
+    let outcome =
+        "all hosts were rolled back: the members have their previous data, but Rekindle could not";
     assert!(text.contains(outcome), "{text}");
     fs::write(&host.start, good).unwrap();
     host.begin();

@@ -47,7 +47,7 @@ fn a_cluster_that_was_backed_up_at_the_same_time_is_no_successor() {
     }
     drop(capture);
     let plan = done(rekindle(["restore", &latest, "--dry-run", "--allow-live-peers"]));
-    assert!(!plan.contains("later cluster"), "{plan}");
+    assert!(!plan.contains("newer cluster"), "{plan}");
 
     production.hosts.host(0).lose();
     done(recover(&production, &[&latest, "--all-members"]));

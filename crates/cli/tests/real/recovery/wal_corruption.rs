@@ -74,7 +74,7 @@ fn zero_from(host: &Host, number: usize) {
 
 #[track_caller]
 fn reports_the_hole(text: &str) {
-    let parts = ["reading stopped at raft index", "but the WAL continues to index"];
+    let parts = ["readable only up to raft index", "although it has entries up to index"];
     assert!(parts.iter().all(|part| text.contains(part)), "{text}");
 }
 

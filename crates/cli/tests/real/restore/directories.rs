@@ -343,7 +343,10 @@ fn rollback_prints_plan_first() {
     let aside = only_aside(cluster.member(0).data_dir(), "before");
     let before = listing(cluster.sites().dir());
     let told = done(["restore", "--rollback", "--dry-run", &data_dir]);
-    assert!(told.contains(&format!("will put back {}", aside.display())), "{told}");
+    assert!(
+        told.contains(&format!("will put back the old data from {}", aside.display())),
+        "{told}"
+    );
     let told = failed(6, ["restore", "--resume", "--dry-run", &data_dir]);
     assert!(told.contains("no interrupted restore was found"), "{told}");
     assert_eq!(listing(cluster.sites().dir()), before);

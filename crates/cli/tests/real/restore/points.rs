@@ -183,16 +183,13 @@ fn flags_select_restore_points() {
     let certain = format!("selected revision {}, ", between.bases[0]);
     assert!(told.contains("requested time ") && told.contains(&certain), "{told}");
     let others = rekindle_os::text::revision_range(between.bases[0] + 1, between.bases[1]);
-    assert!(
-        told.contains("warning: the timestamps are uncertain") && told.contains(&others),
-        "{told}"
-    );
-    let goes_to = format!("the archive reaches revision {} (", between.bases[1]);
+    assert!(told.contains("warning: the exact time of") && told.contains(&others), "{told}");
+    let goes_to = format!("the newest revision in the archive is {} (", between.bases[1]);
     assert!(told.contains("not restored") && told.contains(&goes_to), "{told}");
     let (code, told) = plan(&archive, &["--latest"]);
     assert!(code == 0 && plans_revision(&told, between.bases[1]), "{told}");
     assert!(!told.contains("not restored"), "{told}");
-    assert!(told.contains("download  ") && told.contains(" from the archive, "), "{told}");
+    assert!(told.contains("download  ") && told.contains(" from the archive (at most"), "{told}");
     let at = PathBuf::from(between.at(between.bases[1]));
     // A user who is asked for the cluster ID can add it and keep the other flags.
     let cluster = list["restorePoints"][0]["cluster"].as_str().unwrap();
@@ -271,11 +268,11 @@ fn command_for_other_hosts_selects_same_base() {
     let restored = |source: &Path, site, more: &[String]| {
         let told = done(restore(source, &sites, site).into_iter().chain(more.iter().cloned()));
         let steps = told.split_once("\nnext:\n").unwrap().1;
-        steps.split_once(", restore ").unwrap().1.to_owned()
+        steps.split_once("restore point: ").unwrap().1.to_owned()
     };
     let [first, second] = sites.iter().collect::<Vec<_>>()[..] else { panic!("two") };
     let next = restored(&archive, first, &[format!("--to-time={between}")]);
-    let (point, rest) = next.split_once(" (use this").unwrap();
+    let (point, rest) = next.split_once('\n').unwrap();
     let wanted = rest.split_once("shows cluster ").unwrap().1.split_once('.').unwrap().0;
     let other = restored(Path::new(point), second, &[]);
     assert!(other.contains(&format!("shows cluster {wanted}.")), "{next}\n{other}");

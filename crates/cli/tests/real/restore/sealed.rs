@@ -217,7 +217,7 @@ fn removed_recipient_reads_only_older_backups() {
     };
     let before = sealed.fingerprint();
     let plan = done(rekey(&[&removed, "--dry-run"]));
-    for printed in ["will use a new key pair", "can still decrypt all existing base backups"] {
+    for printed in ["with a new archive key", "can still decrypt all existing base backups"] {
         assert!(plan.contains(printed), "{plan}");
     }
     assert_eq!(sealed.fingerprint(), before, "a plan touches nothing");

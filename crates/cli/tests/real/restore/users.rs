@@ -81,7 +81,7 @@ fn restore_needs_auth_choice_if_successor_enabled_auth() {
     save(&after, &[&root]);
     let told = failed(4, restore(&[]));
     assert!(
-        told.contains("authentication was disabled") && told.contains("from a later cluster"),
+        told.contains("authentication was disabled") && told.contains("from the newer cluster"),
         "{told}"
     );
     // The users must come from the successor, because this cluster's own backups have none.

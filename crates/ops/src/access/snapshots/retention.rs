@@ -91,7 +91,7 @@ fn examine<'a>(
         let Some(lineage) = stored.lineage else {
             context.warn(format!(
                 "cannot read snapshot {}. It is corrupt, compressed, or encrypted by another \
-                 program. The check for a cluster rollback skips it",
+                 program. Rekindle cannot check whether it has writes that later snapshots lack",
                 storage.location(name)
             ));
             continue;

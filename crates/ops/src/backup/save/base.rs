@@ -158,7 +158,8 @@ impl ArchiveTarget {
                 return Ok(Err(error.into()));
             }
             context.info(
-                "Backups now follow the cluster's current data. The earlier backups stay in the archive.",
+                "New backups will continue from the cluster's current data. The earlier backups \
+                 stay in the archive.",
             );
         }
         Ok(Ok((
@@ -193,8 +194,8 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
             context.suggest(ShellCommand::rekindle("archive list").location(location))
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
-            "the cluster was restored or rolled back, so this backup is stored as a separate \
-             history. The earlier backups are kept (timeline ID {timeline})"
+            "the cluster was restored or rolled back, so this backup does not continue the \
+             earlier backups. Those are kept, under timeline ID {timeline}"
         )),
     }
 }
@@ -339,7 +340,7 @@ fn format_comparison(comparison: &BaseComparison) -> String {
             "skipped: there is no earlier base backup of this data to compare with".to_owned()
         }
         BaseComparison::Unknown { reason } => {
-            format!("skipped. This backup was written in full: {reason}")
+            format!("not compared with the previous backup, because {reason}. All data was written")
         }
         BaseComparison::Agreed { older, counts, .. } => {
             let mut text = format!(
@@ -357,8 +358,8 @@ fn format_comparison(comparison: &BaseComparison) -> String {
         }
         BaseComparison::Contradicted { older, .. } => {
             format!(
-                "CONFLICT: this backup contradicts the base backup of revision {older} or the \
-                 change log. Both backups are kept"
+                "CONFLICT: this backup contradicts the archive's earlier data (the base backup \
+                 of revision {older}, or the change log). Both are kept"
             )
         }
     }

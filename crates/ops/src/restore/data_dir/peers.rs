@@ -112,7 +112,9 @@ fn refusal(member: &Member, url: &str, cluster_id: ClusterId, server: &str) -> F
 }
 
 fn remedy(found: &AtPeerUrl, source: &Source) -> String {
-    let remedy = "stop etcd on every host of the old cluster before you restore.\nIf you will never start the restored members at their peer URLs, add --allow-live-peers instead";
+    let remedy = "stop etcd on every host of the old cluster before you restore.\nIf this is only a test, \
+         and the restored members will never start at these peer URLs, add --allow-live-peers \
+         instead";
     // The members that were already restored may have backed up to the archive, which makes their
     // new cluster the default source.
     match (found, &source.kind) {
@@ -121,9 +123,9 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
                 && let Some(before) = base.predecessor =>
         {
             format!(
-                "{remedy}.\nThe running members may have just been restored from this archive. In \
-                 that case, this host needs the same backup. Append @{before}:latest to the \
-                 archive name, and use the same flags as on those hosts"
+                "{remedy}.\nIf you have just restored the running members from this archive, \
+                 restore the same backup here. Append @{before}:latest to the archive name, and \
+                 use the same flags as on those hosts"
             )
         }
         _ => remedy.to_owned(),

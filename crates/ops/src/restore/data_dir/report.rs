@@ -50,10 +50,7 @@ impl PlanFormatter<'_> {
             ("source", self.source_line()),
             ("revision", self.revision_line()),
             ("etcd", compatibility_line(self.facts)),
-            (
-                "cluster",
-                format!("{id} is the new cluster ID. The initial-cluster-token is {token}"),
-            ),
+            ("cluster", format!("{id} is the new cluster ID (initial-cluster-token: {token})")),
             ("members", self.member_lines()),
             ("target", self.target_lines()),
         ];
@@ -322,7 +319,8 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
             let start = match fault {
                 Some(_) => "",
                 None => {
-                    ". To keep these writes, start etcd on the source directory, stop it, and restore again"
+                    "\nTo keep these writes, start etcd on the source directory, stop it, and \
+                     restore again"
                 }
             };
             warnings.push(format!(
@@ -337,7 +335,7 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
 /// Formats the first [`MAX_KEYS_SHOWN`] keys and the number of remaining ones.
 pub(super) fn format_key_sample(keys: &[Vec<u8>]) -> String {
     let shown = keys.iter().take(MAX_KEYS_SHOWN);
-    let shown = shown.map(|key| String::from_utf8_lossy(key).escape_debug().to_string());
+    let shown = shown.map(|key| rekindle_browse::printable(key));
     let more = match keys.len().saturating_sub(MAX_KEYS_SHOWN) {
         0 => String::new(),
         more => format!(" and {} more", group_digits(more)),
@@ -404,16 +402,14 @@ pub(crate) fn result_text(
         let point = match &source.kind {
             // A relative time or `latest` could select a different restore point on each host.
             SourceKind::Base(base) => {
-                format!(
-                    "{} (use this exact restore point)",
-                    quote_for_display(&base.exact_argument())
-                )
+                format!("exactly this restore point: {}", quote_for_display(&base.exact_argument()))
             }
             _ => "the same source".to_owned(),
         };
         lines.push(format!(
-            "next:\n  1. On the other {hosts}, restore {point} in the same way, with each host's own member name.\n  \
-             2. Check that each plan shows cluster {}.\n  3. Start etcd on all hosts.",
+            "next:\n  1. On the other {hosts}, run the same restore with the member name of that \
+             host. Use {point}\n  2. Check that each plan shows cluster {}.\n  3. Start etcd on \
+             all hosts.",
             plan.cluster.id
         ));
     } else {
@@ -441,8 +437,9 @@ pub(crate) fn rollback_plan(place: &Place, undo: &Undo, now: &str) -> String {
     match undo {
         Undo::Interrupted => format!("will roll back the interrupted restore of {data_dir}\n"),
         Undo::Finished { before, time } => format!(
-            "will put back {}, which was moved aside at {time}\nthe current contents of {} will \
-             be moved to {}\nif the cluster has other members, roll them back too\nafterwards, restart API servers and controllers, or they will miss changes\n",
+            "will put back the old data from {} (moved there at {time})\nthe current contents of \
+             {} will be moved to {}\nif the cluster has other members, roll them back \
+             too\nafterwards, restart API servers and controllers, or they will miss changes\n",
             before.display(),
             place.swapped().display(),
             place.undone(now).display()

@@ -45,8 +45,10 @@ pub(super) fn check(
             let message = format!(
                 "the relative time {age} can select a different restore point on each host (here, revision {revision}). All members must be restored to the same revision"
             );
-            let mut remedy =
-                format!("on every host, remove the time {age}, and add --to-revision {revision}");
+            let mut remedy = format!(
+                "on every host, remove the relative time ({age}) from the command, and add \
+                     --to-revision {revision}"
+            );
             if !source.is_temporary() {
                 remedy += &format!(" --timeline {}", base.entry.header.facts.timeline);
             }

@@ -39,8 +39,11 @@ const OWNERS: Omission = omission(
     "owner references",
     "a reference to a missing owner is removed. --as manifest removes all references",
 );
-const OWNER_UIDS: Omission =
-    omission("ownerUids", "UIDs in owner references", "they point to the current owners");
+const OWNER_UIDS: Omission = omission(
+    "ownerUids",
+    "UIDs in owner references",
+    "they are set to the UIDs of the owners that exist now",
+);
 const MANAGERS: Omission = omission(
     "managedFields",
     "managed fields",

@@ -88,7 +88,10 @@ fn keys_that_the_output_lacks_are_called_missing() {
         ..Report::default()
     };
     let text = Summary { output: None, ..summary(report) }.text();
-    assert!(text.starts_with("No snapshot was written yet. 5 keys can be recovered"), "{text}");
+    assert!(
+        text.starts_with("5 keys can be recovered") && text.contains("Nothing was written"),
+        "{text}"
+    );
     let section = |heading| text.split("\n\n").find(|part| part.starts_with(heading)).unwrap();
     assert!(section("Missing").ends_with("1 key\n  lost"), "{text}");
     assert!(section("May have been changed").ends_with("1 key\n  old"), "{text}");

@@ -102,7 +102,7 @@ impl Summary {
             (Some(_), false) => format!("Salvaged {keys}. No loss was found.\n"),
             (Some(_), true) => format!("Salvaged {keys}, but {loss}.\n"),
             (None, _) => {
-                format!("No snapshot was written yet. {keys} can be recovered, but {loss}.\n")
+                format!("{keys} can be recovered, but {loss}. Nothing was written yet.\n")
             }
         }
     }
@@ -128,7 +128,12 @@ impl Summary {
                 format!("the file is truncated by {}", count(found.truncated_pages, "page")),
             ),
         ]);
-        if lines.is_empty() { "none found in the database's structure".into() } else { lines }
+        if lines.is_empty() {
+            "none found in the structure of the database file (this check does not cover the WAL)"
+                .into()
+        } else {
+            lines
+        }
     }
 
     fn missing(&self) -> String {
@@ -219,7 +224,7 @@ impl Summary {
                 .into();
         };
         let (applied, not_applied) = (group_digits(wal.applied), group_digits(wal.not_applied));
-        let mut text = format!("entries: {applied} applied, {not_applied} not applied");
+        let mut text = format!("readable entries: {applied} applied, {not_applied} not applied");
         if let Some((index, reason)) = wal.first_not_applied {
             text += &format!("\nfirst entry not applied: index {}, {reason}", index.0);
         }
@@ -275,8 +280,9 @@ impl Summary {
                 .optional_flag("--source-wal-dir", wal_dir)
                 .args(self.is_db_file.then_some("--skip-hash-check"));
             return format!(
-                "The database's structure is intact, so you can restore the original directly. No salvage is needed.\n\
-                 Values have no checksum, so {unchecked}.\n{}",
+                "The database's structure is intact, so you can also restore the original \
+                 directly, without `rekindle salvage`.\nValues have no checksum, so \
+                 {unchecked}.\n{}",
                 self.restore_advice(command)
             );
         }

@@ -66,7 +66,8 @@ impl<'a> Undo<'a> {
             // The etcd user may be allowed to read only the selected keys.
             Err(failure) => {
                 self.context.warn(format!(
-                    "cannot check whether keys that you did not select are still missing. The selected keys are not affected. Cause: {}",
+                    "the list of other missing keys is not available. This does not affect the \
+                     keys that you selected. Cause: {}",
                     failure.message
                 ));
                 Ok(rest
@@ -179,9 +180,10 @@ impl<'a> Undo<'a> {
             return Ok(());
         };
         Err(Failure::new(Code::Failed, unchecked).remedy(
-            "the Services already exist. Check their addresses:\n  \
-             - Without KMS, run the command again with --encryption-config FILE.\n  \
-             - With KMS, check that `kubectl get services -A` shows no IP address or node port twice.",
+            "the Services already exist. Check their addresses:\n  - If the API server encrypts \
+             with a local key, run the command again with --encryption-config FILE.\n  - If it \
+             uses a KMS provider, check that `kubectl get services -A` shows no IP address or \
+             node port twice.",
         ))
     }
 }

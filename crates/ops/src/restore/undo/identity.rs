@@ -82,7 +82,9 @@ fn compare_history(
         && keys_agree(source, cluster, prefix)?
         && had_deleted_version(cluster, prefix, found)?;
     Ok((!is_same).then(|| {
-        "the selected backups. Its keys or its revision differ from the backups. If the cluster was just restored, wait for its next backup. Or give the revision that it was restored to, as ARCHIVE@REVISION"
+        "the selected backups: its keys or its revision differ\nif the cluster was just \
+         restored, wait for its next backup, or select the revision that it was restored to \
+         (ARCHIVE@REVISION)"
             .to_owned()
     }))
 }

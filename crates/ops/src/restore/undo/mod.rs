@@ -183,7 +183,9 @@ fn open_current(
             );
             if options.yes && !options.dry_run && (options.until.is_none() || options.whole_burst) {
                 return Err(Failure::refused(message).remedy(
-                    "choose one:\n  - To continue anyway, run the command without --yes, and check the plan.\n  - To include the newest deletions, start continuous backup first.",
+                    "choose one:\n  - To continue anyway, run the command without --yes, and \
+                     check the plan.\n  - To include the newest deletions, first start \
+                     continuous backup (`rekindle agent`).",
                 ));
             }
             context.warn(message);

@@ -39,9 +39,9 @@ fn describe_skip(reason: UndoSkip) -> &'static str {
             "their namespace, CRD or owner is missing or was replaced, so Kubernetes would delete them"
         }
         UndoSkip::NameReused => "Kubernetes has created them again",
-        UndoSkip::Lease => "they had a lease, and would never expire if they were restored",
+        UndoSkip::Lease => "a key that had a lease would never expire after a restore",
         UndoSkip::Pod => "controllers start these pods again",
-        UndoSkip::Controller => "their controllers will create them again",
+        UndoSkip::Controller => "a controller will create each one again",
     }
 }
 
@@ -191,7 +191,8 @@ impl Report<'_> {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times (this list shows the first objects, plus any that grant access):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
+                "  deletion times (the list is shortened, but has every object that grants \
+                 access):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
                 group_digits(more)
             ),
         }
@@ -200,7 +201,9 @@ impl Report<'_> {
     fn step_lines(&self) -> String {
         let mut text = format!("Plan for {}:\n", self.target);
         if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
-            text += "  will first make sure that Kubernetes does not delete the objects again (takes 10 to 40 s, uses a temporary Lease in kube-system)\n";
+            text += "  will first make sure that the garbage collector does not delete the restored \
+                 objects\n    this takes 10 to 40 s, and creates a temporary Lease in \
+                 kube-system\n";
         }
         let with =
             |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));

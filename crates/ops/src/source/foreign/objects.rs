@@ -96,8 +96,10 @@ fn open_object(store: &Store, object: &SnapshotName) -> Result<Box<dyn Read + Se
 
 fn bad_object_error(store: &Store, object: &SnapshotName, error: &str) -> Failure {
     let message = format!("{}: {error}", store.full_name(&object.name));
-    Failure::new(Code::BadData, message)
-        .remedy("set --to-revision to a revision before this snapshot")
+    Failure::new(Code::BadData, message).remedy(
+        "to restore the data from before this snapshot, add --to-revision with an earlier \
+             revision",
+    )
 }
 
 /// Downloads and decompresses a full snapshot into an unnamed spool file, which disappears when it

@@ -201,8 +201,8 @@ fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
     let remedy = remedy![
         "run ",
         if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest },
-        " to restore the lost writes. The cluster was started empty or from older data. To keep \
-         its current data instead, run ",
+        " to restore the lost writes\n  Cause: etcd was started with an empty or old data \
+         directory.\n  If that was intended, keep the current data instead: ",
         Action::KeepData
     ];
     let point = format!("{place}@{}:{last}", end.timeline);
@@ -217,7 +217,7 @@ pub(crate) fn check_snapshot(file: &str, saved: i64, revision: i64) -> Option<Fi
              has revision {saved}"
         );
         let remedy = remedy![
-            "the cluster was started empty or from older data. If you did not intend this, \
+            "the cluster was started with an empty or old data directory. If you did not intend this, \
              restore the snapshot with ",
             Action::RecoverSnapshot
         ];
@@ -275,17 +275,18 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
         let remedy = remedy![
             "if the cluster has the data that you expect, for example after a restore, run ",
             Action::Save,
-            " or start the agent"
+            " or start the Rekindle agent, to back it up"
         ];
         add(FindingKind::NewCluster, message, remedy);
     }
     if let Some(why) = &archive.ambiguity {
-        let message = format!("a restore from {place} requires a choice: {why}");
+        let message = format!("archive {place}: {why}");
         let remedy = remedy![
-            "when you restore, name one of the restore points above. To keep a member's newer \
-             data, add --unless-newer to `recover`. ",
+            "when you restore, name one of the restore points above\n  - To use a member's data \
+             if it is newer than that restore point, add --unless-newer to `recover`\n  - To \
+             list all restore points, run ",
             Action::ArchiveList,
-            " lists all restore points. Clusters that run at the same time need separate archives"
+            "\n  - If several clusters run at the same time, give each its own archive"
         ];
         add(FindingKind::AmbiguousLatest, message, remedy);
     }

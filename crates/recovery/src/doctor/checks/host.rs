@@ -82,7 +82,7 @@ pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) 
             FindingKind::NewerData,
             message,
             remedy![
-                "install the newer etcd version again. ",
+                "install the etcd version that last used this data, or a newer one. ",
                 Action::Status,
                 " lists the versions that can use this data"
             ],
@@ -295,8 +295,8 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
             FindingKind::DiskFull,
             message,
             remedy![
-                "free some space, or etcd will exit when it needs a new WAL file. Never delete a \
-                 file in etcd's `member` directory"
+                "free some space on this disk. etcd exits if it cannot create a WAL file (64 \
+                 MB). Never delete a file in etcd's `member` directory"
             ],
         );
     }

@@ -161,7 +161,9 @@ impl Executor<'_> {
                 if compact_revision != staged.compact_revision =>
             {
                 format!(
-                    "the HashKV check was skipped, which is not a sign of damage. The member and the restored data are compacted to different revisions ({} and {})",
+                    "the HashKV check was skipped, because hashes can be compared only at the \
+                     same compact revision (running member: {}, restore point: {}). This is not \
+                     a sign of corruption",
                     compact_revision.max(0),
                     staged.compact_revision.max(0)
                 )
@@ -242,11 +244,13 @@ impl Executor<'_> {
             match self.had_data.as_deref() {
                 Some([]) => {}
                 Some(names) => self.print(&format!(
-                    "The old data of {} was kept in or next to each data directory, as *.fenced-{id}\n",
+                    "The old data of {} was kept, as DATA-DIR.fenced-{id} or \
+                     DATA-DIR/member.fenced-{id}\n",
                     names.join(", ")
                 ))?,
                 None => self.print(&format!(
-                    "If a member had old data, it was kept in or next to the data directory, as *.fenced-{id}\n"
+                    "If a member had old data, it was kept, as DATA-DIR.fenced-{id} or \
+                     DATA-DIR/member.fenced-{id}\n"
                 ))?,
             }
             if staged.is_kubernetes() {
@@ -301,7 +305,8 @@ impl Executor<'_> {
             Err(failure) if failure.code == Code::Interrupted => Err(failure),
             Err(failure) => {
                 let message = format!(
-                    "the members have their previous data, but no member was seen serving requests\n{}",
+                    "the members have their previous data, but Rekindle could not confirm that \
+                     etcd serves requests\n{}",
                     failure.message
                 );
                 Err(Failure::new(Code::Failed, message)

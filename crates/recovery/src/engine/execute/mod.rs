@@ -445,7 +445,7 @@ impl Executor<'_> {
                 format!("all hosts were rolled back: {}", down.message)
             }
             Err(undo) => {
-                format!("the rollback also failed, so it has not finished\n{}", undo.message)
+                format!("the rollback also failed, and is unfinished\n{}", undo.message)
             }
         };
         failure.with_progress(&outcome)

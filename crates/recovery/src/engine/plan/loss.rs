@@ -184,9 +184,9 @@ impl Planner<'_> {
         let was_available = survey.first_cluster.healthy().any(|it| host.has(&it.identity));
         let message = match (comparison.relation, &comparison.surplus) {
             (Relation::Forked { at }, [Some(own), Some(of_backup)]) => format!(
-                "cannot tell which data is correct: {name} and the backup have different writes after \
-                 revision {at}. The cluster was started empty or from older data\n\
-                 restoring the backup would lose {}\nkeeping {name} would lose {}",
+                "cannot tell which data is correct: {name} and the backup have different writes \
+                 after revision {at}. etcd was started with an empty or old data \
+                 directory\nrestoring the backup would lose {}\nkeeping {name} would lose {}",
                 describe(own, &place),
                 describe(of_backup, "of the backup"),
             ),
@@ -195,8 +195,9 @@ impl Planner<'_> {
                 if was_available && self.has_left_archive()? =>
             {
                 format!(
-                    "cannot tell which data is correct: {name} lacks writes that the backup has. The cluster \
-                 was started empty or from older data"
+                    "cannot tell which data is correct: {name} lacks writes that the backup has. \
+                     etcd was started with an empty or old data directory, which may have been \
+                     intended"
                 )
             }
             (Relation::Unknown, _) if needs_proof => format!(
@@ -329,15 +330,16 @@ fn keys(surplus: &Surplus) -> String {
     };
     let counts = [(created, "created"), (deleted, "deleted"), (written, "modified")];
     let counts = counts.into_iter().filter(|(count, _)| **count > 0);
-    let counts: Vec<_> =
-        counts.map(|(count, word)| format!("{} {word}", group_digits(*count))).collect();
+    let counts: Vec<_> = counts
+        .map(|(count, word)| format!("{word} {}", rekindle_os::text::count(*count, "key")))
+        .collect();
     match (counts.join(", "), top_kinds(kinds)) {
         (counts, _) if counts.is_empty() => counts,
         (counts, kinds) if kinds.is_empty() => {
-            format!(" (etcd keys: {counts})")
+            format!(" (those writes {counts})")
         }
         (counts, kinds) => {
-            format!(" (etcd keys: {counts}; Kubernetes objects created or deleted: {kinds})")
+            format!(" (those writes {counts}; Kubernetes objects created or deleted: {kinds})")
         }
     }
 }

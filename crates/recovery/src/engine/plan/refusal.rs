@@ -213,7 +213,7 @@ impl Planner<'_> {
     pub(super) fn outdated_cluster(&self, revision: i64, source: &str, newer: i64) -> Objection {
         let failure = Failure::refused(format!(
             "the cluster is serving requests at revision {revision}, but {source} has revision \
-             {newer}. The cluster was started empty or from older data"
+             {newer}. The cluster was started with an empty or old data directory"
         ));
         self.keep_or_discard(failure, source, None)
     }
@@ -226,7 +226,8 @@ impl Planner<'_> {
         source: &str,
         member: Option<&str>,
     ) -> Objection {
-        const DISCARD: &str = ". To continue and lose the writes that the cluster lacks, repeat your command with --accept-loss";
+        const DISCARD: &str = "\n  - To continue instead and lose the writes that the cluster lacks, repeat your \
+             command with --accept-loss";
         let goal = self.goal;
         let discard_purpose = "continue without those writes";
         let discard = ShellCommand::again().arg("--accept-loss").purpose(discard_purpose);

@@ -264,7 +264,7 @@ impl Planner<'_> {
                     let _ = writeln!(
                         text,
                         "  {name} will not be started, because its data has a different history. {name} was \
-                         once started empty or from older data. {OWN_WRITES}"
+                         once started with an empty or old data directory. {OWN_WRITES}"
                     );
                 }
                 let _ = if self.goal.all_members() {
@@ -292,8 +292,8 @@ impl Planner<'_> {
                 self.losses_text(draft)
             ),
             Source::Backup(backup) if backup.is_salvaged => format!(
-                "{}All members will be restored from {}.\n  the salvage report above shows \
-                 which data may be lost or wrong\n",
+                "{}All members will be restored from {}.\n  the salvage report shows which data \
+                 may be lost or wrong\n",
                 self.hosts_text(Some(backup)),
                 backup.name
             ),
@@ -323,8 +323,8 @@ impl Planner<'_> {
         if let Some(age) = age.filter(|age| could_serve && *age < RECENT_MS) {
             let _ = writeln!(
                 text,
-                "  warning: the old cluster had a quorum {}. If the excluded members are still \
-                 running, two clusters will accept writes",
+                "  warning: the old cluster was last seen with a quorum {}. If the excluded \
+                 members are still running, two clusters will accept writes",
                 format_age(age)
             );
         }
@@ -340,14 +340,14 @@ impl Planner<'_> {
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
             let _ = writeln!(
                 text,
-                "  etcd will stop before the restore, because {name} needs at least {} more free \
-                 space to keep etcd running",
+                "  Rekindle will stop etcd before it prepares the restore. To prepare it while \
+                 etcd runs, {name} needs at least {} more free space",
                 format_bytes(missing)
             );
         }
         let (before, after) = if survey.prepares(goal) {
-            text += "  etcd will keep serving requests while the restore is prepared. \
-            New writes will be lost too\n";
+            text += "  etcd will keep serving requests while the restore is prepared. Writes during \
+                 that time will be lost too\n";
             ("restore into a temporary directory, ", "")
         } else {
             ("", "restore, ")
@@ -375,9 +375,10 @@ impl Planner<'_> {
                 return "  the revision will be bumped (increased), so that Kubernetes reloads its caches\n"
                     .to_owned();
             }
-            Some(false) => "the revision will not be bumped, so",
+            Some(false) => "the revision will not be bumped (increased), so",
             None => {
-                "if this etcd holds Kubernetes data, the revision will be bumped.\n  With other data,"
+                "if this etcd belongs to Kubernetes, the revision will be bumped (increased) \
+                 automatically.\n  If it does not,"
             }
         };
         format!(
@@ -412,8 +413,9 @@ impl Planner<'_> {
             "  any writes after this backup will be lost. Their number is unknown, because no \
              member has readable data left\n"
         } else if draft.losses.iter().all(is_older) {
-            "  the members' data is older than the backup, and will be moved aside. The members \
-             have missed writes, or were started empty or from older data\n"
+            "  the members' data is older than the backup, and will be moved aside\n  possible \
+             causes: the members missed writes, or etcd was started with an empty or old data \
+             directory\n"
         } else {
             ""
         }
@@ -480,7 +482,7 @@ impl Planner<'_> {
         if host.evidence().is_some_and(|own| own.revision > 1) {
             let finding = match draft.losses.first().map(|loss| loss.comparison.relation) {
                 Some(Relation::Ahead | Relation::Forked { .. }) => {
-                    "This member has writes that the cluster lacks. The cluster will not get them. "
+                    "This member has writes that the cluster lacks. "
                 }
                 Some(Relation::Unknown) => {
                     "This member's last writes could not be compared with the cluster. "
@@ -516,8 +518,8 @@ impl Planner<'_> {
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
-                    "will {first}move the old data back. etcd will stay stopped, because the \
-                     old data belongs to a different cluster than the other members' old data"
+                    "will {first}move the old data back. etcd will stay stopped, because that \
+                     data is not from the same cluster as that of the other members"
                 ),
                 Some(true) => format!(
                     "will {first}move the old data back and start etcd with its earlier settings"

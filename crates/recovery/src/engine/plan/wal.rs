@@ -80,9 +80,10 @@ impl Planner<'_> {
                 rest.reason
             ))
             .remedy(
-                "choose one:\n  - Unless the WAL is corrupt, add --etcd FILE. FILE is an etcd binary of the \
-                 cluster's version on the host with the WAL (from the etcd release or container image)\n  \
-                 - To continue and lose the rest of the WAL, add --allow-wal-loss",
+                "choose one:\n  - To let etcd apply the WAL, add --etcd FILE. This does not help \
+                 with a corrupt WAL\n    FILE is an etcd binary of the cluster's version. It \
+                 must be on the host that has the WAL\n  - To continue and lose the rest of the \
+                 WAL, add --allow-wal-loss",
             );
             Some(failure.or_again_with(["--allow-wal-loss"], "recover without the rest of the WAL"))
         })?;
@@ -137,9 +138,13 @@ impl UnappliedWal {
             Some(ReplayReport { not_applied, stop, .. }) => {
                 stop.clone().map(|reason| Rest { entries: *not_applied, reason })
             }
-            None => {
-                Some(Rest { entries, reason: "that host has an older Rekindle version".to_owned() })
-            }
+            None => Some(Rest {
+                entries,
+                reason:
+                    "the host with this WAL has an older Rekindle version, which cannot apply a \
+                     WAL without etcd"
+                        .to_owned(),
+            }),
         };
         let etcd = etcd.filter(|_| rest.is_some());
         (entries > 0).then(|| Self { entries, source_name: source_name.to_owned(), rest, etcd })
@@ -149,8 +154,8 @@ impl UnappliedWal {
         let Self { entries, source_name, rest, etcd } = self;
         if let (0, Some(Rest { entries: 0, reason }), None) = (entries, rest, etcd) {
             return format!(
-                "  a part of the WAL of {source_name} cannot be read, and its later entries will be lost \
-                 ({reason}). Add --allow-wal-loss to accept the loss\n"
+                "  a part of the WAL of {source_name} cannot be read, and its later entries will \
+                 be lost. Add --allow-wal-loss to accept the loss\n    cause: {reason}\n"
             );
         }
         let (subject, verb) = if *entries == 1 { ("it", "is") } else { ("they", "are") };

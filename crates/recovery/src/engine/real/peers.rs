@@ -61,7 +61,7 @@ pub(crate) async fn with_other_members(
             .remedy("add --endpoints with the client URLs of this member's cluster"));
     }
     let urls: Vec<_> = found.iter().map(|(url, _)| &**url).collect();
-    context.info(format!("Also asking the cluster at {}", urls.join(",")));
+    context.info(format!("Also checking the members at {}", urls.join(",")));
     Ok(given.with_more(urls)?.discover(list, PROBE_TIMEOUT).await)
 }
 

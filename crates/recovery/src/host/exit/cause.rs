@@ -1,11 +1,11 @@
 //! The table of etcd's fatal messages. Pure.
 
 /// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
-pub(crate) const V2_REMEDY: &str = "(1) run etcd 3.5 on every member. (2) With --enable-v2, copy the v2 keys that you need. \
-     (3) Delete all v2 keys, v2 directories, v2 users and v2 roles (with ETCDCTL_API=2, etcdctl has ls \
-     and rm -r). (4) Restart each member once on 3.5, without --enable-v2 and with \
-     --snapshot-count=1, so that a raft snapshot replaces the v2 requests in its WAL. (5) Remove \
-    --snapshot-count=1. (6) Upgrade etcd";
+pub(crate) const V2_REMEDY: &str = "remove the v2 data before you upgrade:\n  1. Run etcd 3.5 with --enable-v2 on every \
+     member\n  2. Copy the v2 keys that you need\n  3. Delete all v2 keys, directories, users \
+     and roles. For keys, use etcdctl ls and etcdctl rm -r, with ETCDCTL_API=2\n  4. Restart \
+     each member once on 3.5, without --enable-v2 and with --snapshot-count=1. etcd then no \
+     longer needs the v2 requests in its WAL\n  5. Remove --snapshot-count=1\n  6. Upgrade etcd";
 
 pub(super) const FULL_DISK_REMEDY: &str = "etcd needs 128 MB of free space. Never delete a file \
  in etcd's `member` directory. Enlarge the disk, or remove files that are not etcd's";
@@ -81,8 +81,8 @@ static CAUSES: [ExitCause; 11] = [
         ],
         origin: Origin::Outside,
         summary: "its version is too old for its data or for the cluster",
-        remedy: "install the newer etcd version again. To downgrade later, follow etcd's \
-         downgrade guide while the cluster runs",
+        remedy: "install the etcd version that the cluster ran before. A downgrade works only on a \
+             running cluster (see etcd's downgrade guide)",
     },
     ExitCause {
         phrases: &["custom content in v2store", "illegal v2store content", "disallowed v2 WAL"],

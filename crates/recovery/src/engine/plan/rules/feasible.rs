@@ -262,7 +262,8 @@ fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Obje
         return objection;
     }
     let rule = if cluster.needs_all_voters {
-        "Adding a member while a voting member is down needs etcd 3.5.30, 3.6.11 or later"
+        "Adding a member while a voting member is down needs at least etcd 3.5.30 (for 3.5) or \
+         3.6.11 (for 3.6)"
     } else {
         "With one more member, the cluster would lose its quorum"
     };
@@ -347,8 +348,8 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         if planner.is_true(Question::Superseded(old.cluster))? {
             let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
-                "cannot roll back {id}: automatic recovery now protects the new cluster, \
-                 so the agents would stop the old cluster"
+                "cannot roll back {id}: automatic recovery has switched to the recovered \
+                 cluster, and would stop the old one"
             ));
             return Err(failure
                 .remedy(advice!(

@@ -314,7 +314,7 @@ fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Re
             .purpose(Action::RecoverMember.purpose())
     };
     let failure = Failure::refused(format!(
-        "cannot tell which data is correct: {} and {} have committed different writes. One of them was started empty or from older data",
+        "cannot tell which data is correct: {} and {} have committed different writes. One of them was started with an empty or old data directory",
         own.name, other.name
     ));
     let remedy = advice!(
@@ -345,7 +345,7 @@ fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection 
         {
             let failure = Failure::refused(format!(
                 "{source} is corrupt, but reaches revision {own}, and the other members have only revision \
-                 {cluster}. They were started empty or from older data"
+                 {cluster}. They were started with an empty or old data directory"
             ));
             let salvage = salvage_command(&host.data_dir).purpose(Action::Salvage.purpose());
             let discard = planner.goal.stating(&Statement::AcceptLoss).same_command();
@@ -501,8 +501,8 @@ fn newer_corrupt_data(host: &SurveyedHost, source: &SurveyedHost) -> Option<Stri
     (host.fault.is_some() && own.cluster == best.cluster && own.revision > best.replayed_revision())
         .then(|| {
             format!(
-                "the corrupt data of {} reaches revision {}, which is newer than the data in this \
-                 plan. A salvage may recover some of the newer writes",
+                "the corrupt data of {} reaches revision {}, which is newer than the data in \
+                 this plan. `rekindle salvage` may recover some of the newer writes",
                 host.name, own.revision
             )
         })

@@ -131,9 +131,8 @@ fn may_be_serving(planner: Planner<'_>, silent: &[String]) -> Objection {
     let statement = if is_chosen { Statement::AllowHealthyCluster } else { Statement::AllowStop };
     let failure = unknown_service(silent);
     let remedy = advice!(
-        "check etcd on each host that did not answer\n  \
-         - Wait a minute, and run this command again\n  \
-         - To stop etcd even if it is available, run ",
+        "check etcd on each host that did not answer\n  - Wait a minute, and run this command \
+         again\n  - To continue even if this stops a working cluster, run ",
         goal.stating(&statement)
             .same_command()
             .purpose("stop the members even if they are available")
@@ -177,8 +176,7 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
         Service::Unavailable => return Ok(()),
     };
     let failure = Failure::refused(format!(
-        "{state}. A rollback would remove all writes made since the recovery from the cluster. \
-         They would remain only in a renamed data directory"
+        "{state}. After a rollback, the cluster would lack all writes made since the recovery"
     ))
     .remedy(format!("add {flag} to roll back anyway"))
     .or_again_with([flag], Action::RecoverRollback.purpose());

@@ -68,7 +68,7 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let without = goal.same_command().args(names.iter().map(|name| flag("exclude-member", name)));
     let remedy = advice!(
         failure.remedy.clone().unwrap_or_default(),
-        ". If the host is permanently switched off, continue with ",
+        "\n  - Only if the host is permanently switched off, continue without it: ",
         without.purpose("recover without these members")
     );
     Err(Objection::from(failure.remedy(remedy)).unless(Statement::Exclude(names)).into())
@@ -86,7 +86,7 @@ fn records_are_readable(planner: Planner<'_>) -> Result<(), Stop> {
     let without = planner.goal.stating(&statement).same_command();
     let remedy = advice!(
         host.failure.remedy.clone().unwrap_or_default(),
-        ". Otherwise stop that host's etcd permanently, and run ",
+        "\n  - If you cannot repair it, stop that host's etcd permanently, and run ",
         without.purpose("continue without that member")
     );
     Err(Objection::from(host.failure.clone().remedy(remedy)).unless(statement).into())
@@ -95,7 +95,8 @@ fn records_are_readable(planner: Planner<'_>) -> Result<(), Stop> {
 /// The data that another operation has moved aside would count as lost.
 fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objection {
     let failure = Failure::refused(format!(
-        "the operation {id} is unfinished. It has blocked etcd from starting on {}",
+        "an earlier recovery or replacement (ID {id}) is unfinished. It has blocked etcd from \
+         starting on {}",
         host.name
     ));
     if id.starts_with(auto_recovery::FENCE_PREFIX) {
