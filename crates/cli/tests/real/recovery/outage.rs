@@ -84,7 +84,7 @@ fn without_room_or_with_a_released_host_etcd_stops_first() {
         |sed: &str| format!("m1*' on-host look '*) /bin/sh -c \"$1\" | sed '{sed}'; exit;;");
     log_steps(&scene, &report("s/\"spareBytes\":[0-9]*/\"spareBytes\":1/"));
     let text = done(scene.go_back("r1"));
-    assert!(text.contains("because m1 needs at least"), "{text}");
+    assert!(text.contains("while etcd runs, m1 needs at least"), "{text}");
     assert_eq!(steps(&scene), ["fence", "stage", "open", "finish"]);
     scene.has(5);
 

@@ -232,7 +232,7 @@ fn never_recovers_from_cluster_started_empty() {
     scene.hosts.iter().for_each(|host| host.begin_as(&all.join(","), "new"));
     scene.hosts.wait_until_they_serve();
     let refused = told(&scene.run(&[&archive]));
-    assert!(refused.contains("etcd was started with an empty"), "{refused}");
+    assert!(refused.contains("The cluster was started with an empty"), "{refused}");
     // The agent backs up the empty cluster. That newest timeline must not be chosen either.
     scene.save();
     let refused = scene.run(&[&archive, "--allow-healthy-cluster"]);
