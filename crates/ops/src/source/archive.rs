@@ -599,9 +599,9 @@ impl ArchivePoint {
         let first = self.successors.iter().filter_map(first_of).find(|it| it.time() > requested)?;
         let next = first.cluster();
         Some(format!(
-            "\nthe backups continue with cluster {next}, at revision {} ({})\nits earlier \
-             revisions have no timestamps. To select one that was not compacted, use \
-             @{next}:REVISION",
+            ". The backups continue with cluster {next}, at revision {} ({}). Lower revisions \
+             of that cluster have no timestamps, and may be closer to the requested time. To \
+             select one that was not compacted, use @{next}:REVISION",
             first.revision(),
             format_time(first.time())
         ))

@@ -52,10 +52,9 @@ pub(super) async fn check_second_cluster(
                 &*format!(
                     "stop etcd on {members} now, so that clients cannot write to it. Then \
                      choose:\n  - If you need its data, do not replace it, and stop etcd on the \
-                     other members too\n  - If you do not need its data, run "
+                     other members too\n  - If you do not need its data, run this on the host of {members}: "
                 ),
-                Action::ReplaceOther.on(Host::OfMember),
-                " there"
+                Action::ReplaceOther.on(Host::OfMember)
             ],
         ),
         Side::Both => {
@@ -78,10 +77,9 @@ pub(super) async fn check_second_cluster(
                     &*format!(
                         "stop etcd on {own} now, so that clients cannot write to it. Then \
                          choose:\n  - If you need the data of {own}, do not replace it, and stop \
-                         etcd on the other members too\n  - If you do not need its data, run "
+                         etcd on the other members too\n  - If you do not need its data, run this on the host of {own}: "
                     ),
-                    Action::ReplaceSeparated.on(Host::Each),
-                    " on its host"
+                    Action::ReplaceSeparated.on(Host::Each)
                 ],
             )
         }

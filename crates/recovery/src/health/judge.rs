@@ -286,7 +286,7 @@ impl Evaluator {
             }
             (Err(why), Err(_)) if observed.is_former_endpoint(member) => {
                 let message = format!(
-                    "the endpoint does not respond, and belongs to no member of the cluster: {why}"
+                    "this endpoint belongs to no member of the cluster. It also does not respond ({why})"
                 );
                 let remedy = remedy![
                     "if the host is no longer used, remove its URL from the endpoints. To add the \

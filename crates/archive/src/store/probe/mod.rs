@@ -92,7 +92,7 @@ impl StoreCapability {
             Self::Listing => "listing objects",
             Self::Remove => "deleting an object",
             Self::Metadata => "reading an object's size and date",
-            Self::MissingObjects => "the test read of an object that does not exist",
+            Self::MissingObjects => "detecting a missing object",
             Self::EmptyObjects => "writing and reading an empty object",
             Self::ListingFromName => "listing with a start name (start-after)",
             Self::ObjectLock => "protecting an object with object lock",

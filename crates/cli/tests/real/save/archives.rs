@@ -86,7 +86,7 @@ fn bases_are_listed_with_their_contents() {
     assert!(!place.exists());
     fs::rename(&gone, &place).unwrap();
     let told = done(save(&cluster, &place, &spool).arg("--full"));
-    assert!(told.contains("written in full: a full backup was requested"), "{told}");
+    assert!(told.contains("because a full backup was requested. All data was written"), "{told}");
 }
 
 #[test]

@@ -407,8 +407,8 @@ pub(crate) fn result_text(
             _ => "the same source".to_owned(),
         };
         lines.push(format!(
-            "next:\n  1. On the other {hosts}, run the same restore with the member name of that \
-             host. Use {point}\n  2. Check that each plan shows cluster {}.\n  3. Start etcd on \
+            "next:\n  1. On the other {hosts}, run the same restore with each host's own member \
+             name. Use {point}\n  2. Check that each plan shows cluster {}.\n  3. Start etcd on \
              all hosts.",
             plan.cluster.id
         ));

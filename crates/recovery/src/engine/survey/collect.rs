@@ -252,7 +252,7 @@ impl Survey {
             self.find_backup(world, goal)?;
             self.unread.extend(delivery.err().map(|it| {
                 with_subject(
-                    "a host may still hold etcd writes that were not uploaded to the archive. Cause",
+                    "the archive may lack the newest writes, because uploading the pending backup data failed",
                     it,
                 )
             }));
