@@ -90,7 +90,7 @@ groups:
         Agents that report this alert:
         {{- range printf "rekindle_alarm{name=%q,severity=%q,cluster=%q,subject=%q}"
         $labels.name $labels.severity $labels.cluster $labels.subject | query | sortByLabel "instance" }}
-        {{ .Labels.instance }}{{ end }}. The agent log describes the problem and the remedy. To see the job history,
+        {{ .Labels.instance }}{{ end }}. The agent log describes the problem and the remedy. To see the job runs,
         run `rekindle records --config /etc/rekindle/config.yaml`.
 
   - alert: RekindleWarning
