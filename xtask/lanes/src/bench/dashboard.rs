@@ -36,7 +36,7 @@ impl Bench<'_> {
         pages::sign_in(&browser, &token, interrupt)?;
         let paint = |path: &str| self.first_paint(&browser, &format!("{url}{path}"));
         let blank = paint("/healthz")?;
-        let painted = PAGES.map(|(_, path)| Ok((path, paint(&pages::with_date(path)?)?)));
+        let painted = PAGES.map(|(_, path)| Ok((path, paint(path)?)));
         let mut painted = painted.into_iter().collect::<Result<Vec<_>>>()?;
         drop(browser);
         painted.sort_by(|(_, one), (_, other)| one.median().total_cmp(&other.median()));

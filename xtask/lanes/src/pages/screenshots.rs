@@ -6,7 +6,7 @@ use anyhow::Result;
 use xtask::interrupt::Interrupt;
 
 use super::browser::Browser;
-use super::{NO_USERS_PAGES, PAGES, serve, sign_in, with_date};
+use super::{NO_USERS_PAGES, PAGES, serve, sign_in};
 
 const WIDTH: u32 = 1280;
 const README_WIDTH: u32 = 1100;
@@ -22,7 +22,7 @@ pub fn save_all(
     let save = |url: &str, pages: &[(&str, &str)]| {
         pages.iter().try_for_each(|(name, path)| {
             interrupt.check()?;
-            browser.open(&format!("{url}{}", with_date(path)?))?;
+            browser.open(&format!("{url}{path}"))?;
             [("light", false), ("dark", true)].into_iter().try_for_each(|(theme, is_dark)| {
                 browser.look(WIDTH, is_dark)?;
                 browser.picture(&pictures.join(format!("{name}-{theme}.png")))
