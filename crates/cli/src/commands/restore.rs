@@ -21,5 +21,5 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(crate) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> {
-    restore(context, &args.options)
+    restore(context, &args.options)?.map_or(Ok(()), |next_steps| context.print(&next_steps))
 }

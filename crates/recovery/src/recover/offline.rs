@@ -2,7 +2,7 @@
 
 use crate::engine::{Backup, RecoverOptions};
 use rekindle_etcd::InitialCluster;
-use rekindle_ops::restore::data_dir::{RestoreOptions, restore};
+use rekindle_ops::restore::data_dir::{RESTART_NODES_ADVICE, RestoreOptions, restore};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::command::{ShellCommand, quote_for_display};
@@ -137,6 +137,7 @@ fn instructions(
             format!("mv /etc/kubernetes/stopped/*.yaml {manifests}/"),
         ],
     );
+    add(&format!("7. With Kubernetes, {RESTART_NODES_ADVICE}."), &[]);
     text
 }
 

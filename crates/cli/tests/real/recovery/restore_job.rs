@@ -69,7 +69,8 @@ impl Jobs {
         let file = self.cluster.sites().dir().join("outcome.json");
         let mut command = rekindle(["operator", "restore-job", "--outcome-file"]);
         command.arg(&file).env(REQUEST_VARIABLE, serde_json::to_string(&request).unwrap());
-        done(command);
+        let log = done(command);
+        assert!(!log.contains("next:"), "the operator starts etcd, not the user:\n{log}");
         serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
     }
 

@@ -61,16 +61,17 @@ const MAX_ATTEMPTS: usize = 3;
 const UPLOAD_GRACE_MS: i64 = 60_000;
 
 /// Restores a backup, or resumes or rolls back an earlier restore. Prints the plan and the result.
+/// Returns the manual steps that remain after a restore. A caller that does them itself must not print them.
 ///
 /// # Errors
 /// The options conflict, the source is unusable, a safety check refuses the restore, the user
 /// declines it, or the new directories cannot be written.
-pub fn restore(context: &Context, options: &RestoreOptions) -> Result<(), Failure> {
+pub fn restore(context: &Context, options: &RestoreOptions) -> Result<Option<String>, Failure> {
     let local = local::select(context, options)?;
     let local = local.as_ref();
     let settings = RestoreSettings::new(context, options, local)?;
     if options.rollback || options.resume {
-        return resume_or_roll_back(context, options, &settings, local);
+        return resume_or_roll_back(context, options, &settings, local).map(|()| None);
     }
     let urls = settings.initial_cluster.iter().flat_map(|(_, urls)| urls).filter(|_| !options.copy);
     let context = &context.with_peer_urls(urls.map(|url| url.as_str().to_owned()));
@@ -154,7 +155,7 @@ fn restore_from(
     source: &Source,
     settings: &RestoreSettings,
     local: Option<&LocalEtcd>,
-) -> Result<(), Failure> {
+) -> Result<Option<String>, Failure> {
     separate_hosts::check(options, source, settings, local)?;
     let prepared = PreparedRestore::new(context, options, source, settings)?;
     let original = options.copy.then(|| Original::of(source)).transpose()?;
@@ -199,7 +200,7 @@ fn restore_from(
         peers::check(&prepared.plan.cluster, reuses_ids, &prepared.targets, settings, source)?;
     }
     if options.dry_run {
-        return Ok(());
+        return Ok(None);
     }
     if prepared.replaced.contains(&true) && !options.yes {
         context.confirm(
@@ -216,13 +217,14 @@ fn restore_from(
         options.spool.directory(),
         &note::of(source, &prepared, original.as_ref()),
     );
-    let mut text = report::result_text(source, &prepared.plan, &prepared.targets, &restored);
-    if prepared.is_kubernetes {
-        text += &format!("then: {RESTART_ADVICE}\n");
-    }
-    context.print(&text)?;
+    context.print(&report::result_text(&prepared.plan, &prepared.targets, &restored))?;
     local::chown_to_unit_user(local.filter(|_| options.target.members.is_none()), &written)?;
-    local::release_held_etcd(context, settings, local)
+    local::release_held_etcd(context, settings, local)?;
+    let mut steps = report::next_steps(source, &prepared.plan, &prepared.targets);
+    if prepared.is_kubernetes {
+        steps += &format!("then: {RESTART_ADVICE}\n");
+    }
+    Ok(Some(steps))
 }
 
 /// Warns if this host's journal has newer changes than the archive, as happens if the archive was

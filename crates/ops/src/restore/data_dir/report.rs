@@ -351,13 +351,8 @@ pub(crate) fn reuses_ids(facts: &Facts, plan: &Plan) -> bool {
     rekindle_etcd::ClusterId::of_members(ids.clone()) == plan.cluster.id && ids.any(old)
 }
 
-/// Formats the result of a restore and the next steps.
-pub(crate) fn result_text(
-    source: &Source,
-    plan: &Plan,
-    targets: &[Target],
-    restored: &Restored,
-) -> String {
+/// Formats the result of a restore.
+pub(crate) fn result_text(plan: &Plan, targets: &[Target], restored: &Restored) -> String {
     let mut lines = vec![format!(
         "restored {} up to revision {}; database size is {} per member",
         text::count(restored.records, "key version"),
@@ -396,6 +391,11 @@ pub(crate) fn result_text(
             false => "this caused no data loss".to_owned(),
         });
     }
+    lines.join("\n") + "\n"
+}
+
+/// Formats the steps that start the restored cluster.
+pub(crate) fn next_steps(source: &Source, plan: &Plan, targets: &[Target]) -> String {
     let others = plan.cluster.members.len() - targets.len();
     if others > 0 {
         let hosts = if others == 1 { "host".to_owned() } else { format!("{others} hosts") };
@@ -406,16 +406,15 @@ pub(crate) fn result_text(
             }
             _ => "the same source".to_owned(),
         };
-        lines.push(format!(
+        format!(
             "next:\n  1. On the other {hosts}, run the same restore with each host's own member \
              name. Use {point}\n  2. Check that each plan shows cluster {}.\n  3. Start etcd on \
-             all hosts.",
+             all hosts.\n",
             plan.cluster.id
-        ));
+        )
     } else {
-        lines.push("next: start etcd".to_owned());
+        "next: start etcd\n".to_owned()
     }
-    lines.join("\n") + "\n"
 }
 
 /// The command that rolls back a restore of `place`.
