@@ -4,7 +4,7 @@ mod backups;
 mod health;
 
 use super::remedies::{Remedies, test_connections};
-use super::summary::{one_line, sanitize};
+use super::summary::{one_line, sanitize, without_secrets};
 use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
 use crate::state::cause::{Cause, Component};
@@ -395,7 +395,7 @@ impl AlertEvaluator<'_> {
                 Outcome::Refused => Severity::Critical,
                 _ => Severity::Warning,
             };
-            let own = split_remedy(reason).1.map(sanitize);
+            let own = split_remedy(reason).1.map(without_secrets);
             let own = own.map(|own| format!("{own}; then ")).unwrap_or_default();
             let remedy = match &*last.command {
                 [program, args @ ..] => {
@@ -487,6 +487,20 @@ mod tests {
         agent_state.config_error = Some((at(1), "line 3".to_owned()));
         let found = firing_alerts(&agent_state, &config(), files(), at(999));
         assert!(found[0].remedy.contains("/my etc/") && found[3].remedy.contains("/state/"));
+    }
+
+    #[test]
+    fn a_long_remedy_of_a_job_keeps_its_last_flag() {
+        let command = format!("`rekindle archive prune /{} --dry-run`", "a".repeat(1000));
+        let reason = Some(format!("refused\nwhat to do: run {command}"));
+        let mut refused = job(None);
+        refused.apply_record(Record { reason, ..record(Outcome::Refused, 1) }, true);
+        let mut state = ClusterState::default();
+        state.jobs.insert("j".to_owned(), refused);
+        let mut agent_state = AgentState::new(at(0));
+        agent_state.clusters.insert("a".to_owned(), state);
+        let found = firing_alerts(&agent_state, &config(), files(), at(60));
+        assert!(found[0].remedy.contains(&command), "{found:?}");
     }
 
     /// The labels of the causes of the firing alerts.

@@ -11,10 +11,15 @@ pub(super) fn one_line(text: &str) -> String {
     escape_controls(&join_lines(text)).into_owned()
 }
 
-/// Like [`one_line`], but also limits the length, and removes private keys and the credentials and
-/// queries of URLs.
+/// Like [`one_line`], but also removes private keys and the credentials and queries of URLs.
+pub(super) fn without_secrets(text: &str) -> String {
+    one_line(text).split(' ').map(redact).collect::<Vec<_>>().join(" ")
+}
+
+/// Like [`without_secrets`], but also limits the length. Do not use it for a remedy: a command that
+/// has lost its last flags can do something else.
 pub(super) fn sanitize(text: &str) -> String {
-    let mut text = one_line(text).split(' ').map(redact).collect::<Vec<_>>().join(" ");
+    let mut text = without_secrets(text);
     if let Some((end, _)) = text.char_indices().nth(SUMMARY_CHARS_MAX) {
         text.truncate(end);
         text.push('…');
