@@ -11,7 +11,8 @@ pub struct Bug {
     pub right: &'static str,
     /// The faulty code that replaces it.
     pub wrong: &'static str,
-    /// Arguments for `cargo test --workspace`. At least one selected test must fail.
+    /// Arguments for `cargo test`, which apply to the workspace unless they name a package. At least
+    /// one selected test must fail.
     pub tests: &'static [&'static str],
 }
 
@@ -20,8 +21,8 @@ const BASES: &str = "crates/capture/src/machine/bases.rs";
 const CAPTURE: &[&str] = &["--test", "machine"];
 const DATADIR: &[&str] = &["--test", "crash"];
 const LOG: &[&str] = &["--test", "archive", "--", "log::"];
-/// Has no name filter, because a filter would also apply to the unit tests.
-const ARCHIVE_AND_UNIT: &[&str] = &["--test", "archive", "--lib"];
+/// Names the package, because `--lib` alone would rebuild the unit tests of every dependent crate.
+const ARCHIVE_UNIT: &[&str] = &["--package", "rekindle-archive", "--lib"];
 
 pub const BUGS: &[Bug] = &[
     Bug {
@@ -36,7 +37,7 @@ pub const BUGS: &[Bug] = &[
         file: "crates/archive/src/store/mod.rs",
         right: "        Self::in_directory(path, Durability::Synced)",
         wrong: "        Self::in_directory(path, Durability::Cached)",
-        tests: ARCHIVE_AND_UNIT,
+        tests: ARCHIVE_UNIT,
     },
     Bug {
         name: "a progress notification ahead of the received revisions counts as caught up",
@@ -204,14 +205,14 @@ pub const BUGS: &[Bug] = &[
         file: "crates/archive/src/plan/cover.rs",
         right: "        (_, Some(missing)) => Err(missing),",
         wrong: "        (pieces, Some(_)) => Ok(pieces),",
-        tests: ARCHIVE_AND_UNIT,
+        tests: ARCHIVE_UNIT,
     },
     Bug {
         name: "a clock that goes backwards makes a time select too late a revision",
         file: "crates/archive/src/log/segment_builder.rs",
         right: "            Some((marked, before)) if at <= *before => {",
         wrong: "            Some((marked, before)) if at == *before => {",
-        tests: ARCHIVE_AND_UNIT,
+        tests: ARCHIVE_UNIT,
     },
     Bug {
         name: "a slice of a large segment is returned without verifying its digests",

@@ -129,11 +129,12 @@ impl Copy {
     /// Returns whether the tests fail. A build failure is an error and does not count as a
     /// detection.
     fn fail(&self, tests: &[&str]) -> Result<bool> {
+        let packages: &[&str] = if tests.contains(&"--package") { &[] } else { &checkout::TESTED };
         let mut build = self.cargo();
-        build.args(["test", "--locked", "--no-run", "--quiet"]).args(checkout::TESTED).args(tests);
+        build.args(["test", "--locked", "--no-run", "--quiet"]).args(packages).args(tests);
         checkout::run_quietly(&mut build)?;
         let mut test = self.cargo();
-        test.args(["test", "--locked", "--quiet"]).args(checkout::TESTED).args(tests);
+        test.args(["test", "--locked", "--quiet"]).args(packages).args(tests);
         test.stdout(Stdio::null()).stderr(Stdio::null());
         Ok(!test.status().with_context(|| checkout::missing(&test))?.success())
     }
