@@ -108,7 +108,11 @@ pub fn exits(code: i32, invocation: impl Invocation) -> Printed {
     let told = told(&output);
     assert_eq!(output.status.code(), Some(code), "{command}\n{told}");
     assert!(!CANARIES.iter().any(|canary| told.contains(canary)), "a secret was shown:\n{told}");
-    transcribe(&command, &told);
+    transcribe(
+        &command,
+        &String::from_utf8_lossy(&output.stdout),
+        &String::from_utf8_lossy(&output.stderr),
+    );
     Printed {
         stdout: String::from_utf8(output.stdout).unwrap(),
         stderr: String::from_utf8(output.stderr).unwrap(),
@@ -116,10 +120,12 @@ pub fn exits(code: i32, invocation: impl Invocation) -> Printed {
 }
 
 /// Appends a command and its output to the file that `REKINDLE_TEST_TRANSCRIPT` names, for a review of the messages.
-fn transcribe(command: &str, output: &str) {
+fn transcribe(command: &str, stdout: &str, stderr: &str) {
     let Some(path) = std::env::var_os("REKINDLE_TEST_TRANSCRIPT") else { return };
     let mut file = std::fs::File::options().append(true).create(true).open(path).unwrap();
-    let line = serde_json::json!({"command": command, "output": output}).to_string() + "\n";
+    let line = serde_json::json!({"command": command, "stdout": stdout, "stderr": stderr})
+        .to_string()
+        + "\n";
     file.write_all(line.as_bytes()).unwrap();
 }
 
