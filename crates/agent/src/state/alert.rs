@@ -155,7 +155,7 @@ alerts! {
          The agent loads the file as soon as it is valid.";
     NotGuarded: State, [Critical], "Backups cannot start",
         "The agent cannot start continuous backup and jobs for a cluster. It retries every second.";
-    NoQuorum: State, [Critical], "Cluster has no quorum",
+    NoQuorum: State, [Critical], "Quorum is lost or unreachable",
         "No member was available in `healthCheck.failureThreshold` consecutive checks. Resolves \
          after `healthCheck.successThreshold` consecutive successful checks.";
     MemberUnwell: State, [Critical, Warning], "Member is unhealthy",

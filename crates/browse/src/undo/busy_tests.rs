@@ -113,7 +113,7 @@ fn a_series_among_new_keys_joins_other_bursts_only_in_its_first_minutes() {
         deleted(800, "secrets/mall/b"),
     ];
     let wanted = [
-        "objects in namespace shop, /app/orders/*, 901 objects in total",
+        "part of namespace shop, /app/orders/*, 901 objects in total",
         "secrets/b in mall, 1 object",
     ];
     assert_eq!(incidents(&writes), wanted);
@@ -155,7 +155,7 @@ fn a_long_series_stays_one_incident_and_joins_no_other() {
     let writes = [series(0, 6, 200, "secrets/ci/#"), deleted(900, "configmaps/shop/a")];
     assert_eq!(
         incidents(&writes),
-        ["objects in namespace ci, 200 objects", "configmaps/a in shop, 1 object"]
+        ["part of namespace ci, 200 objects", "configmaps/a in shop, 1 object"]
     );
     let period = Period { since: Some(891_000), until: 902_000, has_whole_bursts: true };
     assert_eq!(Incident::find(&deletions(&writes), |_| true, period, false).selected.len(), 1);

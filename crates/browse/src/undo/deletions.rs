@@ -274,7 +274,7 @@ impl DeletionBurst<'_> {
                     (2, format!("{resource}/{} in {namespace}", name.name))
                 }
                 (None, resource) if count == 1 => (2, format!("{resource}/{}", name.name)),
-                (Some(namespace), _) => (2, format!("objects in namespace {namespace}")),
+                (Some(namespace), _) => (2, format!("part of namespace {namespace}")),
                 (None, resource) => (3, resource.to_owned()),
             })
         };

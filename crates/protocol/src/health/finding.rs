@@ -157,7 +157,7 @@ findings! {
     /// The cluster has no leader.
     NoLeader: Urgent, "Cluster has no leader";
     /// No member serves linearizable reads.
-    NoQuorum: Urgent, "Cluster has no quorum";
+    NoQuorum: Urgent, "Quorum is lost or unreachable";
     /// etcd has raised the NOSPACE alarm.
     NoSpace: Urgent, "Database is full";
     /// A member responds, but fails linearizable reads.

@@ -483,7 +483,14 @@ impl Evaluator {
                 "CORRUPT" => (FindingKind::Corrupt, corruption_remedy(observed, member)),
                 _ => (FindingKind::Complains, remedy!["check etcd's log on the member's host"]),
             };
-            self.add_finding(finding, whose, format!("etcd has raised the {kind} alarm"), remedy);
+            let cause =
+                if kind == "NOSPACE" { ": the database has reached its size quota" } else { "" };
+            self.add_finding(
+                finding,
+                whose,
+                format!("etcd has raised the {kind} alarm{cause}"),
+                remedy,
+            );
         }
     }
 

@@ -55,14 +55,14 @@ fn with_choices(failure: Failure) -> Failure {
         let choice = describe_choice(candidate);
         if remedy.len() + choice.len() > CHOICES_BYTES_MAX {
             let omitted = rekindle_os::text::count(candidates.len() - listed, "older choice");
-            remedy += &format!(" (not listed: {omitted})");
+            remedy += &format!("\n  (not listed: {omitted})");
             break;
         }
         remedy += &choice;
     }
     // The later lines list the candidates for the command line.
     let message = without_command_line(failure.message.lines().next().unwrap_or_default());
-    Failure { message, ..failure }.remedy(remedy.trim_end_matches(';'))
+    Failure { message, ..failure }.remedy(remedy)
 }
 
 /// The value is quoted, because YAML reads some points as numbers.
@@ -72,7 +72,7 @@ fn describe_choice(candidate: &PointCandidate) -> String {
         None => (POINT_FIELD, &*candidate.point),
     };
     let mark = if candidate.recommended { "recommended: " } else { "" };
-    format!(" {field} {value:?} ({mark}{});", candidate.description)
+    format!("\n  - {field} {value:?} ({mark}{})", candidate.description)
 }
 
 fn names_command_line(text: &str) -> bool {
@@ -116,7 +116,11 @@ mod tests {
         let failure = Failure::refused("ambiguous\n  s3://bucket/archive@3:latest");
         let failure =
             for_resource(Failure { candidates: (0..99).map(candidate).collect(), ..failure });
-        let text = format!("{}; {}", failure.message, failure.remedy_text());
+        let text = format!(
+            "{}; {}",
+            failure.message,
+            rekindle_os::text::join_lines(&failure.remedy_text())
+        );
         let start = format!("ambiguous; {CHOICES_INTRO} spec.point.at: \"3:latest\" (recommended");
         assert!(
             text.starts_with(&start) && text.contains("spec.point.at: \"98:latest\""),

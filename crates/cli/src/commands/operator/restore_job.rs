@@ -8,7 +8,7 @@ use rekindle_operator::workloads::SECRET_MOUNT_PATH;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::panics::{self, Panicked};
-use rekindle_os::text::escape_controls;
+use rekindle_os::text::{escape_controls, join_lines};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{
     OUTCOME_BYTES_MAX, OUTCOME_PATH, Outcome, REQUEST_VARIABLE, Request, SourceUse,
@@ -93,8 +93,7 @@ fn write(path: &Path, outcome: Outcome) -> Result<(), Failure> {
 fn encode(mut outcome: Outcome) -> String {
     for text in texts(&mut outcome) {
         // A status has room for one line.
-        let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let escaped = escape_controls(&line).to_string();
+        let escaped = escape_controls(&join_lines(text)).to_string();
         *text = logging::redact_secrets(&escaped).unwrap_or(escaped);
     }
     loop {

@@ -121,7 +121,8 @@ fn a_lost_quorum() {
     }
     hosts.host(0).signal(Signal::KILL);
     hosts.host(1).signal(Signal::KILL);
-    let commands = agents.each_ref().map(|agent| agent.advises("Critical: Cluster has no quorum"));
+    let commands =
+        agents.each_ref().map(|agent| agent.advises("Critical: Quorum is lost or unreachable"));
     hosts.host(2).signal(Signal::KILL);
     for agent in &agents {
         agent.wait_for_alert("ArchiveBehind");
@@ -130,7 +131,7 @@ fn a_lost_quorum() {
     done(shell(&place, &format!("{} --yes", commands[0])));
     assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
     for agent in agents {
-        agent.resolves("Cluster has no quorum");
+        agent.resolves("Quorum is lost or unreachable");
     }
 }
 
@@ -143,10 +144,10 @@ fn a_lost_quorum_without_an_archive() {
     let agent = Agent::start(&place, hosts.host(0), fields);
     done(["agent", "backup-now", "--wait", "--config", &place.path("m0.yaml")]);
     hosts.host(0).lose();
-    let message = agent.chat.expect("Critical: Cluster has no quorum");
+    let message = agent.chat.expect("Critical: Quorum is lost or unreachable");
     done(shell(&place, &format!("{} --yes", message.commands[0])));
     assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
-    agent.resolves("Cluster has no quorum");
+    agent.resolves("Quorum is lost or unreachable");
 }
 
 #[test]
