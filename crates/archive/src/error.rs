@@ -80,7 +80,9 @@ pub enum Error {
         want: String,
     },
     /// The secret key that decrypts an object is unavailable.
-    #[error("cannot decrypt {object} (encryption key generation {generation}): {why}")]
+    #[error(
+        "cannot decrypt {object} (it needs generation {generation} of the archive's key): {why}"
+    )]
     KeyUnavailable {
         /// The object's full path or URL.
         object: String,
@@ -100,8 +102,7 @@ pub enum Error {
     },
     /// The archive is encrypted, but the key file with its secret key is missing.
     #[error(
-        "missing encryption key: archive {place} cannot be decrypted, because a file is missing \
-         from its keys/ directory"
+        "missing encryption key: a file is missing from the keys/ directory of archive {place}"
     )]
     KeyFileMissing {
         /// The archive's location.
@@ -523,8 +524,8 @@ impl fmt::Display for KeyUnavailableReason {
                 let open: Vec<_> = open.iter().map(ToString::to_string).collect();
                 write!(
                     f,
-                    "the private keys (--identity) can decrypt only the backups with encryption \
-                     key generation {}. `rekindle archive rekey` has changed the keys",
+                    "`rekindle archive rekey` has changed the keys, and your private keys \
+                     (--identity) work only for generation {}",
                     open.join(" or ")
                 )
             }

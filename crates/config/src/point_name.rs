@@ -29,7 +29,7 @@ pub fn parse_point_name(text: &str) -> Result<String, String> {
     });
     if RESERVED.contains(&text) {
         return Err(format!(
-            "@{text} already selects a restore point, so this name is reserved. Choose another name"
+            "this name is reserved, because @{text} has another meaning. Choose another name"
         ));
     }
     if is_id || is_time || text.ends_with(".base") || parse_duration(text).is_ok() {

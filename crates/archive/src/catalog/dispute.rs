@@ -31,8 +31,8 @@ impl fmt::Display for Dispute {
         write!(
             f,
             "the change log may be wrong from revision {first} onwards, because the cluster's \
-             next snapshot has different data. Both are kept: the change log under timeline ID \
-             {timeline}, and the snapshot under timeline ID {by}"
+             next snapshot has different data. To restore the snapshot's data, use \
+             --timeline={by}. For the change log's data, use --timeline={timeline}"
         )
     }
 }

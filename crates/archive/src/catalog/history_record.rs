@@ -185,7 +185,7 @@ impl Archive {
         let statement = verify_statement(name, bytes);
         let message = statement.as_ref().map_or(bytes, |(_, message)| message);
         if record_name(message) != name {
-            let fault = "the history marker does not match its checksum".to_owned();
+            let fault = "the file does not match its checksum".to_owned();
             return Err(Error::Json { object, fault });
         }
         let RecordFile { archive, generation, record, .. } = from_json(&object, message)?;

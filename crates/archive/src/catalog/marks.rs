@@ -183,9 +183,9 @@ pub(crate) fn unless_denied<T>(read: Result<T, Error>) -> Result<Option<T>, Erro
     match read {
         Err(Error::Store(error)) if error.kind == StoreErrorKind::Denied => {
             tracing::warn!(
-                "backups still work, but use more space. This host cannot read which files a \
-                 prune will delete, so it cannot reuse earlier data. Allow it to read the \
-                 objects below {}/ (s3:GetObject in S3). The error was: {error}",
+                "backups still work, but use more space, because this host cannot read the \
+                 archive's {}/ prefix. Allow it to read that prefix (s3:GetObject in S3). \
+                 Details: {error}",
                 names::PRUNE
             );
             Ok(None)

@@ -181,8 +181,8 @@ impl Store {
     pub(crate) fn check_storage_class(&self) -> Result<(), StoreError> {
         let Some(class) = &self.inner.offline_class else { return Ok(()) };
         let cause = format!(
-            "an archive cannot use the storage class {class}, because its objects must be \
-             readable at once. Choose another class with --storage-class"
+            "an archive cannot use the storage class {class}, because backups must be readable \
+             without delay. Choose another class with --storage-class"
         );
         Err(invalid_option(self.location(), &cause))
     }

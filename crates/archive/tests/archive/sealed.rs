@@ -369,8 +369,7 @@ fn added_recipient_reads_all_and_removed_only_old_data() {
         assert_eq!(older.header.generation, Generation(1));
         read_base(&archive, older).expect("the older generation stays readable");
     }
-    let want = "generation 2): the private keys (--identity) can decrypt only the backups with \
-                encryption key generation 1";
+    let want = "generation 2 of the archive's key): `rekindle archive rekey` has changed the keys, and your private keys (--identity) work only for generation 1";
     check_told(place.read_as(std::slice::from_ref(second)), want);
 }
 

@@ -283,7 +283,7 @@ fn time_between_clusters_notes_possible_successor_data() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (48, 2, 60, &[])]);
     let told = host.restore(0, "archive@49h", &["--dry-run"]);
-    for part in ["with cluster 2, at revision 60 (", "use @2:REVISION"] {
+    for part in ["of cluster 2, at revision 60 (", "use @2:REVISION"] {
         assert!(told.contains(part), "{told}");
     }
     let told = host.restore(0, "archive@2:59", &["--dry-run"]);

@@ -45,7 +45,10 @@ impl WalCorruption {
 
 impl fmt::Display for WalCorruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "it is readable only up to raft index {}", self.last_read)?;
+        match self.last_read.0 {
+            0 => write!(f, "no entry is readable")?,
+            index => write!(f, "it is readable only up to raft index {index}")?,
+        }
         if let Some(last) = self.last_seen {
             write!(f, ", although it has entries up to index {last}")?;
         }

@@ -43,7 +43,9 @@ pub async fn with_cached_members(context: &Context, given: Client) -> Client {
             true => "only a learner responds at the configured endpoints",
             false => "no configured endpoint is reachable",
         };
-        context.warn(format!("{why}; using other members of the cluster, at the addresses that this host's agent saved"));
+        context.warn(format!(
+            "{why}; using other members of the cluster, at their last known addresses"
+        ));
     }
     client
 }
@@ -60,9 +62,7 @@ pub async fn single_cluster_client(context: &Context, given: Client) -> Result<C
     let others =
         foreign_endpoints(&client, &answers).map_err(|tie| Failure::usage(tie.to_string()))?;
     for endpoint in &others {
-        context.warn(format!(
-            "ignoring {endpoint}: it is not in the same cluster as the endpoints in use"
-        ));
+        context.warn(format!("ignoring {endpoint}: it belongs to a different cluster"));
     }
     Ok(client.only(|endpoint| !others.contains(endpoint))?)
 }

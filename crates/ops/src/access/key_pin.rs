@@ -140,10 +140,9 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "the encryption keys of {} have the fingerprint {}. This host has saved it, and \
-                 will reject other keys. Compare it with the fingerprint that `rekindle archive \
-                 init` or `rekindle archive rekey` printed. If they differ, someone may have \
-                 replaced the keys",
+                "this host will from now on accept only this key fingerprint for {}: {}\n  Check \
+                 that `rekindle archive init` or `rekindle archive rekey` printed the same \
+                 fingerprint.\n  If not, someone may have replaced the archive's encryption keys",
                 self.location, self.fingerprint
             ));
         }

@@ -112,7 +112,7 @@ fn hidden_objects(store: &Store) -> Option<HiddenObjects> {
 fn describe(store: &Store, hidden: &HiddenObjects) -> String {
     let changed = hidden.deleted + hidden.overwritten;
     format!(
-        "at least {} {} deleted or overwritten{}. Their older versions exist in {}",
+        "at least {} {} deleted or overwritten{}, but older versions exist in {}",
         count(changed, "object"),
         if changed == 1 { "was" } else { "were" },
         if hidden.includes_archive_json { ", including archive.json" } else { "" },

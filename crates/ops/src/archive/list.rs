@@ -88,7 +88,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
     }));
     match catalog.records() {
         Ok(records) => {
-            log.rows.extend(records.valid.iter().map(|it| ("history marker", describe_record(it))));
+            log.rows.extend(records.valid.iter().map(|it| ("past event", describe_record(it))));
         }
         Err(error) => context.warn(format!("cannot list the earlier restores: {error}")),
     }
@@ -123,7 +123,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
 
 fn describe_record(record: &HistoryRecord) -> String {
     let what = match record.event {
-        HistoryEvent::Restore => "was restored by a recovery",
+        HistoryEvent::Restore => "was recovered",
         HistoryEvent::Start => "was kept with its existing data",
         HistoryEvent::Rollback => "was rolled back",
         HistoryEvent::Origin => "was restored",
@@ -140,8 +140,8 @@ fn describe_record(record: &HistoryRecord) -> String {
     match given_up.collect::<Vec<_>>().join(" or ") {
         none if none.is_empty() => text,
         timelines => format!(
-            "{text}.\nThe earlier backups (timeline ID {timelines}) may contain writes that \
-             cluster {cluster} lacks"
+            "{text}.\nBackups from before this event may have writes that cluster {cluster} lacks \
+             (timeline ID {timelines})"
         ),
     }
 }
@@ -226,7 +226,7 @@ fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String 
     let as_of = until.map_or_else(String::new, |until| format!(", up to {until}"));
     let untimed = match unlogged {
         0 => String::new(),
-        1 => ". One of them has no timestamp, and can be restored only by its number".to_owned(),
+        1 => ". One revision has no timestamp, and can be restored only by its number".to_owned(),
         count => format!(
             ". {} of them have no timestamp, and can be restored only by their number",
             group_digits(count)
@@ -484,7 +484,7 @@ mod tests {
                 50,
                 1,
                 "revisions 3 to 50",
-                ". One of them has no timestamp, and can be restored only by its number",
+                ". One revision has no timestamp, and can be restored only by its number",
             ),
             (
                 3,

@@ -61,8 +61,8 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
         || options.rules.policy() == RetentionPolicy::default()
     {
         context.info(
-            "no retention rule limits the backups, so all restore points are kept; add a \
-                   rule such as --keep-daily to delete old ones",
+            "no retention rule applies to the backups, so all restore points are kept; add a rule \
+             such as --keep-daily to delete old ones",
         );
     }
     if options.rules != RetentionOptions::default() && options.rules.keep_log.is_none() {
@@ -338,7 +338,7 @@ impl Report for PruneReport<'_> {
             (
                 "marked",
                 match done.marked {
-                    0 => "nothing new for a later prune to delete".to_owned(),
+                    0 => "no further objects for deletion".to_owned(),
                     count => format!(
                         "{} for deletion. Run `rekindle archive prune` again after 24 hours to \
                          free the space",

@@ -134,8 +134,8 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
         Some(begins) => (
             "encryption",
             format!(
-                "new backups will be encrypted with a new archive key (generation {begins}). The \
-                 private keys of the recipients below will still work"
+                "new backups will be encrypted with a new archive key (generation {begins}). Only \
+                 the owners of the public keys below can decrypt them"
             ),
         ),
         None => (
@@ -181,10 +181,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.new_generation.is_some() {
         rows.push((
             "hosts",
-            "Other hosts cannot save to this archive until you confirm the archive's new \
-             fingerprint on each host.\nRekindle will print the command for this after the \
-             change.\nUntil you confirm, continuous backup keeps new changes on each host's own \
-             disk."
+            "Other hosts cannot save to this archive until you accept its new key fingerprint on \
+             each host.\nRekindle will print the command for this after the change.\nUntil you \
+             confirm, continuous backup keeps new changes on each host's own disk."
                 .to_owned(),
         ));
     }

@@ -143,16 +143,10 @@ impl Report for StatsReport<'_> {
         }
         let mut bases = match stats.bases_bytes {
             0 => "none, or all are empty".to_owned(),
-            bytes => format!(
-                "{} in total, if each were stored as a separate, uncompressed copy",
-                text::format_bytes(bytes)
-            ),
+            bytes => format!("{} before compression and deduplication", text::format_bytes(bytes)),
         };
         if let Some(ratio) = saved.filter(|ratio| *ratio > 1.0) {
-            bases += &format!(
-                ". The archive is {ratio:.1} times smaller, because it compresses data and stores \
-                 shared data once"
-            );
+            bases += &format!(" ({ratio:.1} times the archive's size)");
         }
         let lines = [
             ("stored", text::format_bytes(stored)),

@@ -249,7 +249,7 @@ fn verdict_word(verdict: &Verdict) -> String {
 fn member_hashes_line(verdict: &Verdict) -> String {
     let mut line = match verdict.matching_witnesses {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
-        0 => "not compared, because the archive has no usable HashKV from the cluster. This is \
+        0 => "not compared, because the archive has no hash from etcd to compare with. This is \
              not an error.\nThe restore points were checked only against their own checksums"
             .to_owned(),
         count => format!(

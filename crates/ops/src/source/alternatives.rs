@@ -102,7 +102,10 @@ fn intact_point_remedy(
     let following = archive.log_after(&nearest.entry).map(|following| following.last());
     let later_hint = match following.ok().filter(|last| *last > facts.last) {
         Some(last) => {
-            format!("\n  - For a later revision (up to {last}), use {point}:REVISION")
+            format!(
+                "\n  - To also apply the changes after that backup (up to revision {last}), \
+                 use {point}:REVISION"
+            )
         }
         None => String::new(),
     };

@@ -431,8 +431,8 @@ impl ArchivePoint {
         let (revision, at) = newest_in_log.unwrap_or((facts.last, facts.state_at));
         if !self.is_newest_history {
             return Some(format!(
-                "the newer backups of this cluster (timeline ID {}), which do not continue from \
-                 this restore point. They reach revision {revision} ({})",
+                "newer backups on a separate branch of the cluster's history (timeline ID {}), up \
+                 to revision {revision} ({})",
                 facts.timeline,
                 format_time(at)
             ));
@@ -599,9 +599,9 @@ impl ArchivePoint {
         let first = self.successors.iter().filter_map(first_of).find(|it| it.time() > requested)?;
         let next = first.cluster();
         Some(format!(
-            ". The backups continue with cluster {next}, at revision {} ({}). Lower revisions \
-             of that cluster have no timestamps, and may be closer to the requested time. To \
-             select one that was not compacted, use @{next}:REVISION",
+            "\n  The next backup is of cluster {next}, at revision {} ({}).\n  Its earlier \
+             revisions may be closer to the requested time, but have no timestamps.\n  To try \
+             one, use @{next}:REVISION",
             first.revision(),
             format_time(first.time())
         ))
@@ -611,9 +611,9 @@ impl ArchivePoint {
     fn uncertain_revisions_warning(&self, uncertain_until: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(uncertain_until);
         format!(
-            "the exact time of {} is unknown, so these writes are left out. They may have been \
-             made before the requested time. To include them, select revision {uncertain_until} \
-             instead of a time",
+            "the writes of {} are left out, because their exact time is unknown. They may have \
+             been made before the requested time. To include them, select revision \
+             {uncertain_until} instead of a time",
             text::revision_range(next, uncertain_until)
         )
     }

@@ -260,9 +260,9 @@ fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) 
     };
     Failure::refused(message)
         .remedy(format!(
-            "choose which users, roles and passwords to restore.\n  - For those of the newest \
-             backup ({}{of}), add --accept-auth-from=latest\n  - For those of this restore \
-             point, add --accept-auth-from=point",
+            "choose which users, roles and passwords to restore.\n  - To take them from the \
+             newest backup ({}{of}), add --accept-auth-from=latest\n  - To take them from this \
+             restore point, add --accept-auth-from=point",
             format_time(facts.state_at)
         ))
         .of_kind(FailureKind::RevokedAccess)

@@ -720,10 +720,7 @@ pub fn find_database(path: &Path) -> Result<PathBuf, Failure> {
             return Ok(database);
         }
     }
-    let message = format!(
-        "{} is not an etcd data directory: it does not contain member/snap/db",
-        path.display()
-    );
+    let message = format!("no etcd data in {}: the file member/snap/db is missing", path.display());
     let remedy = match path.join("member/wal").is_dir() {
         true => corrupt::lost_database_remedy(path),
         false => "specify a snapshot file, a db file, an etcd data directory or an archive".into(),
@@ -805,7 +802,7 @@ mod tests {
         let open = || Source::open(directory.path(), None).unwrap_err();
         let failure = open();
         assert_eq!(failure.code, Code::NotFound);
-        assert!(failure.message.ends_with("does not contain member/snap/db"), "{failure}");
+        assert!(failure.message.ends_with("member/snap/db is missing"), "{failure}");
         // A symlink loop stands in for a permission error, which root cannot get.
         std::os::unix::fs::symlink("member", directory.path().join("member")).unwrap();
         let failure = open();

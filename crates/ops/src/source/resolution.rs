@@ -74,8 +74,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
             source_argument(location, &selector)
         )),
         Note::RecordIgnored(reason) => context.warn(format!(
-            "cannot read the archive's note about an earlier recovery (a history marker). Cause: \
-             {reason}"
+            "cannot read the archive's note about an earlier recovery. Cause: {reason}"
         )),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
@@ -180,7 +179,8 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         ),
         AmbiguityCause::Revision(revision) => {
             format!(
-                "revision {revision} exists in several histories in this archive, because etcd was restored or replaced"
+                "revision {revision} exists more than once in this archive, because etcd was \
+                 restored or replaced"
             )
         }
         AmbiguityCause::CorruptRecord => "the file that records an earlier recovery is corrupt, \
@@ -190,14 +190,11 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
             "the archive has backups of several clusters. The newest cluster, {cluster}, was \
              restored on other hosts, and may be only a test copy"
         ),
-        AmbiguityCause::Forked(Fork { earlier, later, shared, .. }) => format!(
-            "etcd was started with an empty or old data directory, so the backups since {} lack \
-             some earlier writes{}. Last revision before that start: {}. Last revision after it: \
-             {}",
+        AmbiguityCause::Forked(Fork { later, shared, .. }) => format!(
+            "etcd was started with an empty or old data directory before {}. The backups from \
+             before and after that start have different data{}",
             format_time(later.first_seen),
             shared.map(|shared| format!(" after revision {shared}")).unwrap_or_default(),
-            earlier.last_revision,
-            later.last_revision
         ),
         AmbiguityCause::Overlap { timeline, saved_at, revision, other, later } => {
             let message = format!(
@@ -272,8 +269,8 @@ fn refuse_with_choices(
         "check that the recommended backup has the dates and the number of keys that you expect"
     };
     failure.remedy(format!(
-        "{caution}.\n  If it is the right backup, run the command again with {} as the source.\
-         \n  Leave out any flag that selects a time, a revision or a timeline",
+        "{caution}.\n  If it is the right backup, run the command again with {} as the source.\n  \
+         Remove flags such as --to-time, --to-revision and --timeline",
         source_argument(location, &best.selector)
     ))
 }

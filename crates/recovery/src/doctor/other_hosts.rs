@@ -42,10 +42,9 @@ pub(super) fn check_other_hosts(
     let findings = hosts.into_iter().filter_map(|(name, report)| {
         let finding = match report {
             Ok(report) => check_version(report.version())?,
-            Err(failure) => warning(format!(
-                "this host cannot run Rekindle on the member's host. Cause: {}",
-                failure.message
-            )),
+            Err(failure) => {
+                warning(format!("cannot run Rekindle there remotely. Cause: {}", failure.message))
+            }
         };
         Some(Finding { member: Some(name), ..finding })
     });

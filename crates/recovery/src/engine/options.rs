@@ -227,15 +227,15 @@ impl RecoverOptions {
     /// Takes the revision bump from the configuration, unless a flag sets it.
     pub(crate) fn with_configured_bump(mut self, context: &Context) -> Result<Self, Failure> {
         let configured = context.cluster().map(|cluster| &cluster.recover);
-        let mut names = "--mark-compacted, and --bump-revision";
+        let mut names = "--mark-compacted and --bump-revision";
         if let Some(configured) = configured.filter(|_| self.bump_revision.is_none()) {
             self.bump_revision = configured.bump_revision;
             self.mark_compacted = configured.mark_compacted;
-            names = "recover.markCompacted, and recover.bumpRevision";
+            names = "recover.markCompacted and recover.bumpRevision";
         }
         if self.bump_revision.is_some_and(|amount| amount > 0) != self.mark_compacted {
             return Err(Failure::usage(format!(
-                "these settings must be used together: {names} above 0"
+                "{names} must be used together, and the bump must be above 0"
             )));
         }
         Ok(self)

@@ -102,12 +102,13 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
 /// majority that was emptied agrees with itself.
 pub(crate) fn inconsistency_remedy() -> Remedy {
     remedy![
-        "do not replace any member yet. Any member may have the only complete copy of the \
+        "do not replace any member yet. One of them may have the only complete copy of the \
          data.\n  1. Save each member to its own file, as in ",
         Action::SaveMember,
         "\n  2. Verify the archive with ",
         Action::ArchiveVerify,
-        "\n  3. Find the file that matches the archive. Compare each file, as in ",
+        "\n  3. Find the member whose data matches the backups. Compare each file with the \
+         archive, as in ",
         Action::Diff
     ]
 }
@@ -392,7 +393,7 @@ impl Evaluator {
             make_room_for_keys()
         } else {
             remedy![
-                "check the size in use with etcdctl endpoint status. If much of the database is \
+                "see how much of the database is used (etcdctl endpoint status). If much of it is \
                  unused, run ",
                 Action::DefragmentAll,
                 ". Otherwise, find the client that writes the \

@@ -29,9 +29,8 @@ impl ObservedCluster {
         unchecked.filter(|member| member.credentials_error().is_none()).map(|member| {
             let why = member.probes.iter().find_map(|probe| probe.status.as_ref().err());
             let note = format!(
-                "{} was not checked, because it cannot be reached at {} from this host ({}). Check \
-                 that it is running. If it has another address, add that address to --endpoints \
-                 or to the configuration.",
+                "{} was not checked: it did not answer at {} ({}). Check that it is running. If \
+                 it has another address, add that address to --endpoints or to the configuration.",
                 member.label(),
                 member.client_urls.join(", "),
                 why.map_or("", String::as_str)

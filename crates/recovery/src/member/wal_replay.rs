@@ -25,9 +25,9 @@ use tempfile::TempDir;
 const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const OTHER_ETCD_REMEDY: &str = "choose one:\n  - Add --etcd FILE with an etcd binary of the cluster's version\n  - To skip \
-     the WAL entries that need etcd and lose their writes, add --allow-wal-loss. Also remove \
-     etcd from PATH, so that Rekindle does not try it again";
+const OTHER_ETCD_REMEDY: &str = "choose one:\n  - Add --etcd FILE with an etcd binary of the \
+     cluster's version\n  - To continue and lose these WAL entries, add --allow-wal-loss, and use \
+     a PATH without etcd";
 
 /// A member's database with the entries of its WAL.
 #[derive(Debug)]
@@ -121,8 +121,8 @@ fn ensure_applied(database: &Path, last: RaftIndex) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "cannot apply the WAL: a temporary etcd reached only entry {reached} of {last}. It ran \
-         on a copy, so the original data is unchanged"
+        "cannot apply the WAL: etcd stopped at entry {reached} of {last}. It used a copy, so the \
+         original data is unchanged"
     );
     Err(Failure::new(Code::Failed, message).remedy(OTHER_ETCD_REMEDY))
 }

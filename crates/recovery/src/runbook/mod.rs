@@ -214,8 +214,10 @@ impl<'a> RunbookArchive<'a> {
             .clone()
             .and_then(|opened| unlock(context, opened, &ReadKeyOptions::default()));
         for recipient in unlocked.as_ref().map(Archive::recipients).unwrap_or_default() {
-            let _ =
-                writeln!(text, "  - the private key for recipient {recipient} is kept at: {BLANK}");
+            let _ = writeln!(
+                text,
+                "  - the private key for public key {recipient} is kept at: {BLANK}"
+            );
         }
         for path in self.configured.iter().flat_map(|archive| &archive.identities) {
             let _ = writeln!(text, "  - on this host: {}", code(&path.to_string_lossy()));
@@ -430,9 +432,9 @@ impl<'a> RunbookFacts<'a> {
         }
         let _ = write!(
             text,
-            "Printed at {now}. Cluster ID {id}, etcd {version}. Program: rekindle {}, {program}, \
-             SHA-256\n{digest}.\nEmergency contact: {BLANK}\n\n## Members\n\n| Name | ID | Peer \
-             URLs | Client URLs |\n|---|---|---|---|\n",
+            "Printed at {now}. Cluster ID {id}, etcd {version}. Program: rekindle {} at \
+             {program}, with SHA-256\n{digest}.\nEmergency contact: {BLANK}\n\n## Members\n\n| \
+             Name | ID | Peer URLs | Client URLs |\n|---|---|---|---|\n",
             env!("CARGO_PKG_VERSION"),
         );
         for member in &self.members {
@@ -649,7 +651,7 @@ impl<'a> RunbookFacts<'a> {
             let intro = if number == 0 {
                 "   From"
             } else {
-                "\n   If the backup above is unavailable, from"
+                "\n   If the backup above is unavailable, restore from"
             };
             let kind = if source.is_archive { "archive " } else { "" };
             let _ = writeln!(text, "{intro} {kind}{}:\n", plain(&source.name));

@@ -26,8 +26,8 @@ fn new_root_password(context: &Context, request: &Request) -> Result<Option<Stri
     match credentials(context)? {
         Some((ROOT, password)) => Ok(Some(password)),
         _ => Err(Failure::refused(
-            "spec.resetRootPassword cannot be used, because this restore does not log in as root \
-             with a password",
+            "spec.resetRootPassword cannot be used, because spec.etcd does not give the user root \
+             and its password",
         )
         .remedy(
             "create a new EtcdRestore with spec.etcd.username set to root. Set \

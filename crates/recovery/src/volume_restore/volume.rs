@@ -111,7 +111,7 @@ impl<'a> Volume<'a> {
         if let Some(fence) = self.fence_to_roll_back()? {
             fence.close(&RealDisk).map_err(explain)?;
         }
-        context.info(format!("{}: the restored data is not in use", self.name));
+        context.info(format!("{}: rolling back; etcd will not use the restored data", self.name));
         Ok(())
     }
 
@@ -274,9 +274,8 @@ fn explain(error: Error) -> Failure {
     let remedy = match &error {
         Error::InUse { .. } => "stop the pod that still uses this volume".to_owned(),
         Error::FencedBy { path, id } => format!(
-            "to roll back, delete the EtcdRestore with the ID {id}. If that EtcdRestore no \
-             longer exists, delete the placeholder file {0}, and rename the directory \
-             {0}.fenced-{id} to that name",
+            "to roll back, delete the EtcdRestore with the ID {id}. If that EtcdRestore no longer \
+             exists, delete the file {0}, and rename the directory {0}.fenced-{id} to {0}",
             path.display()
         ),
         _ => return error.into(),

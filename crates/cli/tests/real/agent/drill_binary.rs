@@ -87,9 +87,9 @@ fn a_drill_starts_the_binary_of_the_static_pod_and_of_no_scheduled_pod() {
     node.add_container("imitation", SCHEDULED_UID);
     let (report, warnings) = node.drill("$DRILL --spool spool");
     assert_eq!((&report["booted"], &report["etcd"]), (&json!(false), &Value::Null));
-    assert!(warnings.contains("no static pod that is running"), "{warnings}");
+    assert!(warnings.contains("no running static pod"), "{warnings}");
     let refused = exits(2, node.shell("$DRILL --spool spool --probe /shop/")).stderr;
-    assert!(refused.contains("no static pod that is running"), "{refused}");
+    assert!(refused.contains("no running static pod"), "{refused}");
 
     node.add_container("member", STATIC_UID);
     let (report, _) = node.drill("$DRILL --spool spool --probe /shop/");

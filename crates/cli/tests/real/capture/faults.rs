@@ -647,7 +647,7 @@ fn goes_back(is_followed: bool) {
     let target = format!("--data-dir={}", place.path().join("restored").display());
     let point = place.at(format!("{then}:{before}"));
     let plan = done(["restore", &point, &target, "--dry-run"]);
-    assert!(plan.contains("newer backups of this cluster") && plan.contains(now), "{plan}");
+    assert!(plan.contains("newer backups on a separate branch") && plan.contains(now), "{plan}");
     let output = rekindle(["hashkv", &place.at(before)]).output().unwrap();
     assert_eq!(output.status.code(), Some(4));
     assert!(String::from_utf8(output.stderr).unwrap().contains("(recommended)"));

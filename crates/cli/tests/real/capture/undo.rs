@@ -93,7 +93,7 @@ fn finds_the_key_prefix_and_refuses_another_cluster() {
     assert!(done(undo).contains("namespace shop, 1 object"));
     assert!(done(["get", &archive, "ns/kube-system"]).contains("kind: Namespace"));
     put(&cluster, system, &namespace("kube-system", "9"));
-    assert!(exits(4, undo).all().contains("does not belong to the Kubernetes cluster"));
+    assert!(exits(4, undo).all().contains("does not match the Kubernetes cluster"));
 }
 
 /// The archive is ahead of the revision at which `undo` connects, or behind the cluster's compaction.
@@ -145,7 +145,7 @@ fn a_busy_cluster_with_another_history_is_refused() {
         let (point, endpoints) = (place.at(revision), endpoints(&cluster));
         let refusal =
             failed(4, ["undo", &point, "--endpoints", &endpoints, "--prefix", prefix, "--yes"]);
-        assert!(refusal.contains("does not belong to the selected backups"), "{refusal}");
+        assert!(refusal.contains("does not match the selected backups"), "{refusal}");
     };
     refuses("/app/");
     refuses("/app/orders/");

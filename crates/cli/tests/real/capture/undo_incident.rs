@@ -416,6 +416,6 @@ fn the_late_deletion_of_a_dependent_leads_to_its_owner() {
     assert!(plan.contains("Will restore 2 of 2 objects"), "{plan}");
 
     let listed = exits(0, ["history", scene.place.archive().to_str().unwrap(), "--since=1h"]);
-    assert!(listed.stderr.contains("history start at that time"), "{}", listed.stderr);
+    assert!(listed.stderr.contains("backups start at that time"), "{}", listed.stderr);
     assert!(listed.stdout.contains("deleted  secrets/owned -n shop"), "{}", listed.stdout);
 }

@@ -64,7 +64,7 @@ fn a_resume_from_another_host_does_not_drop_the_chosen_backup() {
     let mut elsewhere = recover(&scene, &["--resume=r1", "--all-members", "--exclude-member=m2"]);
     elsewhere.env("HOME", scene.path("elsewhere"));
     let refusal = failed(4, elsewhere);
-    assert!(refusal.contains("does not select that backup"), "{refusal}");
+    assert!(refusal.contains("can resume only with that backup"), "{refusal}");
 
     // The ID alone recalls the configuration, and so must the command that it prints.
     let mut by_id = rekindle(["recover", "--resume=r1", "--yes"]);

@@ -83,5 +83,5 @@ fn the_longer_of_two_archived_histories_is_not_restored() {
     let scene = forked(25);
     failed(3, rekindle(["save", &scene.path("archive")]).args(scene.reaching()));
     scene.hosts.iter().for_each(Host::lose);
-    assert_alerts(&scene, "lack some earlier writes");
+    assert_alerts(&scene, "that start have different data");
 }

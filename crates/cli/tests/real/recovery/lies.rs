@@ -105,7 +105,7 @@ fn reports_member_whose_hash_cannot_be_verified() {
     let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let text = exits(0, scene.recover(&words)).all();
     assert!(text.contains("0 of 1 members report this HashKV"), "{text}");
-    assert!(text.contains("(running member: 0, restore point: 3)"), "{text}");
+    assert!(text.contains("different revisions (0 and 3)"), "{text}");
     scene.has(5);
 }
 

@@ -10,7 +10,7 @@ use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use std::fs;
 
-const WARNING: &str = "set initial-cluster-state to existing on m0,";
+const WARNING: &str = "set initial-cluster-state=existing on m0,";
 
 /// Three members with the state `new` in their settings. The backup has five of their seven keys.
 fn static_cluster(version: Version) -> Scene {

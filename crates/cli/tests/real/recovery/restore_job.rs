@@ -223,7 +223,7 @@ fn the_old_cluster_is_the_latest_after_a_rollback() {
     jobs.on_all(Task::Stage, &staged);
     jobs.on_all(Task::Activate, &Outcome::Done);
     let listed = done(rekindle(["archive", "list", &jobs.request.location]));
-    assert!(listed.contains("was restored by a recovery"), "{listed}");
+    assert!(listed.contains("was recovered"), "{listed}");
     write_and_save(&jobs, 5);
     jobs.on_all(Task::Deactivate, &Outcome::Done);
     jobs.on_all(Task::Reinstate, &Outcome::Done);
@@ -332,7 +332,7 @@ fn a_new_root_password_is_refused_unless_the_restore_sets_it() {
         for (user, password, resets, refusal) in [
             ("nobody", "any", false, "user \"nobody\" does not exist"),
             ("app", "its-own", false, "lacks the root role"),
-            ("app", "its-own", true, "does not log in as root"),
+            ("app", "its-own", true, "does not give the user root"),
             ("root", "generated", false, "set spec.resetRootPassword to true"),
         ] {
             jobs.log_in_as(user, password);

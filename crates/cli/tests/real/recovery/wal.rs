@@ -80,7 +80,10 @@ fn all_acknowledged_writes_are_recovered_without_etcd() {
     // An older binary does not report that it can replay.
     scene.lie("m", "look", "s/\"replay\":/\"ignore\":/");
     let refused = exits(4, scene.recover(&[])).all();
-    assert!(refused.contains("older Rekindle") && refused.contains("--etcd FILE"), "{refused}");
+    assert!(
+        refused.contains("too old to apply a WAL") && refused.contains("--etcd FILE"),
+        "{refused}"
+    );
     fs::remove_file(scene.path("lie")).unwrap();
 
     let text = exits(0, scene.recover(&[])).all();
@@ -140,7 +143,7 @@ fn a_replay_by_etcd_must_reach_the_end_of_the_wal() {
         let other = format!("exec {etcd} \"$@\" --data-dir {}", scene.path("other"));
         let other = format!("--etcd={}", scene.script("other-etcd", &other));
         let failure = exits(1, scene.recover(&["--from=m0", &other, "--id=r1"])).all();
-        assert!(failure.contains("etcd reached only entry"), "{failure}");
+        assert!(failure.contains("etcd stopped at entry"), "{failure}");
         done(scene.recover(&["--from=m0", &format!("--etcd={etcd}"), "--id=r1"]));
         scene.has(5);
     }

@@ -183,7 +183,7 @@ fn flags_select_restore_points() {
     let certain = format!("selected revision {}, ", between.bases[0]);
     assert!(told.contains("requested time ") && told.contains(&certain), "{told}");
     let others = rekindle_os::text::revision_range(between.bases[0] + 1, between.bases[1]);
-    assert!(told.contains("warning: the exact time of") && told.contains(&others), "{told}");
+    assert!(told.contains("their exact time is unknown") && told.contains(&others), "{told}");
     let goes_to = format!("the newest revision in the archive is {} (", between.bases[1]);
     assert!(told.contains("not restored") && told.contains(&goes_to), "{told}");
     let (code, told) = plan(&archive, &["--latest"]);

@@ -265,7 +265,7 @@ fn prune_deletes_old_points_after_confirmation() {
     };
     let (removed, warned) = prune(&["prune"]);
     assert_eq!(removed, 0);
-    assert!(warned.contains("no retention rule limits"), "{warned}");
+    assert!(warned.contains("no retention rule applies"), "{warned}");
     let daily = ["prune", "--keep-daily=7"];
     assert_eq!(prune(&daily).0, 0, "the older backup is the newest verified one");
     done(archive(&["verify", "--level=proven"], &place));

@@ -114,8 +114,8 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         false if plan.verifies => "will verify the latest backup",
         false => "will keep the existing backups, which the agent verifies",
     };
-    let mut schedule = "continuous backup\nevery day: take a base backup, check the backups, \
-         delete expired ones, test a restore"
+    let mut schedule = "continuous backup\nevery day: take a full (base) backup, check the \
+         backups, delete expired ones, test a restore"
         .to_owned();
     if plan.host_files {
         schedule += "\nbackup of this host's certificates, manifests and encryption-at-rest keys";
@@ -130,7 +130,7 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
             format!(
                 "{backup}{}",
                 if plan.host_files {
-                    "\nwill save this host's certificates, manifests and keys"
+                    "\nwill back up this host's certificates, manifests and key files"
                 } else {
                     ""
                 }

@@ -126,7 +126,10 @@ pub fn run(
         all.extend(checks);
     }
     if !config.alarms.accept.is_empty() {
-        text += &format!("\nAccepted warnings: {}\n", config.alarms.accept.join(", "));
+        text += &format!(
+            "\nWarnings turned off by alerts.accept: {}\n",
+            config.alarms.accept.join(", ")
+        );
     }
     ensure_no_problems(path, &conflicts)?;
     context.print(&text)?;

@@ -194,8 +194,8 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
             context.suggest(ShellCommand::rekindle("archive list").location(location))
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
-            "the cluster was restored or rolled back, so this backup does not continue the \
-             earlier backups. Those are kept, under timeline ID {timeline}"
+            "the cluster was restored or rolled back, so this backup starts a new series of \
+             backups (a timeline). The earlier series is kept, with timeline ID {timeline}"
         )),
     }
 }
@@ -230,15 +230,15 @@ impl SavedBase<'_> {
             return None;
         };
         let message = format!(
-            "the snapshot conflicts with the base backup of revision {older} or with the change \
-             log. The new backup was saved separately, and may contain wrong data. \
-             Details: {contradiction}"
+            "the snapshot conflicts with the earlier backups (since revision {older}). It was \
+             saved separately, and may contain wrong data\nDetails: {contradiction}"
         );
         Some(Failure::new(Code::BadData, message).remedy(
             "if the cluster was restored from another backup, do nothing. Otherwise, find the \
              faulty member:\n  1. For each member, run `rekindle save --endpoints=MEMBER FILE` \
-             with its client URL and a new file name.\n  2. For each file, run \
-             `rekindle hashkv FILE`.\n  3. Compare the hashes at the same revision.",
+             with its client URL and a new file name.\n  2. For each file, run `rekindle hashkv \
+             FILE`.\n  3. Compare the hashes at the same revision. A member with a different hash \
+             is probably faulty.",
         ))
     }
 }
@@ -358,8 +358,8 @@ fn format_comparison(comparison: &BaseComparison) -> String {
         }
         BaseComparison::Contradicted { older, .. } => {
             format!(
-                "CONFLICT: this backup contradicts the archive's earlier data (the base backup \
-                 of revision {older}, or the change log). Both are kept"
+                "CONFLICT: this backup and the earlier backups (since revision {older}) have \
+                 different data for the same revision. Both are kept"
             )
         }
     }

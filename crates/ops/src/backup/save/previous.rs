@@ -112,9 +112,9 @@ impl PreviousSnapshot {
             self.storage.location(&self.name)
         };
         context.warn(format!(
-            "the cluster was rolled back: this snapshot (revision {}) may lack writes that \
-             the previous snapshot (revision {}) has. This happens when etcd is emptied, restored \
-             or replaced. The previous snapshot is kept as {kept}",
+            "etcd was emptied, restored or replaced, so this snapshot (revision {}) may lack \
+             writes that the previous snapshot (revision {}) has. The previous snapshot is kept \
+             as {kept}",
             new.revision(),
             old.revision()
         ));

@@ -64,8 +64,10 @@ pub(super) fn run(
     let start = match first {
         Some(first) => {
             let time = format_time(first.state_at);
-            context
-                .warn(format!("changes before {time} are not listed, because the backups of this history start at that time"));
+            context.warn(format!(
+                "changes before {time} are not listed, because the selected backups \
+                     start at that time"
+            ));
             points.open(&format!("{}:{}", first.timeline, first.last))?
         }
         None => points.open(since)?,

@@ -58,7 +58,7 @@ fn find_binary(host: &Host, manifest: &Manifest) -> Result<PathBuf, String> {
     let path = manifest.path.display();
     match members.as_slice() {
         [(root, spec)] => root.find_program(host, spec),
-        [] => Err(format!("no static pod that is running matches the etcd command in {path}")),
+        [] => Err(format!("no running static pod matches {path}")),
         _ => Err(format!("{} containers run the command in {path}", members.len())),
     }
 }

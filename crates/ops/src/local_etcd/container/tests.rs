@@ -82,12 +82,12 @@ impl Node {
 fn only_the_static_pod_is_chosen() {
     let (member, look_alike) = (Container::recorded(MEMBER), Container::recorded(LOOK_ALIKE));
     Node::with(&[&member, &look_alike]).assert_finds(&member);
-    Node::with(&[&look_alike]).assert_refuses("no static pod");
+    Node::with(&[&look_alike]).assert_refuses("no running static pod");
     // Nothing but the cgroup is evidence.
     let mut twin = Container { id: look_alike.id, spec: member.spec.clone() };
     twin.spec["linux"] = look_alike.spec["linux"].clone();
     Node::with(&[&member, &twin]).assert_finds(&member);
-    Node::with(&[&twin]).assert_refuses("no static pod");
+    Node::with(&[&twin]).assert_refuses("no running static pod");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_bundle_in_a_volume_is_ignored() {
     let root = format!("/var/lib/kubelet/pods/1/volumes/kubernetes.io~nfs/v{}", member.root());
     node.write(MOUNT_TABLE, &format!("{TABLE}9 1 0:9 / {root} rw - nfs4 server:/ rw\n"));
     node.add(&root, &member.spec);
-    node.assert_refuses("no static pod");
+    node.assert_refuses("no running static pod");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn the_member_must_be_the_only_static_pod_with_its_command() {
     Node::with(&[&member, &other]).assert_refuses("2 containers");
     other.spec["process"]["args"][1] = json!("--data-dir=/var/lib/etcd-events");
     Node::with(&[&member, &other]).assert_finds(&member);
-    Node::with(&[&other]).assert_refuses("no static pod");
+    Node::with(&[&other]).assert_refuses("no running static pod");
 }
 
 #[test]

@@ -91,7 +91,9 @@ pub(super) fn ensure_consistent_bump(
                 plan.revision
             );
             Err(Failure::refused(message).remedy(format!(
-                "if some members already run from this backup, use the same --bump-revision as for them.\nOtherwise restore every host with --bump-revision {} --mark-compacted.",
+                "if you already restored other members from this backup, use the same \
+                 --bump-revision here.\nOtherwise restore every host with --bump-revision {} \
+                 --mark-compacted.",
                 bump.amount
             )))
         }

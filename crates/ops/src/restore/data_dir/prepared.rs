@@ -390,7 +390,9 @@ fn ensure_never_joined(plan: &Plan, target: &Target) -> Result<(), Failure> {
                 plan.index()
             );
             Err(Failure::refused(message).remedy(
-                "choose one:\n  - To restore the whole cluster, use one new --initial-cluster-token on all members.\n  - To recover only this member, remove it from the cluster and add it again.",
+                "choose one:\n  - To restore the whole cluster, choose a new \
+                 --initial-cluster-token, and use it on all members.\n  - To recover only this \
+                 member, remove it from the cluster and add it again.",
             ))
         }
         _ => Ok(()),

@@ -73,8 +73,8 @@ impl PlanFormatter<'_> {
             && let Some(at) = base.auth_time
         {
             let users = format!(
-                "users, roles and passwords will be restored as of {}, because the change log \
-                 does not record them",
+                "users, roles and passwords will be restored as of {}. Later changes to them are \
+                 not in the backup",
                 format_time(at)
             );
             rows.insert(3, ("users", users));
@@ -407,9 +407,9 @@ pub(crate) fn next_steps(source: &Source, plan: &Plan, targets: &[Target]) -> St
             _ => "the same source".to_owned(),
         };
         format!(
-            "next:\n  1. On the other {hosts}, run the same restore with each host's own member \
-             name. Use {point}\n  2. Check that each plan shows cluster {}.\n  3. Start etcd on \
-             all hosts.\n",
+            "next:\n  1. On the other {hosts}, run the same restore with that member's --name. \
+             Use {point}\n  2. Check that each plan shows cluster {}.\n  3. Start etcd on all \
+             hosts.\n",
             plan.cluster.id
         )
     } else {

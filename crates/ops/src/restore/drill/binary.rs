@@ -48,7 +48,7 @@ impl EtcdBinary {
         match self {
             Self::Installed(_) | Self::StaticPod(_) => None,
             Self::Unusable(reason) => Some(format!(
-                "etcd was not found in PATH. No static pod has a usable etcd ({reason})"
+                "etcd was not found in PATH, and cannot be taken from a static pod ({reason})"
             )),
             Self::Missing => Some("etcd was not found in PATH".to_owned()),
         }
@@ -57,8 +57,10 @@ impl EtcdBinary {
     /// Fails if there is no binary, which probes require.
     pub(crate) fn ensure_runs_probes(&self) -> Result<(), Failure> {
         self.missing_reason().map_or(Ok(()), |reason| {
-            Err(Failure::usage(format!("the drill's key probes require a running etcd. {reason}"))
-                .remedy(format!("choose one:\n  - {SET_ETCD}\n  - remove the probes")))
+            Err(Failure::usage(format!(
+                "the drill needs an etcd binary to check keys (--probe), but {reason}"
+            ))
+            .remedy(format!("choose one:\n  - {SET_ETCD}\n  - remove the probes")))
         })
     }
 }

@@ -213,7 +213,8 @@ fn prepare_etcd(
         binary.ensure_runs_probes()?;
     }
     context.warn(format!(
-        "the drill only checks the restored files, and does not start etcd. {}. Set the etcd binary with --etcd",
+        "the drill only checks the restored files, and does not start etcd. To test with etcd, \
+         set its binary with --etcd\n  Cause: {}",
         binary.missing_reason().unwrap_or_default()
     ));
     Ok(None)

@@ -156,10 +156,9 @@ impl DrillResults {
                 let (member, revision) = (entry.facts.member, group_digits(entry.facts.last.get()));
                 format!("matches the HashKV that member {member} reported at revision {revision}")
             }
-            None => {
-                "not compared (not an error). The archive has no HashKV from an etcd member for this restore point"
-                    .to_owned()
-            }
+            None => "not compared with the original cluster (not an error): its HashKV was not \
+                 recorded for this restore point"
+                .to_owned(),
         }
     }
 }

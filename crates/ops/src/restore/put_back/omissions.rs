@@ -26,7 +26,8 @@ const CUSTOM_STATUS: Omission = omission(
     "their operator must rebuild it. put-back writes the status only when it creates an object, \
      and the API server ignores it if the type has a status subresource",
 );
-const UID: Omission = omission("uid", "UIDs", "references to an old UID no longer match");
+const UID: Omission =
+    omission("uid", "UIDs", "new UIDs are assigned, so references to the old ones break");
 const CREATION_TIME: Omission =
     omission("creationTimestamp", "creation times", "an object's age starts again at zero");
 const VERSION: Omission = omission(
@@ -42,7 +43,7 @@ const OWNERS: Omission = omission(
 const OWNER_UIDS: Omission = omission(
     "ownerUids",
     "UIDs in owner references",
-    "they are set to the UIDs of the owners that exist now",
+    "they are updated to the owners' current UIDs",
 );
 const MANAGERS: Omission = omission(
     "managedFields",

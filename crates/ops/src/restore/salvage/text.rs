@@ -223,6 +223,9 @@ impl Summary {
                     If the member's WAL is in another directory, set --wal-dir"
                 .into();
         };
+        if wal.applied == 0 && wal.not_applied == 0 && wal.first_not_applied.is_none() {
+            return "no readable entries to apply".into();
+        }
         let (applied, not_applied) = (group_digits(wal.applied), group_digits(wal.not_applied));
         let mut text = format!("readable entries: {applied} applied, {not_applied} not applied");
         if let Some((index, reason)) = wal.first_not_applied {

@@ -66,7 +66,7 @@ impl<'a> Undo<'a> {
             // The etcd user may be allowed to read only the selected keys.
             Err(failure) => {
                 self.context.warn(format!(
-                    "the list of other missing keys is not available. This does not affect the \
+                    "cannot check whether other keys are missing too. This does not affect the \
                      keys that you selected. Cause: {}",
                     failure.message
                 ));

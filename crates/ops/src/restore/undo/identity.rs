@@ -55,10 +55,11 @@ pub(super) fn ensure_same_cluster(
         None => compare_history(options, source, cluster, found)?,
     };
     let Some(difference) = difference else { return Ok(()) };
-    Err(Failure::refused(format!("{} does not belong to {difference}", live.endpoint())).remedy(
-        "check --endpoints and the archive.\nTo copy objects or keys into another cluster, use \
+    Err(Failure::refused(format!("the cluster at {} does not match {difference}", live.endpoint()))
+        .remedy(
+            "check --endpoints and the archive.\nTo copy objects or keys into another cluster, use \
          `rekindle put-back`",
-    ))
+        ))
 }
 
 /// Describes how the cluster differs from that of the archive. A restore changes the cluster ID, and

@@ -39,7 +39,7 @@ fn describe_skip(reason: UndoSkip) -> &'static str {
             "their namespace, CRD or owner is missing or was replaced, so Kubernetes would delete them"
         }
         UndoSkip::NameReused => "Kubernetes has created them again",
-        UndoSkip::Lease => "a key that had a lease would never expire after a restore",
+        UndoSkip::Lease => "keys with a lease would never expire if they were restored",
         UndoSkip::Pod => "controllers start these pods again",
         UndoSkip::Controller => "a controller will create each one again",
     }
@@ -191,8 +191,8 @@ impl Report<'_> {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times (the list is shortened, but has every object that grants \
-                 access):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
+                "  deletion times (shortened; Secrets, ServiceAccounts and RBAC objects are \
+                 always shown):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
                 group_digits(more)
             ),
         }
@@ -282,8 +282,8 @@ impl Report<'_> {
                 })
                 .collect();
             text += &format!(
-                "  Also deleted in this incident and still missing, but not selected: {}\n    {}\n\
-                 To restore those too, run:\n  {command}\n",
+                "  Not selected, but deleted at about the same time: {}\n    {}\nTo restore those \
+                 too, run:\n  {command}\n",
                 kinds.join(", "),
                 sample(outside()).unwrap_or_default(),
             );

@@ -309,7 +309,7 @@ impl Failure {
                 corrupt_archive(message).remedy(advice!(
                     "do one of these:\n  - If you have a copy of the archive (COPY), run ",
                     suggest::repair_archive(),
-                    format!("\n  - Otherwise, remove the name {name:?} with "),
+                    format!("\n  - Otherwise, remove the restore point's name {name:?} with "),
                     remove.arg(name).purpose("remove the name")
                 ))
             }

@@ -125,11 +125,14 @@ impl Importer<'_> {
         if self.cluster.is_none() && self.archive.history_records()?.valid.iter().any(has_replaced)
         {
             return Err(Failure::refused(format!(
-                "cannot tell which cluster {} is from. It has the members of cluster {cluster}, \
-                 but it was taken after a restore replaced that cluster",
+                "cannot tell which cluster {} is from. Its members match cluster {cluster}, but a \
+                 restore had already replaced that cluster",
                 source.path.display()
             ))
-            .remedy("find the cluster that was running when the backup was taken, with `rekindle archive list`. Then import again with that cluster's ID as --cluster-id"));
+            .remedy(
+                "find the ID of the cluster of that time with `rekindle archive list`, and \
+                 import again with --cluster-id",
+            ));
         }
         if let Some(end) = self.archive.log_end(cluster)?.filter(|end| end.last > own.revision()) {
             let message = format!(

@@ -80,14 +80,12 @@ pub(crate) fn check_archive(
         return found;
     }
     if let Some(why) = archive.decrypt_error.as_ref().filter(|_| !archive.lacks_key) {
-        let message = format!(
-            "archive {place} cannot be decrypted with the given private keys \
-         ({why})"
-        );
+        let message = format!("archive {place} cannot be decrypted ({why})");
         let remedy = remedy![
             "run ",
             Action::DoctorWithKey,
-            " with the recovery key. If a key file of the archive is missing, repair the archive from a copy"
+            " with the private key that you keep offline (the recovery key). If a file is missing \
+             from the archive, repair the archive from a copy"
         ];
         let finding = Finding::new(FindingKind::Encrypted, message, remedy).about(place);
         found.push(Finding { severity: Severity::Urgent, ..finding });
@@ -273,9 +271,9 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
              there is from a different cluster ({archived}, revision {newest})"
         );
         let remedy = remedy![
-            "if the cluster has the data that you expect, for example after a restore, run ",
+            "if the cluster has the data that you expect, for example after a restore, back it up: run ",
             Action::Save,
-            " or start the Rekindle agent, to back it up"
+            " or start the Rekindle agent"
         ];
         add(FindingKind::NewCluster, message, remedy);
     }

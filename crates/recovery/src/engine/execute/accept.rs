@@ -161,9 +161,9 @@ impl Executor<'_> {
                 if compact_revision != staged.compact_revision =>
             {
                 format!(
-                    "the HashKV check was skipped, because hashes can be compared only at the \
-                     same compact revision (running member: {}, restore point: {}). This is not \
-                     a sign of corruption",
+                    "the HashKV check was skipped, because the member and the backup were \
+                     compacted at different revisions ({} and {}). This is not a sign of \
+                     corruption",
                     compact_revision.max(0),
                     staged.compact_revision.max(0)
                 )
@@ -244,13 +244,13 @@ impl Executor<'_> {
             match self.had_data.as_deref() {
                 Some([]) => {}
                 Some(names) => self.print(&format!(
-                    "The old data of {} was kept, as DATA-DIR.fenced-{id} or \
-                     DATA-DIR/member.fenced-{id}\n",
+                    "The old data of {} was kept. Look for *.fenced-{id} next to or inside etcd's \
+                     data directory\n",
                     names.join(", ")
                 ))?,
                 None => self.print(&format!(
-                    "If a member had old data, it was kept, as DATA-DIR.fenced-{id} or \
-                     DATA-DIR/member.fenced-{id}\n"
+                    "If a member had old data, it was kept. Look for *.fenced-{id} next to or \
+                     inside etcd's data directory\n"
                 ))?,
             }
             if staged.is_kubernetes() {

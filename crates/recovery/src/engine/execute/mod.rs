@@ -433,8 +433,7 @@ impl Executor<'_> {
                 self.survey.refresh(self.world, &goal).and_then(|()| self.plan(&goal, false))
             {
                 let why = refusal.message.lines().next().unwrap_or_default();
-                return failure
-                    .append(&format!("Rekindle did not roll the recovery back. Reason: {why}"));
+                return failure.append(&format!("The recovery was not rolled back. Reason: {why}"));
             }
         }
         self.ui.info(&failure.message);

@@ -94,7 +94,7 @@ impl Executor<'_> {
         } else if stopped.iter().any(|old| old.staged != self.staged) {
             "at least one host no longer has the temporary copy"
         } else if !self.is_bump_enough(plan.expected.revision, highest) {
-            "the old cluster's newest writes require a larger revision bump"
+            "the old cluster has accepted more writes, so the new cluster needs a higher revision"
         } else {
             return Ok(());
         };

@@ -196,8 +196,7 @@ impl Planner<'_> {
             {
                 format!(
                     "cannot tell which data is correct: {name} lacks writes that the backup has. \
-                     etcd was started with an empty or old data directory, which may have been \
-                     intended"
+                     etcd was started with an empty or old data directory, perhaps on purpose"
                 )
             }
             (Relation::Unknown, _) if needs_proof => format!(
@@ -225,13 +224,16 @@ impl Planner<'_> {
         {
             // A restart of the serving members would decide nothing.
             let restore = advice!("choose one:\n  - To restore the backup, run ", restore);
-            let remedy =
-                remedy![restore, "\n  - To keep the members' data, run ", Action::KeepData];
+            let remedy = remedy![
+                restore,
+                "\n  - To give up those writes and back up the members' data from now on, run ",
+                Action::KeepData
+            ];
             return Err(Objection::advising(Failure::refused(message), remedy).into());
         }
         let keep = from.map_or_else(|| goal.stating(&Statement::AcceptLoss).same_command(), choose);
         let remedy = advice!(
-            "choose one:\n  - To keep the members' data, run ",
+            "choose one:\n  - To keep the members' data and give up those writes, run ",
             keep.purpose("continue without the backup's writes"),
             "\n  - To restore the backup, run ",
             restore
@@ -299,9 +301,8 @@ impl Planner<'_> {
             let is_choice = matches!(loss.comparison.relation, Relation::Forked { .. })
                 || (loss.copy == CopyId::Backup && draft.source().is_some());
             if let Some(saved) = loss.comparison.surplus[1].as_ref().filter(|_| is_choice) {
-                let verb = if loss.copy == CopyId::Backup { "restored" } else { "kept" };
                 let saved = describe(saved, &self.copy_place(loss.kept));
-                let _ = writeln!(text, "  if you {verb} {name} instead, you would lose {saved}");
+                let _ = writeln!(text, "  this plan keeps {saved}, which {name} lacks");
             }
         }
         text
@@ -331,15 +332,15 @@ fn keys(surplus: &Surplus) -> String {
     let counts = [(created, "created"), (deleted, "deleted"), (written, "modified")];
     let counts = counts.into_iter().filter(|(count, _)| **count > 0);
     let counts: Vec<_> = counts
-        .map(|(count, word)| format!("{word} {}", rekindle_os::text::count(*count, "key")))
+        .map(|(count, word)| format!("{} {word}", rekindle_os::text::count(*count, "key")))
         .collect();
     match (counts.join(", "), top_kinds(kinds)) {
         (counts, _) if counts.is_empty() => counts,
         (counts, kinds) if kinds.is_empty() => {
-            format!(" (those writes {counts})")
+            format!(" ({counts})")
         }
         (counts, kinds) => {
-            format!(" (those writes {counts}; Kubernetes objects created or deleted: {kinds})")
+            format!(" ({counts}; Kubernetes objects created or deleted: {kinds})")
         }
     }
 }

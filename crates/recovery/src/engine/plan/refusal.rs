@@ -72,7 +72,7 @@ impl Refusal {
             let command =
                 self.stated.same_command().purpose("continue with all of the suggested flags");
             advice!(
-                "only if you accept the risks of all these problems, run ",
+                "to continue despite all problems above, and only if you accept their risks, run ",
                 command,
                 "\nOtherwise, solve each problem:"
             )
@@ -201,8 +201,8 @@ impl Planner<'_> {
         }
         let reasons: Vec<_> = hosts.iter().map(|host| host.describe()).collect();
         let failure = Failure::refused(format!(
-            "risk of two clusters: Rekindle cannot stop etcd on a host that it cannot inspect. \
-             etcd may still accept writes there, or have newer data\n{}",
+            "risk of two clusters: Rekindle cannot check or stop etcd on the hosts below. etcd \
+             may still accept writes there, or have newer data\n{}",
             reasons.join("\n")
         ));
         let reach = "make these hosts reachable with ssh, or give their ssh addresses";

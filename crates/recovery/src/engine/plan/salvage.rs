@@ -79,8 +79,8 @@ impl<'a> Planner<'a> {
             return Ok(backup_in(self.ask(Question::Salvage { host, accept_loss: true })?));
         }
         let failure = Failure::refused(format!(
-            "no host has intact data. A salvage of the data of {} may give missing keys or \
-             wrong values (see the report above)",
+            "no host has intact data. The data salvaged from {} may lack keys or have wrong \
+             values (see the report above)",
             survey.hosts[host].name
         ))
         .remedy(advice!(

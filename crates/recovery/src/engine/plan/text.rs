@@ -9,6 +9,7 @@ use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
 use rekindle_archive::position::Relation;
 use rekindle_ops::runtime::text::format_bytes;
+use rekindle_ops::runtime::time::format_time;
 use rekindle_os::text::escape_controls;
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -16,8 +17,7 @@ use std::fmt::Write;
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
 const IF_REJECTED: &str = ". If etcd exits during startup, the member will be replaced";
-const OWN_WRITES: &str =
-    "Any writes that exist only on this member will remain in its old data directory";
+const OWN_WRITES: &str = "Writes that only this member has will not reach the cluster. They stay in its old data directory";
 
 /// The source label of a member's data. Hosts store it, so it must not change.
 pub(crate) fn member_source_label(name: &str) -> String {
@@ -180,7 +180,7 @@ impl Planner<'_> {
     pub(super) fn unreadable_disks(&self) -> impl Iterator<Item = String> {
         self.survey.reports().filter(|host| host.is_unreadable()).map(|host| {
             format!(
-                "the data of {} cannot be read, and may have newer writes ({})",
+                "the data of {} cannot be read, and may have newer writes. Cause: {}",
                 escape_controls(&host.name),
                 host.fault_message().unwrap_or_default()
             )
@@ -218,8 +218,14 @@ impl Planner<'_> {
         if let Some(Backup { name, revision, time, .. }) =
             survey.backup().filter(|_| salvaged.is_none())
         {
-            let age =
-                time.map(|time| format!(", {}", format_age(survey.time.0.saturating_sub(time.0))));
+            let age = time.map(|time| {
+                format!(
+                    ", {} ({})",
+                    format_age(survey.time.0.saturating_sub(time.0)),
+                    format_time(time)
+                )
+            });
+            let name = Backup::location_in(name);
             let _ =
                 writeln!(text, "  backup ({name}): revision {revision}{}", age.unwrap_or_default());
         }
@@ -263,8 +269,9 @@ impl Planner<'_> {
                 if data.is_some() && fault.is_none() {
                     let _ = writeln!(
                         text,
-                        "  {name} will not be started, because its data has a different history. {name} was \
-                         once started with an empty or old data directory. {OWN_WRITES}"
+                        "  {name} will not be started, because its data conflicts with the other \
+                         members. {name} was once started with empty or outdated data. \
+                         {OWN_WRITES}"
                     );
                 }
                 let _ = if self.goal.all_members() {
@@ -292,8 +299,8 @@ impl Planner<'_> {
                 self.losses_text(draft)
             ),
             Source::Backup(backup) if backup.is_salvaged => format!(
-                "{}All members will be restored from {}.\n  the salvage report shows which data \
-                 may be lost or wrong\n",
+                "{}All members will be restored from {}.\n  some data may be lost or wrong; the \
+                 salvage report lists it\n",
                 self.hosts_text(Some(backup)),
                 backup.name
             ),
@@ -323,8 +330,8 @@ impl Planner<'_> {
         if let Some(age) = age.filter(|age| could_serve && *age < RECENT_MS) {
             let _ = writeln!(
                 text,
-                "  warning: the old cluster was last seen with a quorum {}. If the excluded \
-                 members are still running, two clusters will accept writes",
+                "  warning: the old cluster still had a quorum {}. If its members are still \
+                 running, two clusters will accept writes",
                 format_age(age)
             );
         }
@@ -440,7 +447,8 @@ impl Planner<'_> {
                     (at, "will be replaced, because etcd has raised the CORRUPT alarm for this member".to_owned())
                 }
                 Step::Replace(at) if survey.hosts[*at].is_being_replaced() => {
-                    (at, format!("Rekindle will finish an earlier replacement of this member. {OWN_WRITES}"))
+                    (at, format!("Rekindle will finish the interrupted replacement of this \
+                         member. {OWN_WRITES}"))
                 }
                 Step::Replace(at) => (at, survey.hosts[*at].fault_message().map_or_else(
                     || format!("will be replaced, because its data does not belong to the cluster. {OWN_WRITES}"),
@@ -518,8 +526,8 @@ impl Planner<'_> {
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
-                    "will {first}move the old data back. etcd will stay stopped, because that \
-                     data is not from the same cluster as that of the other members"
+                    "will {first}move the old data back. etcd will stay stopped, because the \
+                     other members belong to a different cluster"
                 ),
                 Some(true) => format!(
                     "will {first}move the old data back and start etcd with its earlier settings"
@@ -581,7 +589,7 @@ fn format_host_state(report: &HostReport) -> String {
                 facts.revision, facts.last_entry.1, facts.cluster
             )
         }
-        Some(data) => format!("data up to revision {}, but {fault}", data.revision),
+        Some(data) => format!("data up to revision {}; {fault}", data.revision),
         None => fault,
     }
 }

@@ -141,8 +141,7 @@ impl UnappliedWal {
             None => Some(Rest {
                 entries,
                 reason:
-                    "the host with this WAL has an older Rekindle version, which cannot apply a \
-                     WAL without etcd"
+                    "Rekindle on the member's host is too old to apply a WAL without an etcd binary"
                         .to_owned(),
             }),
         };

@@ -252,7 +252,7 @@ impl Survey {
             self.find_backup(world, goal)?;
             self.unread.extend(delivery.err().map(|it| {
                 with_subject(
-                    "the archive may lack the newest writes, because uploading the pending backup data failed",
+                    "the archive may lack the newest writes, because their upload failed",
                     it,
                 )
             }));
@@ -438,7 +438,12 @@ fn with_recommended_point(goal: &Goal, failure: Failure) -> Failure {
     failure.remedy(advice!(
         listed.unwrap_or(check),
         ". Then run ",
-        command.purpose("recover the cluster from the recommended restore point")
+        command.purpose("recover the cluster from the recommended restore point"),
+        if options.data.unless_newer {
+            "\nWith --unless-newer, the backup is not used if a member has newer data"
+        } else {
+            ""
+        }
     ))
 }
 

@@ -1,11 +1,12 @@
 //! The table of etcd's fatal messages. Pure.
 
 /// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
-pub(crate) const V2_REMEDY: &str = "remove the v2 data before you upgrade:\n  1. Run etcd 3.5 with --enable-v2 on every \
-     member\n  2. Copy the v2 keys that you need\n  3. Delete all v2 keys, directories, users \
-     and roles. For keys, use etcdctl ls and etcdctl rm -r, with ETCDCTL_API=2\n  4. Restart \
-     each member once on 3.5, without --enable-v2 and with --snapshot-count=1. etcd then no \
-     longer needs the v2 requests in its WAL\n  5. Remove --snapshot-count=1\n  6. Upgrade etcd";
+pub(crate) const V2_REMEDY: &str = "remove the v2 data before you upgrade:\n  1. Run etcd 3.5 \
+     with --enable-v2 on every member\n  2. Copy the v2 keys that you need\n  3. Delete all v2 \
+     keys, directories, users and roles. For keys, use etcdctl ls and etcdctl rm -r, with \
+     ETCDCTL_API=2\n  4. Still on 3.5, remove --enable-v2, add --snapshot-count=1, and restart \
+     each member. This stops etcd from replaying old v2 requests\n  5. Remove \
+     --snapshot-count=1\n  6. Upgrade etcd";
 
 pub(super) const FULL_DISK_REMEDY: &str = "etcd needs 128 MB of free space. Never delete a file \
  in etcd's `member` directory. Enlarge the disk, or remove files that are not etcd's";
@@ -56,7 +57,7 @@ static CAUSES: [ExitCause; 11] = [
         ],
         origin: Origin::Outside,
         summary: "one of its settings is invalid",
-        remedy: "correct or remove the setting that etcd's log names. This etcd version may not \
+        remedy: "correct or remove the setting shown in etcd's error message. This etcd version may not \
          support it",
     },
     ExitCause {
@@ -81,8 +82,8 @@ static CAUSES: [ExitCause; 11] = [
         ],
         origin: Origin::Outside,
         summary: "its version is too old for its data or for the cluster",
-        remedy: "install the etcd version that the cluster ran before. A downgrade works only on a \
-             running cluster (see etcd's downgrade guide)",
+        remedy: "install the newer etcd version that the cluster last ran. If you want to \
+             downgrade, start the cluster first, and then follow etcd's downgrade guide",
     },
     ExitCause {
         phrases: &["custom content in v2store", "illegal v2store content", "disallowed v2 WAL"],
@@ -99,7 +100,7 @@ static CAUSES: [ExitCause; 11] = [
         ],
         origin: Origin::Outside,
         summary: "it cannot use a file",
-        remedy: "check the file that etcd's log names. If it is missing, put it back or correct \
+        remedy: "check the file shown in etcd's error message. If it is missing, put it back or correct \
          its path. Otherwise, check its contents, owner, mode and mount",
     },
     ExitCause {

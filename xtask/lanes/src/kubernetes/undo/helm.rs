@@ -45,7 +45,7 @@ impl Scene<'_> {
         self.helm("uninstall operator -n operator")?;
         let printed = self.rekindle(0, &format!("{UNDO} -n operator"))?;
         ensure!(
-            printed.contains("still missing, but not selected") && self.count(CLUSTER_SCOPED)? == 0,
+            printed.contains("Not selected, but deleted") && self.count(CLUSTER_SCOPED)? == 0,
             "{printed}"
         );
         let rest = printed.lines().rev().find_map(|line| line.trim().strip_prefix("rekindle "));

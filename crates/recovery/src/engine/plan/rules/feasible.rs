@@ -348,8 +348,8 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         if planner.is_true(Question::Superseded(old.cluster))? {
             let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
-                "cannot roll back {id}: automatic recovery has switched to the recovered \
-                 cluster, and would stop the old one"
+                "cannot roll back {id}: automatic recovery now protects the recovered cluster, \
+                 and would stop the old cluster if it started"
             ));
             return Err(failure
                 .remedy(advice!(

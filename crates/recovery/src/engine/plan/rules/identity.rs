@@ -47,7 +47,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             true if goal.intent == Intent::Rollback => return Ok(()),
             true => {
                 advice!(
-                    "the outdated recovery still keeps etcd from starting on some hosts. To cancel it there, run ",
+                    "the outdated recovery still blocks etcd on some hosts. To cancel it there, run ",
                     planner.rollback_command(&goal.id)
                 )
             }
@@ -77,7 +77,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     {
         let rollback = planner.rollback_command(&goal.id);
         let failure = Failure::refused(format!(
-            "recovery {} was started with the backup {chosen}, but this command does not select that backup",
+            "recovery {} was started with the backup {chosen}, and can resume only with that backup",
             goal.id
         ));
         let statement = Statement::Backup(chosen.clone());

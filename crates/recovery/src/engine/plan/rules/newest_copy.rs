@@ -171,8 +171,8 @@ fn lacks_archived_writes(planner: Planner<'_>) -> Result<Option<Objection>, Stop
     }
     let Some(left) = left else { return Ok(None) };
     let failure = Failure::refused(format!(
-        "the backup (up to revision {}) has writes that the running cluster lacks. The cluster was started \
-         empty or from older data. It also has new writes that the backup lacks",
+        "the backup (up to revision {}) has writes that the running cluster lacks. The cluster \
+         was started empty or from older data, and has since accepted writes that the backup lacks",
         left.revision
     ));
     let discard = ShellCommand::again().arg("--accept-loss");

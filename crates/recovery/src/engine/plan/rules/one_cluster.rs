@@ -158,8 +158,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let mut names: Vec<_> = absent.iter().map(|voter| voter.label()).collect();
         names.sort_unstable();
         let mut failure = Failure::refused(format!(
-            "risk of two clusters: the old cluster can keep accepting writes. Its voting \
-             members {} are not on the given hosts, and they are a quorum ({} of {})",
+            "risk of two clusters: the old cluster can keep accepting writes. This recovery will \
+             not stop its members {}, and they are a quorum ({} of {})",
             names.join(", "),
             absent.len(),
             voters.len()
@@ -168,21 +168,21 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
             failure = failure.append(
                 "a member has moved to a new address. Its old machine does not answer, but may \
-                 still run etcd\nif the old machine is off, exclude it with --exclude-member. The host \
-                 at the new address stays in the recovery",
+                 still run etcd\nif the old machine is off, add --exclude-member for this member. \
+                 The member will still be restored at its new address",
             );
         } else if absent.iter().any(|voter| survey.hosts.iter().any(|it| it.name == voter.name)) {
             let urls: Vec<_> = absent.iter().map(|voter| voter.peer_urls.join(",")).collect();
             failure = failure.append(&format!(
-                "the members on the given hosts have the same names, but other peer URLs, so \
-                 they count as different members. The old cluster's members are at {}",
+                "the given hosts have the same member names, but other peer URLs. The old \
+                 cluster's members are at {}",
                 urls.join(", ")
             ));
         }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
             failure = failure.append(
-                "the data directories and the backup list different members. Any of these \
-                 members may still be running",
+                "the member list in the backup differs from the one in the data directories. \
+                 Members of either list may still be running",
             );
         }
         if !goal.options.lost.excluded.is_empty()
@@ -193,7 +193,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
                  their peer URLs or IDs",
             );
         }
-        let mut objection = planner.without_hosts(failure, "add the hosts of these members", names);
+        let mut objection =
+            planner.without_hosts(failure, "add the hosts of the old cluster's members", names);
         let options = &goal.options;
         let may_be_copy = !options.copy
             && !goal.all_members()
