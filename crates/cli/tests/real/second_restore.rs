@@ -254,7 +254,7 @@ fn time_without_date_is_today_unless_it_names_a_cluster() {
     let told = host.restore(0, "archive@00:00", &["--dry-run"]);
     assert!(told.contains("at revision 50"), "{told}");
     let told = host.restore(4, "archive@01:40", &["--dry-run"]);
-    assert!(told.contains("revision 40 exists in several"), "{told}");
+    assert!(told.contains("revision 40 exists more than once"), "{told}");
 }
 
 /// If the backups from the requested time were pruned, the predecessor cluster must not be restored

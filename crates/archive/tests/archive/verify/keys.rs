@@ -103,7 +103,7 @@ fn lost_old_key_does_not_affect_newer_generations() {
     sealed.fixture.put(key, None);
     let verdict = sealed.verify();
     let told = &verdict.findings[0].reason;
-    assert!(told.contains("key generation 1") && told.contains("is missing"), "{told}");
+    assert!(told.contains("generation 1") && told.contains("is missing"), "{told}");
     assert_eq!(Outcome::of(Ok(verdict)), Outcome::Remains(vec![12]));
     sealed.fixture.put(key, Some(&whole));
     assert_eq!(Outcome::of(Ok(sealed.verify())), Outcome::Good);

@@ -222,7 +222,7 @@ fn an_accepted_warning_is_shown_and_raises_nothing() {
     assert!(!Guarding::metrics(&agent.address).contains("OneDestination"));
     let config = place.path("m0.yaml");
     let check = ["agent", "--check", "--strict", "--config", &config];
-    assert!(done(check).contains("Accepted warnings: OneDestination"));
+    assert!(done(check).contains("alerts.accept: OneDestination"));
     let report: serde_json::Value =
         serde_json::from_str(&done(["doctor", "-w=json", "--config", &config])).unwrap();
     assert!(!report["findings"].to_string().contains("OneDestination"), "{report:#}");

@@ -45,7 +45,7 @@ fn runbook_commands_recover_the_cluster() {
         assert!(paper.contains(want), "{want}: {paper}");
     }
     assert!(!paper.contains("incomplete"), "{paper}");
-    assert_eq!(paper.matches("for recipient age1").count(), 2, "{paper}");
+    assert_eq!(paper.matches("for public key age1").count(), 2, "{paper}");
     let secret = fs::read_to_string(&one).unwrap();
     let secret = secret.lines().find(|line| line.starts_with("AGE-SECRET-KEY-")).unwrap();
     assert!(!paper.contains(secret), "{paper}");

@@ -244,7 +244,7 @@ fn changes_during_downtime_have_no_observed_time() {
     let output = rekindle(["hashkv", &place.at(time)]).output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
     assert!(told.contains(&format!("selected revision {seen}, ")), "{told}");
-    let unseen = format!("time of revision {unseen} is unknown");
+    let unseen = format!("writes of revision {unseen} are left out");
     assert!(told.contains(&unseen), "{told}");
 }
 
