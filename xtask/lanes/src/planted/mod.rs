@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command as Process, ExitCode, Stdio};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use lexopt::{Arg, Parser};
@@ -93,6 +93,10 @@ impl Copy {
                     bail!("copying {name} failed");
                 }
             }
+        }
+        // An earlier run's last build contains a bug, and is newer than the copied file.
+        for bug in BUGS.iter().chain(disasters::BUGS) {
+            fs::File::open(source.join(bug.file))?.set_modified(SystemTime::now())?;
         }
         Ok(Self { folder, runs_disasters })
     }
