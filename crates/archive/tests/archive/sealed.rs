@@ -318,7 +318,10 @@ fn rejects_and_names_unprotected_objects() {
     let plain = Header { flags: 0, generation: Generation::NONE, ..header.clone() };
     check(&unsigned(&plain, body), "unencrypted object");
     let newer = Header { generation: Generation(9), ..header.clone() };
-    check(&unsigned(&newer, body), "generation 9): the archive has no encryption key");
+    check(
+        &unsigned(&newer, body),
+        "generation 9 of the archive's key): the archive has no encryption key",
+    );
 
     // Conversely, an unencrypted archive rejects encrypted objects.
     let open = Place::sealed();
