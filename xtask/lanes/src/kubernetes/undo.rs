@@ -243,13 +243,20 @@ impl Scene<'_> {
     }
 
     fn undo_namespace_and_crd(&self) -> Result<()> {
+        let set_finalizers = |finalizers: &[&str]| {
+            let patch = json!({"metadata": {"finalizers": finalizers}});
+            self.kubectl(&format!("patch crd/gadgets.shop.example --type=merge -p {patch}"))
+        };
+        // The garbage collector keeps an object whose owner's kind is unknown, so the CRD must go last.
+        set_finalizers(&["shop.example/hold"])?;
         let (before, revision) = (self.objects()?, self.wait_for_archive()?);
         let began = now()?;
-        self.delete("namespace/shop crd/gadgets.shop.example")?;
+        self.kubectl("delete namespace/shop crd/gadgets.shop.example --wait=false")?;
         self.interrupt.until("the owned objects are collected", WITHIN, || {
             Ok((!self.objects()?.keys().any(|key| key.contains("/other/"))).then_some(()))
         })?;
-        self.delete("cm/unused -n other --ignore-not-found")?;
+        set_finalizers(&[])?;
+        self.delete("namespace/shop crd/gadgets.shop.example --ignore-not-found")?;
         self.kubectl("-n other label cm/edited later=yes")?;
         let plan = self.rekindle(
             0,
