@@ -191,8 +191,9 @@ impl Report<'_> {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times (shortened; Secrets, ServiceAccounts and RBAC objects are \
-                 always shown):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
+                "  deletion times (the first {OLDEST_SHOWN}, then up to {WRITES_SHOWN_MAX} RBAC \
+                 objects, ServiceAccounts and Secrets):\n{lines}    and {} more (--dry-run -w \
+                 json lists all of them)\n",
                 group_digits(more)
             ),
         }
