@@ -123,7 +123,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
 
 fn describe_record(record: &HistoryRecord) -> String {
     let what = match record.event {
-        HistoryEvent::Restore => "was recovered",
+        HistoryEvent::Restore => "was restored during a recovery",
         HistoryEvent::Start => "was kept with its existing data",
         HistoryEvent::Rollback => "was rolled back",
         HistoryEvent::Origin => "was restored",

@@ -223,7 +223,7 @@ fn the_old_cluster_is_the_latest_after_a_rollback() {
     jobs.on_all(Task::Stage, &staged);
     jobs.on_all(Task::Activate, &Outcome::Done);
     let listed = done(rekindle(["archive", "list", &jobs.request.location]));
-    assert!(listed.contains("was recovered"), "{listed}");
+    assert!(listed.contains("was restored during a recovery"), "{listed}");
     write_and_save(&jobs, 5);
     jobs.on_all(Task::Deactivate, &Outcome::Done);
     jobs.on_all(Task::Reinstate, &Outcome::Done);
