@@ -139,7 +139,10 @@ impl Report for StatsReport<'_> {
             _ => format!("{} of keys and values before compression", text::format_bytes(logical)),
         };
         if let Some(ratio) = compression.filter(|ratio| *ratio > 1.0) {
-            data += &format!(" (compression makes them {ratio:.1} times smaller)");
+            data += &format!(
+                " (compression makes them {ratio:.1} times smaller, not counting the \
+                 archive's metadata)"
+            );
         }
         let mut bases = match stats.bases_bytes {
             0 => "none, or all are empty".to_owned(),

@@ -336,7 +336,7 @@ impl StatusReport<'_> {
         }
         let state = &log.state;
         let mut line = format!(
-            "{}, term {}, committed up to index {}",
+            "{}, term {}, committed at least up to index {}",
             text::count(log.segments, "file"),
             state.hard_state.term,
             state.hard_state.commit

@@ -125,13 +125,13 @@ impl Importer<'_> {
         if self.cluster.is_none() && self.archive.history_records()?.valid.iter().any(has_replaced)
         {
             return Err(Failure::refused(format!(
-                "cannot tell which cluster {} is from. Its members match cluster {cluster}, but a \
-                 restore had already replaced that cluster",
+                "cannot tell which cluster {} is from. It was taken after cluster {cluster} was \
+                 restored, and a restore can change the cluster ID",
                 source.path.display()
             ))
             .remedy(
-                "find the ID of the cluster of that time with `rekindle archive list`, and \
-                 import again with --cluster-id",
+                "find the restored cluster's ID with `rekindle archive list`, and import again \
+                 with --cluster-id",
             ));
         }
         if let Some(end) = self.archive.log_end(cluster)?.filter(|end| end.last > own.revision()) {

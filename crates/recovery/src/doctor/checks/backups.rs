@@ -280,9 +280,9 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     if let Some(why) = &archive.ambiguity {
         let message = format!("archive {place}: {why}");
         let remedy = remedy![
-            "when you restore, name one of the restore points above\n  - To use a member's data \
-             if it is newer than that restore point, add --unless-newer to `recover`\n  - To \
-             list all restore points, run ",
+            "when you restore, name one of the restore points above\n  - To restore your choice \
+             unless a member has newer data, add --unless-newer to `recover`\n  - To list all \
+             restore points, run ",
             Action::ArchiveList,
             "\n  - If several clusters run at the same time, give each its own archive"
         ];
