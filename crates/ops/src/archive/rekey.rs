@@ -135,7 +135,7 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
             "encryption",
             format!(
                 "new backups will be encrypted with a new archive key (generation {begins}). Only \
-                 the owners of the public keys below can decrypt them"
+                 the recipients below can decrypt them"
             ),
         ),
         None => (
