@@ -52,6 +52,8 @@ pub struct Outcome {
 
 /// A running cluster. Dropping it stops the cluster, unless its directory was given.
 pub struct Lab {
+    /// Whether the hosts run Kubernetes, and not only etcd.
+    pub has_kubernetes: bool,
     directory: PathBuf,
     temporary: Option<TempDir>,
     interrupt: Interrupt,
@@ -82,7 +84,8 @@ impl Lab {
             let temporary = tempfile::Builder::new().prefix("rekindle-kubeadm-").tempdir()?;
             (temporary.path().to_owned(), Some(temporary))
         };
-        let lab = Self { directory, temporary, interrupt, opened: Instant::now() };
+        let has_kubernetes = names.contains(&KUBERNETES);
+        let lab = Self { has_kubernetes, directory, temporary, interrupt, opened: Instant::now() };
         if lab.path("0.pid").exists() {
             return Ok(lab);
         }

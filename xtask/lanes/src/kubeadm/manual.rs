@@ -50,7 +50,7 @@ impl<'a> Administrator<'a> {
     /// Runs a command that must succeed, and checks its messages.
     pub fn run(&self, host: Host, line: &str) -> Result<String> {
         let printed = self.lab.run(host, line)?;
-        for fault in messages::faults(&printed) {
+        for fault in messages::faults(&printed, self.lab.has_kubernetes) {
             self.report(format!("`{line}` {fault}"));
         }
         Ok(printed)

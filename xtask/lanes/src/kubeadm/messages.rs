@@ -1,4 +1,4 @@
-//! Finds messages that are wrong on a kubeadm cluster of three members.
+//! Finds messages that are wrong on a cluster of three members.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 const BUMP: u64 = 1_000_000_000;
 
 /// Describes each wrong line of a command's output.
-pub fn faults(printed: &str) -> Vec<String> {
+pub fn faults(printed: &str, has_kubernetes: bool) -> Vec<String> {
     let has_recovered = printed.lines().any(|line| line.starts_with("Recovered in"));
     let fault = |line: &str| {
         let reason = if has_recovered && line.contains("restart kube-apiserver") {
             "advises to restart what it has restarted"
-        } else if line.contains("such as APISIX") {
+        } else if has_kubernetes && line.contains("such as APISIX") {
             "does not recognise the data of Kubernetes"
         } else if line.contains("lost") && counts_bump(line) {
             "counts the revision bump as lost revisions"
@@ -46,8 +46,10 @@ mod tests {
 
     #[test]
     fn a_bump_is_not_a_loss() {
-        assert_eq!(faults("  1000000005 revisions on cp3 will be lost").len(), 1);
-        assert!(faults("  9 revisions on cp3 will be lost, up to revision 1000000516").is_empty());
+        assert_eq!(faults("  1000000005 revisions on cp3 will be lost", true).len(), 1);
+        assert!(
+            faults("  9 revisions on cp3 will be lost, up to revision 1000000516", true).is_empty()
+        );
     }
 
     #[test]
