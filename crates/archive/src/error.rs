@@ -101,9 +101,7 @@ pub enum Error {
         place: String,
     },
     /// The archive is encrypted, but the key file with its secret key is missing.
-    #[error(
-        "missing encryption key: a file is missing from the keys/ directory of archive {place}"
-    )]
+    #[error("an encryption key file is missing from the keys/ directory of archive {place}")]
     KeyFileMissing {
         /// The archive's location.
         place: String,
@@ -162,7 +160,7 @@ pub enum Error {
     },
     /// An object's signature does not match any of the archive's signers.
     #[error(
-        "invalid signature on {object}: the object was not signed by any of the archive's signers"
+        "invalid signature on {object}: the file was not signed with a key that this archive trusts"
     )]
     WrongSignature {
         /// The object's full path or URL.
@@ -264,8 +262,8 @@ pub enum Error {
     },
     /// A range of the change log that a restore depends on is missing.
     #[error(
-        "the change log is missing revision {missing}, so a base backup that depends on it \
-         cannot be restored: {base}"
+        "cannot restore a base backup: it needs revision {missing}, which is missing from the \
+         change log. The backup is {base}"
     )]
     LogMissing {
         /// The name of the affected base backup.

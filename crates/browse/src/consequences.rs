@@ -47,9 +47,14 @@ fn classify((change, name, object): &ChangedObject) -> Option<((u8, &'static str
         _ if name.is_custom() => return None,
         ("nodes", Created) => ((0, "Nodes that will be missing from the cluster"), None),
         ("nodes", Deleted) => ((1, "deleted Nodes that the cluster will list again"), None),
-        ("persistentvolumes", Created) => {
-            ((2, "PersistentVolumes that Kubernetes will no longer track"), handle())
-        }
+        ("persistentvolumes", Created) => (
+            (
+                2,
+                "PersistentVolumes that will be missing in Kubernetes, although their storage \
+                 may still exist",
+            ),
+            handle(),
+        ),
         ("persistentvolumes", Deleted) => {
             ((3, "deleted volumes that Kubernetes will expect to exist"), handle())
         }
@@ -170,7 +175,7 @@ mod tests {
         ];
         let want = [
             "Nodes that will be missing from the cluster: new",
-            "PersistentVolumes that Kubernetes will no longer track: v (vol-1)",
+            "PersistentVolumes that will be missing in Kubernetes, although their storage may still exist: v (vol-1)",
             "deleted load balancers that Kubernetes will expect to exist: shop/web (192.0.2.7)",
             "Jobs that may run again: shop/billing",
             "Secrets that will revert: shop/tls",

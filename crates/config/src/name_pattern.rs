@@ -25,7 +25,8 @@ const STEPS_MAX: usize = 1000;
 /// # Errors
 /// A pattern is invalid.
 pub fn fill_pattern(name: &str, now: Timestamp) -> Result<String, String> {
-    strtime::format(name, &now.to_zoned(TimeZone::UTC)).map_err(|error| error.to_string())
+    strtime::format(name, &now.to_zoned(TimeZone::UTC))
+        .map_err(|_| "a % is not followed by a known date field".to_owned())
 }
 
 /// The inverse of [`fill_pattern`]: returns a time for which `pattern` expands to exactly `name`.

@@ -128,8 +128,8 @@ pub(crate) fn health_text(
             "unreachable: cannot get the member list from any endpoint\n".to_owned()
         }
         Verdict::NoQuorum if observed.describe_silence().is_some() => format!(
-            "{UNKNOWN}: the members that answer have no quorum, but the other members may have \
-             one (quorum: {quorum})\n"
+            "{UNKNOWN}: the members that answer this host have no quorum. The other members may \
+             still have one (quorum: {quorum})\n"
         ),
         _ if observed.split.is_some() => {
             format!("{verdict}: the endpoints belong to separate clusters\n")
@@ -142,6 +142,10 @@ pub(crate) fn health_text(
         _ if unchecked > 0 => format!(
             "{verdict}: {available} available, and {unchecked} could not be checked (quorum: {quorum})\n"
         ),
+        // A member can respond without a quorum, so "0 available" would contradict the findings.
+        Verdict::NoQuorum => {
+            format!("{verdict}: {available} able to serve requests (quorum: {quorum})\n")
+        }
         _ => format!("{verdict}: {available} available (quorum: {quorum})\n"),
     };
     out

@@ -221,7 +221,8 @@ pub(crate) fn recover_cluster() -> Remedy {
     remedy![
         "run ",
         Action::Recover,
-        ". It inspects every member, finds the plan that loses the least data, and asks for confirmation"
+        ". This command inspects every member, finds the plan that loses the least data, and asks \
+         for confirmation"
     ]
 }
 

@@ -49,7 +49,7 @@ pub(super) fn name_backups(
         }
         Err(why) => {
             let reason = Some(format!(
-                "the backup was saved without a name. Storing the name {:?} failed: {why}",
+                "the backup itself was saved, but it could not be named {:?}: {why}",
                 wanted.name
             ));
             Record { outcome: Outcome::Failed, reason, ..record }

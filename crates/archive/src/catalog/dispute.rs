@@ -30,9 +30,9 @@ impl fmt::Display for Dispute {
         let Self { timeline, first, disputed_by: by } = self;
         write!(
             f,
-            "the change log may be wrong from revision {first} onwards, because the cluster's \
-             next snapshot has different data. To restore the snapshot's data, use \
-             --timeline={by}. For the change log's data, use --timeline={timeline}"
+            "the change log and a later snapshot have different data. The change log may be wrong \
+             from revision {first} onwards. To restore the snapshot's data, use --timeline={by}. \
+             To restore the change log's data, use --timeline={timeline}"
         )
     }
 }

@@ -183,9 +183,9 @@ pub(crate) fn unless_denied<T>(read: Result<T, Error>) -> Result<Option<T>, Erro
     match read {
         Err(Error::Store(error)) if error.kind == StoreErrorKind::Denied => {
             tracing::warn!(
-                "backups still work, but use more space, because this host cannot read the \
-                 archive's {}/ prefix. Allow it to read that prefix (s3:GetObject in S3). \
-                 Details: {error}",
+                "this host cannot read the archive's {}/ directory. Backups still work, but use \
+                 more space. Grant read access to that directory (s3:GetObject in S3). Details: \
+                 {error}",
                 names::PRUNE
             );
             Ok(None)

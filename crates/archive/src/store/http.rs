@@ -126,6 +126,9 @@ impl Route {
             Some(rustls::Error::InvalidCertificate(why)) => {
                 (RequestError::Certificate { host, cause: describe(why) }, false)
             }
+            Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+                (RequestError::Tls { host, cause: "the server does not use TLS".to_owned() }, false)
+            }
             Some(error) => (RequestError::Tls { host, cause: error.to_string() }, false),
             None if error.is_connect() || error.is_timeout() => {
                 let answered = self.has_responded.load(Ordering::Relaxed);

@@ -444,10 +444,8 @@ impl StoreInner {
                 // The existing object may be ours: the client may have retried after a lost
                 // response.
                 Err(unread) => {
-                    let cause = format!(
-                        "the object already exists, and reading it to compare its content failed: {}",
-                        unread.cause
-                    );
+                    let cause =
+                        format!("cannot read the existing object to compare it: {}", unread.cause);
                     Err(StoreError { kind: StoreErrorKind::Other, cause, ..fault })
                 }
             },

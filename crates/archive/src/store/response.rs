@@ -39,7 +39,7 @@ impl std::fmt::Display for ErrorResponse {
             write!(f, " {}", self.code)?;
         }
         if !self.message.is_empty() {
-            write!(f, ": {}", self.message)?;
+            write!(f, " with the message \"{}\"", self.message)?;
         } else if self.status == 501 {
             write!(f, ": the server does not implement this request")?;
         }
@@ -171,17 +171,17 @@ mod tests {
         let check = |body: &str, want: &str| assert_eq!(error_response(body).to_string(), want);
         check(
             "<?xml?><Error><Code>NoSuchKey</Code><Message>It&apos;s\nnot there</Message></Error>",
-            "h returned HTTP 404 NoSuchKey: It's not there",
+            "h returned HTTP 404 NoSuchKey with the message \"It's not there\"",
         );
         check(
             r#"{"error": {"message": "gone", "errors": [{"reason": "notFound"}]}}"#,
-            "h returned HTTP 404 notFound: gone",
+            "h returned HTTP 404 notFound with the message \"gone\"",
         );
         check(
             r#"{"error": "invalid_grant", "error_description": "Bad"}"#,
-            "h returned HTTP 404 invalid_grant: Bad",
+            "h returned HTTP 404 invalid_grant with the message \"Bad\"",
         );
-        check("plain\u{1b}[31m", "h returned HTTP 404: plain [31m");
+        check("plain\u{1b}[31m", "h returned HTTP 404 with the message \"plain [31m\"");
         check("<html>Not Found</html>", "h returned HTTP 404");
         check("", "h returned HTTP 404");
         assert!(error_response(&"long ".repeat(1000)).message.len() <= MAX_MESSAGE_CHARS);

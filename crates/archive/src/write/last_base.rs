@@ -62,7 +62,9 @@ impl LastBase {
         };
         let table = match DigestTable::open(&path) {
             Ok(Some(table)) => table,
-            Ok(None) => return Ok(Err("this host has not backed up this cluster yet".to_owned())),
+            Ok(None) => {
+                return Ok(Err("this host knows no earlier backup of this cluster".to_owned()));
+            }
             Err(error) => return Ok(Err(error.to_string())),
         };
         let is_it = |entry: &&BaseEntry| {

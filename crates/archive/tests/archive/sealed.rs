@@ -539,7 +539,7 @@ fn distinguishes_missing_keys_from_wrong_identity() {
     save(&place.writer(), &records(5)).unwrap();
     let [key] = &place.files("age")[..] else { panic!() };
     std::fs::remove_file(key).unwrap();
-    check_told(place.read_as(&place.owners), "missing encryption key");
+    check_told(place.read_as(&place.owners), "an encryption key file is missing");
     std::fs::write(key, "age-encryption.org/v1\n").unwrap();
     check_told(place.read_as(&place.owners), "this file of the archive is corrupt");
 }

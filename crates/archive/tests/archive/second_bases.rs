@@ -238,7 +238,7 @@ fn without_its_table_a_base_is_written_in_full() {
         assert!(saving.read(&written) == keyspace.pairs());
     };
     std::fs::remove_file(&table).unwrap();
-    check("has not backed up this cluster");
+    check("knows no earlier backup of this cluster");
     std::fs::write(&table, &whole[1..]).unwrap();
     check("checksum mismatch in the digest table");
     // If the digest table's base backup is deleted, the next save shares nothing with it.

@@ -91,7 +91,7 @@ pub enum Error {
     },
     /// The connection was lost before the response was complete. The request may have been
     /// executed.
-    #[error("connection to {endpoint} was lost during the {call} request: {cause}")]
+    #[error("connection to {endpoint} was lost during the {call} request. Details: {cause}")]
     Lost {
         /// The endpoint of the member.
         endpoint: Endpoint,
@@ -112,7 +112,7 @@ pub enum Error {
     },
     /// A stream delivered no message within the stall timeout.
     #[error(
-        "{call} stream from {endpoint} stalled: no data for {after:?}. It had delivered {}",
+        "{call} stream from {endpoint} stalled after {}: no data arrived for {after:?}",
         rekindle_os::text::format_bytes(*received)
     )]
     Stalled {
@@ -166,7 +166,7 @@ pub enum Error {
         what: &'static str,
     },
     /// Another member or cluster answers at a discovered endpoint.
-    #[error("wrong member at {endpoint}: expected {expected}, found {found}")]
+    #[error("a different member answers at {endpoint}: expected {expected}, found {found}")]
     WrongMember {
         /// The discovered endpoint.
         endpoint: Endpoint,

@@ -103,8 +103,8 @@ impl KeyPin {
         );
         Err(Failure::refused(message).remedy(format!(
             "do one of these:\n  - If the file system is not mounted, mount it.\n  - If \
-             archive.json was deleted, restore archive.json from a copy of the archive.\n  - To \
-             make this host forget the archive, remove {}",
+             archive.json was deleted, restore archive.json from a copy of the archive.\n  - If \
+             you deleted the archive on purpose, also remove {}",
             pin.display()
         )))
     }
@@ -140,9 +140,10 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "this host will from now on accept only this key fingerprint for {}: {}\n  Check \
-                 that `rekindle archive init` or `rekindle archive rekey` printed the same \
-                 fingerprint.\n  If not, someone may have replaced the archive's encryption keys",
+                "saved the fingerprint of the public keys of {}: {}\n  If the keys change, this \
+                 host will refuse to use them.\n  Check that `rekindle archive init` or `rekindle \
+                 archive rekey` printed the same fingerprint.\n  If not, someone may have \
+                 replaced the archive's encryption keys",
                 self.location, self.fingerprint
             ));
         }

@@ -116,8 +116,8 @@ pub(crate) fn ensure_checks_passed(
         ))
         .remedy(
             "do one of these:\n  - If only one host will write backups, create the archive with \
-             --single-writer.\n  - If several hosts will, use other storage, or save snapshot \
-             files instead of an archive.",
+             --single-writer.\n  - If several hosts will write backups, choose other storage, or \
+             save snapshot files instead of an archive.",
         ));
     }
     let needs = match failed.all(|finding| finding.capability.is_for_snapshots()) {

@@ -12,7 +12,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The warning about a member whose v2 store is in use.
 pub const V2_KEYS_WARNING: &str =
-    "the v2 store has keys (--enable-v2). Backups do not include them";
+    "the cluster has keys that were written with the v2 API. Backups do not include them";
 /// Advice for [`V2_KEYS_WARNING`].
 pub const V2_KEYS_REMEDY: &str =
     "back up the v2 keys separately, or migrate the applications that use them to the v3 API";

@@ -325,13 +325,14 @@ impl ExportedSnapshot<'_> {
         };
         if self.is_compacted {
             let compact = self.compact_revision();
-            format!("OK: matches the archive's data, compacted at revision {compact}")
+            format!("OK: matches the archive's data; compact revision {compact}")
         } else if !point.is_exactly_base() {
             "not compared, because no HashKV from etcd was recorded at this revision. This is not \
              an error"
                 .to_owned()
         } else if point.base.erased > 0 {
-            "of the data that is left; it differs from the original snapshot, because etcd keys were erased".to_owned()
+            "differs from the hash of the original snapshot, because etcd keys were erased"
+                .to_owned()
         } else {
             "matches the original snapshot".to_owned()
         }

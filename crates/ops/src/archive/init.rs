@@ -142,7 +142,7 @@ fn require_encryption_choice(options: &ProtectionOptions) -> Result<(), Failure>
     let message = "no encryption option was given for the new archive";
     Err(Failure::usage(message).remedy(
         "choose one:\n  - To create a new private key, pass --generate-keys FILE\n  - To use an \
-         existing age key, pass --recipient PUBLIC-KEY\n  - For no encryption, pass \
+         existing public key (age1...), pass --recipient PUBLIC-KEY\n  - For no encryption, pass \
          --unencrypted. Anyone who can read the archive can then read the cluster's secrets, so \
          restrict access to it.",
     ))
@@ -263,9 +263,9 @@ impl NewKeys {
             rows.push((
                 "fingerprint",
                 format!(
-                    "{}\nWrite down this fingerprint of the archive's public keys.\nIf you pass \
-                     it to `rekindle save --fingerprint`, the backup stops if someone has \
-                     replaced these public keys.",
+                    "{}\nWrite down this fingerprint of the archive's public keys.\nWith \
+                     `rekindle save --fingerprint`, a backup fails if someone has replaced these \
+                     public keys.",
                     archive.fingerprint()
                 ),
             ));

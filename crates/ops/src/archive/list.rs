@@ -140,8 +140,8 @@ fn describe_record(record: &HistoryRecord) -> String {
     match given_up.collect::<Vec<_>>().join(" or ") {
         none if none.is_empty() => text,
         timelines => format!(
-            "{text}.\nBackups from before this event may have writes that cluster {cluster} lacks \
-             (timeline ID {timelines})"
+            "{text}.\nThe older backups (timeline ID {timelines}) may contain writes that are not \
+             in cluster {cluster}"
         ),
     }
 }

@@ -338,7 +338,7 @@ impl Report for PruneReport<'_> {
             (
                 "marked",
                 match done.marked {
-                    0 => "no further objects for deletion".to_owned(),
+                    0 => "0 unused archive objects for deletion".to_owned(),
                     count => format!(
                         "{} for deletion. Run `rekindle archive prune` again after 24 hours to \
                          free the space",

@@ -134,8 +134,8 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
         Some(begins) => (
             "encryption",
             format!(
-                "new backups will be encrypted with a new archive key (generation {begins}). Only \
-                 the recipients below can decrypt them"
+                "new backups will be encrypted with a new key (generation {begins}). To decrypt \
+                 them, you need the private key for one of the public keys below"
             ),
         ),
         None => (
@@ -181,9 +181,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.new_generation.is_some() {
         rows.push((
             "hosts",
-            "Other hosts cannot save to this archive until you accept its new key fingerprint on \
+            "Other hosts cannot save to this archive until you accept the archive's new keys on \
              each host.\nRekindle will print the command for this after the change.\nUntil you \
-             confirm, continuous backup keeps new changes on each host's own disk."
+             accept the keys, continuous backup keeps new changes on each host's own disk."
                 .to_owned(),
         ));
     }

@@ -143,8 +143,8 @@ fn report_copy_only_points(
     if only_there > 0 {
         let (from, to) = (other.store().location(), archive.store().location());
         context.info(format!(
-            "{from} has {} that {to} lacks. Missing restore points were pruned, lost, or removed \
-             by `rekindle archive forget`. To get back pruned or lost restore points, run: {}",
+            "{from} has {} missing from {to}. Unless you removed that data on purpose, copy it \
+             back with: {}",
             text::count(only_there, "restore point"),
             ShellCommand::rekindle("archive copy").location(from).location(to)
         ));

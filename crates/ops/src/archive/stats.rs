@@ -145,11 +145,11 @@ impl Report for StatsReport<'_> {
             );
         }
         let mut bases = match stats.bases_bytes {
-            0 => "none, or all are empty".to_owned(),
+            0 => "0 B in total".to_owned(),
             bytes => format!("{} before compression and deduplication", text::format_bytes(bytes)),
         };
         if let Some(ratio) = saved.filter(|ratio| *ratio > 1.0) {
-            bases += &format!(" ({ratio:.1} times the archive's size)");
+            bases += &format!(" (the archive is {ratio:.1} times smaller)");
         }
         let lines = [
             ("stored", text::format_bytes(stored)),

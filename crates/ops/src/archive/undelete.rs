@@ -354,9 +354,9 @@ fn undone_text(plan: &UndeletePlan) -> String {
     let warning = |(at, command, effect): (Option<Moment>, &str, &str)| {
         Some(format!(
             "Warning: --versions-before also undoes `rekindle archive {command}` (run at {}), so \
-             {effect}.\nTo prevent this, do one of these:\n  - Before the undelete, set \
-             --versions-before to a later time than that.\n  - After the undelete, run `rekindle \
-             archive {command}` again.\n",
+             {effect}.\nTo prevent this, do one of these:\n  - If you have not undeleted yet, set \
+             --versions-before to a time after that `rekindle archive {command}`.\n  - After the \
+             undelete, run `rekindle archive {command}` again.\n",
             format_time(at?)
         ))
     };

@@ -249,11 +249,11 @@ fn verdict_word(verdict: &Verdict) -> String {
 fn member_hashes_line(verdict: &Verdict) -> String {
     let mut line = match verdict.matching_witnesses {
         0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
-        0 => "not compared, because the archive has no hash from etcd to compare with. This is \
-             not an error.\nThe restore points were checked only against their own checksums"
+        0 => "not checked (not an error): the archive has no usable HashKV value from etcd.\nThe \
+             restore points were checked only against their own checksums"
             .to_owned(),
         count => format!(
-            "the backups match {} from etcd, up to revision {}",
+            "the backups match {} from etcd (checked up to revision {})",
             text::count(count, "HashKV value"),
             verdict.newest_witness
         ),

@@ -293,7 +293,8 @@ impl StatusReport<'_> {
             // The checker validates the page structure, not the contents of values.
             let unproven = match (&self.source.kind, self.digest) {
                 (SourceKind::Snapshot(_), None) => {
-                    "\nthe values were not checked. To check them, add --verify-hash"
+                    "\nthe values of the keys were not checked for corruption. To check them, add \
+                     --verify-hash"
                 }
                 _ => "",
             };

@@ -186,8 +186,8 @@ impl Journals {
             match backlog.deliver(&writable, &host, now) {
                 Ok(reached) => {
                     context.info(format!(
-                        "uploaded this host's pending backup data to {location}, up to revision \
-                         {reached}"
+                        "uploaded the backup data that was waiting on this host to {location}, up \
+                         to revision {reached}"
                     ));
                     return Ok(reached);
                 }
@@ -223,7 +223,7 @@ impl Delivery {
                 Outcome::Stranded(failure) => self.context.warn(failure.message),
                 Outcome::Unreachable(mut failure) | Outcome::Failed(mut failure) => {
                     failure.message = format!(
-                        "cannot upload this host's pending backup data: {}",
+                        "cannot upload the backup data that is waiting on this host: {}",
                         failure.message
                     );
                     if !is_saved || failure.code == Code::Interrupted {

@@ -103,8 +103,8 @@ fn intact_point_remedy(
     let later_hint = match following.ok().filter(|last| *last > facts.last) {
         Some(last) => {
             format!(
-                "\n  - To also apply the changes after that backup (up to revision {last}), \
-                 use {point}:REVISION"
+                "\n  - To also apply the changes after that backup (up to revision {last}), use \
+                 {point}:{last}"
             )
         }
         None => String::new(),

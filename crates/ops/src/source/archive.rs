@@ -218,8 +218,8 @@ impl AdjustedBase {
         let before = base_before(context, catalog, &entry, to)?;
         if before.is_none() {
             context.warn(format!(
-                "users, roles and passwords are taken from the later revision \
-                       {own_revision}, because there is no earlier base backup"
+                "users, roles and passwords will be those of revision {own_revision}, which is \
+                 after this restore point. The archive has no readable older copy of them"
             ));
         }
         let unknown_leases_from = before.and_then(|before| before.revision().later(1));
@@ -431,7 +431,7 @@ impl ArchivePoint {
         let (revision, at) = newest_in_log.unwrap_or((facts.last, facts.state_at));
         if !self.is_newest_history {
             return Some(format!(
-                "newer backups on a separate branch of the cluster's history (timeline ID {}), up \
+                "newer backups in a separate series (timeline ID {}), up \
                  to revision {revision} ({})",
                 facts.timeline,
                 format_time(at)
@@ -442,7 +442,7 @@ impl ArchivePoint {
         let time = if self.is_before_base_time {
             String::new()
         } else {
-            format!(" (a period of {})", rounded(since))
+            format!(" ({} of writes)", rounded(since))
         };
         (revision > self.revision()).then(|| {
             format!(
@@ -463,8 +463,7 @@ impl ArchivePoint {
         self.successors.iter().map(|newest| {
             let (cluster, until) = (newest.cluster(), format_time(newest.time()));
             format!(
-                "the backups of a newer cluster in this archive (cluster ID {cluster}, last base \
-                 backup at {until})"
+                "all backups of the newer cluster {cluster} (its last base backup is from {until})"
             )
         })
     }
@@ -599,9 +598,9 @@ impl ArchivePoint {
         let first = self.successors.iter().filter_map(first_of).find(|it| it.time() > requested)?;
         let next = first.cluster();
         Some(format!(
-            "\n  The next backup is of cluster {next}, at revision {} ({}).\n  Its earlier \
-             revisions may be closer to the requested time, but have no timestamps.\n  To try \
-             one, use @{next}:REVISION",
+            "\n  The next backup is of cluster {next}, at revision {} ({}).\n  That backup may \
+             have a revision that is closer to the requested time, but the times of its revisions \
+             are unknown.\n  To select one of its revisions, use ARCHIVE@{next}:REVISION",
             first.revision(),
             format_time(first.time())
         ))
@@ -611,8 +610,8 @@ impl ArchivePoint {
     fn uncertain_revisions_warning(&self, uncertain_until: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(uncertain_until);
         format!(
-            "the writes of {} are left out, because their exact time is unknown. They may have \
-             been made before the requested time. To include them, select revision \
+            "this restore point does not include {}. It is unknown whether those writes were made \
+             before or after the requested time. To include them, select revision \
              {uncertain_until} instead of a time",
             text::revision_range(next, uncertain_until)
         )

@@ -108,8 +108,8 @@ pub(super) fn base_before<'a>(
                 return Err(error.into());
             }
             Err(error) => context.warn(format!(
-                "cannot read the users and roles from one base backup, so Rekindle looks for them \
-                 in an earlier one\n  cause: {error}"
+                "cannot read etcd's users and roles from a base backup. Trying an earlier \
+                 backup\n  cause: {error}"
             )),
         }
     }
@@ -187,8 +187,8 @@ fn newest_comparable_base<'a>(
             Err(error) if accepted == Some(UsersSource::Latest) => return Err(error.into()),
             Err(error) => {
                 context.warn(format!(
-                    "users or passwords may have changed after this restore point. Rekindle \
-                     cannot read a later base backup to check\n  cause: {error}"
+                    "cannot check whether users or passwords changed after this restore point, \
+                     because a later base backup is unreadable\n  cause: {error}"
                 ));
                 unread = Some(error);
             }
@@ -243,8 +243,8 @@ fn apply_auth_choice(
 fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> Failure {
     let message = match drift.disables_auth {
         true => {
-            "authentication was disabled in this backup, so any client could read and change all \
-             restored data. Authentication was enabled after the backup"
+            "this backup is from before authentication was enabled. After a restore, any client \
+             could read and change all data"
                 .to_owned()
         }
         false => format!(

@@ -276,11 +276,10 @@ fn unpack_failure(error: UnpackError, path: &Path) -> Failure {
                 list_databases(path, &databases)
             ))
         }
-        UnpackError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => Failure::new(
-            Code::BadData,
-            format!("unpacking {name}: the file is truncated ({error})"),
-        )
-        .remedy("use another copy of this file, or another backup"),
+        UnpackError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Failure::new(Code::BadData, format!("unpacking {name}: the file is truncated"))
+                .remedy("use another copy of this file, or another backup")
+        }
         error => Failure::new(Code::BadData, format!("unpacking {name}: {error}"))
             .remedy("use another copy of this file, or another backup"),
     }

@@ -20,8 +20,8 @@ pub(super) fn check_one_history(
     let found = catalog.archive().check_point(catalog.listing(), &resolved.entry, to)?;
     if let Some(error) = found.not_compared.iter().find_map(|skipped| skipped.error.as_ref()) {
         context.warn(format!(
-            "cannot check that the other backups have the same data at revision {to}. The \
-             command continues without this check\n  cause: {error}"
+            "skipped a consistency check: cannot compare this backup with the archive's other \
+             backups of revision {to}\n  cause: {error}"
         ));
     }
     let Some(conflict) = found.conflicts.last() else { return Ok(None) };

@@ -526,7 +526,7 @@ impl Source {
         let extent = match (base.base_revision, &base.tail) {
             (Some(own), _) => {
                 format!(
-                    "at revision {own},\n  using only the data up to revision {revision} ({when})"
+                    "at revision {own},\n  without the changes after revision {revision} ({when})"
                 )
             }
             (None, Some(_)) => format!(

@@ -56,15 +56,14 @@ fn report_note(context: &Context, location: &str, note: Note) {
             let earlier: Vec<_> =
                 earlier.iter().map(|selector| source_argument(location, selector)).collect();
             context.warn(format!(
-                "the archive has revision {revision} more than once, because the cluster was \
-                 restored. Using the data of the restored cluster {cluster}. For the data from before \
-                 that restore, use {}",
+                "the archive has revision {revision} both before and after an earlier restore. \
+                 Using the later one (cluster {cluster}). For the earlier one, use {}",
                 earlier.join(" or ")
             ));
         }
         Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
-            "using revision {revision}. Cluster {cluster} was restored to this revision, and had \
-             no newer backup yet. To read the revisions from before that restore, use {}",
+            "using revision {revision}, because cluster {cluster} was restored to this revision. \
+             For the data from before that restore, use {}",
             source_argument(location, &given_up)
         )),
         Note::Discarded(selector) => context.warn(format!(
@@ -74,7 +73,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
             source_argument(location, &selector)
         )),
         Note::RecordIgnored(reason) => context.warn(format!(
-            "cannot read the archive's note about an earlier recovery. Cause: {reason}"
+            "cannot read the archive's file about an earlier recovery. Cause: {reason}"
         )),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
@@ -123,7 +122,7 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
         }
         Reason::Unreadable { count, first_error, readable } => {
             let message = format!(
-                "cannot read {} that may hold the requested restore point: {first_error}",
+                "the requested restore point may be in {} that cannot be read. Cause: {first_error}",
                 text::count(count, "archive object")
             );
             let names = ShellCommand::from(&list).flag("-w", "json");
@@ -183,16 +182,16 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
                  restored or replaced"
             )
         }
-        AmbiguityCause::CorruptRecord => "the file that records an earlier recovery is corrupt, \
-         so the archive does not show which backups are current"
+        AmbiguityCause::CorruptRecord => "cannot tell which backups to use, because the archive's \
+             file about an earlier recovery is corrupt"
             .to_owned(),
         AmbiguityCause::RestoredElsewhere(cluster) => format!(
             "the archive has backups of several clusters. The newest cluster, {cluster}, was \
              restored on other hosts, and may be only a test copy"
         ),
         AmbiguityCause::Forked(Fork { later, shared, .. }) => format!(
-            "etcd was started with an empty or old data directory before {}. The backups from \
-             before and after that start have different data{}",
+            "the archive has two different series of backups{1}. Cause: etcd was started with an \
+             empty or old data directory before {0}",
             format_time(later.first_seen),
             shared.map(|shared| format!(" after revision {shared}")).unwrap_or_default(),
         ),
@@ -219,8 +218,8 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
         }
         AmbiguityCause::LongerTimeline { started, last, older, reached, may_be_one_history } => {
             let message = format!(
-                "etcd was started with an empty or old data directory. The backups since {} \
-                 reach only revision {last}, but the earlier backups reach revision {reached}",
+                "etcd was started with an empty or old data directory. The newer backups (since \
+                 {}) end at revision {last}, but the older backups end at revision {reached}",
                 format_time(started)
             );
             if may_be_one_history {
@@ -270,7 +269,7 @@ fn refuse_with_choices(
     };
     failure.remedy(format!(
         "{caution}.\n  If it is the right backup, run the command again with {} as the source.\n  \
-         Remove flags such as --to-time, --to-revision and --timeline",
+         Do not combine it with --to-time, --to-revision or --timeline",
         source_argument(location, &best.selector)
     ))
 }

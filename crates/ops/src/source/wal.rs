@@ -42,7 +42,7 @@ pub enum WalFault {
     Corrupt(WalCorruption),
     /// The database has applied entries that the WAL lacks.
     #[error(
-        "the WAL is truncated: it ends at index {last}, but the database has applied index \
+        "the WAL is truncated: it ends at raft index {last}, but the database is already at index \
          {applied}"
     )]
     EndsEarly {
@@ -215,7 +215,7 @@ mod tests {
     fn finds_a_wal_that_lacks_entries() {
         assert_eq!(WalSummary::default().fault(&AppliedState::default()), Some(WalFault::Missing));
         for (commit, applied, want) in
-            [(5, 5, ""), (3, 5, ""), (6, 5, "commit index is 6"), (5, 6, "applied index 6")]
+            [(5, 5, ""), (3, 5, ""), (6, 5, "commit index is 6"), (5, 6, "already at index 6")]
         {
             let mut log = WalSummary { segments: 1, ..WalSummary::default() };
             log.state.last_entry = Some((RaftTerm(1), RaftIndex(5)));

@@ -72,8 +72,9 @@ pub fn declare_dead(
     let hosts = names.join(", ");
     context.print(&format!(
         "The cluster will continue without the data on {hosts}. etcd must never start with that \
-         data again.\nErase etcd's data on {hosts} before you let etcd start there.\nYou need not \
-         erase it if etcd's service runs `rekindle reconfigure` before every start.\n"
+         data again.\nErase etcd's data on {hosts} before you let etcd start there.\nException: \
+         erasing the data is optional if etcd's service runs `rekindle reconfigure` before every \
+         start.\n"
     ))?;
     if !yes {
         context.confirm(&format!("{hosts} will be declared dead (permanently switched off)."))?;

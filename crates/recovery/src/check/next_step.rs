@@ -140,7 +140,7 @@ fn planner_objection(
     let recover = |why| Some(RepairDecision::NeedsApproval(why, RepairStep::Recover));
     match preview() {
         Replacement::WouldLose { .. } => {
-            recover("this host's member has writes that the cluster lacks")
+            recover("this host's member has writes that are not in the cluster")
         }
         Replacement::Refused | Replacement::Unknown(_) if replaces => {
             recover("this host's member cannot be replaced on its own")

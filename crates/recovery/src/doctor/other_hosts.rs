@@ -42,9 +42,10 @@ pub(super) fn check_other_hosts(
     let findings = hosts.into_iter().filter_map(|(name, report)| {
         let finding = match report {
             Ok(report) => check_version(report.version())?,
-            Err(failure) => {
-                warning(format!("cannot run Rekindle there remotely. Cause: {}", failure.message))
-            }
+            Err(failure) => warning(format!(
+                "cannot run Rekindle on that host over ssh. Cause: {}",
+                failure.message
+            )),
         };
         Some(Finding { member: Some(name), ..finding })
     });

@@ -103,12 +103,11 @@ fn statuses(observed: &ObservedCluster) -> impl Iterator<Item = (&ObservedMember
 pub(crate) fn inconsistency_remedy() -> Remedy {
     remedy![
         "do not replace any member yet. One of them may have the only complete copy of the \
-         data.\n  1. Save each member to its own file, as in ",
+         data.\n  1. Save a snapshot of each member to its own file. Example: ",
         Action::SaveMember,
         "\n  2. Verify the archive with ",
         Action::ArchiveVerify,
-        "\n  3. Find the member whose data matches the backups. Compare each file with the \
-         archive, as in ",
+        "\n  3. Find the member whose data matches the backups. Compare each file with the archive. Example: ",
         Action::Diff
     ]
 }
@@ -135,7 +134,8 @@ fn split_finding(split: &Split) -> Finding {
         remedy![
             rename,
             "\n  3. Choose the member whose data you want to keep. Writes to the other members \
-             will be lost\n  4. To form one cluster from the chosen member, run ",
+             will be lost\n  4. To form one cluster, replace MEMBER with the chosen member's \
+             name, and run ",
             Action::RecoverSplit
         ]
     } else {
@@ -287,7 +287,7 @@ impl Evaluator {
             }
             (Err(why), Err(_)) if observed.is_former_endpoint(member) => {
                 let message = format!(
-                    "this endpoint belongs to no member of the cluster. It also does not respond ({why})"
+                    "no member of the cluster has this address, and the address does not respond ({why})"
                 );
                 let remedy = remedy![
                     "if the host is no longer used, remove its URL from the endpoints. To add the \
@@ -328,7 +328,7 @@ impl Evaluator {
                     format!("the member responds, but a linearizable read failed ({why})");
                 let remedy = remedy![
                     "check the member's log, its disk and its network connection to its peers. If \
-                     they show no cause, ",
+                     you find no cause, ",
                     recover_cluster()
                 ];
                 self.add_finding(FindingKind::NotServing, Some(member), message, remedy);

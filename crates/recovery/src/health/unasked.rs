@@ -29,8 +29,9 @@ impl ObservedCluster {
         unchecked.filter(|member| member.credentials_error().is_none()).map(|member| {
             let why = member.probes.iter().find_map(|probe| probe.status.as_ref().err());
             let note = format!(
-                "{} was not checked: it did not answer at {} ({}). Check that it is running. If \
-                 it has another address, add that address to --endpoints or to the configuration.",
+                "{} was not checked: it cannot be reached at {}. Check that it is running. If it \
+                 has another address, add that address to --endpoints or to the configuration. \
+                 Details: {}",
                 member.label(),
                 member.client_urls.join(", "),
                 why.map_or("", String::as_str)

@@ -53,7 +53,7 @@ impl Corruption {
     pub(crate) fn describe(&self) -> String {
         let outdated = |applied, snapshot| {
             format!(
-                "the database (consistent index {applied}) is older than the raft snapshot (index {snapshot})"
+                "the database (raft index {applied}) is older than the raft snapshot (index {snapshot})"
             )
         };
         match self {
@@ -66,7 +66,10 @@ impl Corruption {
             }
             Self::NoDatabase { .. } => "the database file is empty or missing".to_owned(),
             Self::NoSnapshotDatabase { applied, snapshot } => {
-                format!("{}, and {snapshot:016x}.snap.db is missing", outdated(applied, snapshot))
+                format!(
+                    "{}, and the file that would update it is missing ({snapshot:016x}.snap.db)",
+                    outdated(applied, snapshot)
+                )
             }
             Self::OutdatedWithoutWal { applied, snapshot, fault } => {
                 format!("{}, and {fault}", outdated(applied, snapshot))

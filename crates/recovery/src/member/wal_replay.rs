@@ -26,8 +26,8 @@ const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OTHER_ETCD_REMEDY: &str = "choose one:\n  - Add --etcd FILE with an etcd binary of the \
-     cluster's version\n  - To continue and lose these WAL entries, add --allow-wal-loss, and use \
-     a PATH without etcd";
+     cluster's version\n  - To continue and lose these WAL entries, remove etcd's directory from \
+     $PATH, and add --allow-wal-loss";
 
 /// A member's database with the entries of its WAL.
 #[derive(Debug)]
@@ -121,8 +121,8 @@ fn ensure_applied(database: &Path, last: RaftIndex) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "cannot apply the WAL: etcd stopped at entry {reached} of {last}. It used a copy, so the \
-         original data is unchanged"
+        "cannot apply the WAL: etcd stopped too early (at raft index {reached}, before {last}). \
+         etcd ran on a copy of the data, so the original data is unchanged"
     );
     Err(Failure::new(Code::Failed, message).remedy(OTHER_ETCD_REMEDY))
 }

@@ -137,7 +137,8 @@ fn refuse_other_writes(
         return Some(StartDecision::Refuse(why, keep_data_remedy()));
     }
     matches!(relation, Relation::Forked { .. }).then(|| {
-        let why = format!("the member's data has writes that the running cluster lacks. {CAUSE}");
+        let why =
+            format!("the member's data has writes that are not in the running cluster. {CAUSE}");
         StartDecision::Refuse(why, compare_data_remedy())
     })
 }

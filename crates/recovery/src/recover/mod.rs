@@ -30,8 +30,8 @@ pub fn recover(
 ) -> Result<RecoveryReport, Failure> {
     if options.source.as_ref().is_some_and(|it| it.as_os_str() == STANDARD_STREAM) {
         return Err(Failure::usage(
-            "cannot recover from standard input: it can be read only once, so the recovery could \
-             not be resumed after an interruption",
+            "cannot recover from standard input, because an interrupted recovery must be able to \
+             read the snapshot again",
         )
         .remedy("write the snapshot to a file, and specify that file"));
     }

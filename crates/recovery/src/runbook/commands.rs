@@ -118,9 +118,9 @@ impl RunbookFacts<'_> {
         let hosts = host_flags(self.context, &peers.collect());
         let config = config_flags(self.context);
         let mut text =
-            "On one member's host, run one command from the list below. The other hosts need Rekindle, and must \
-             be reachable with ssh. The command inspects every disk, shows what will be lost, and \
-             asks for confirmation:\n\n"
+            "On one member's host, run the command below for the backup that you want to restore. \
+             The other hosts need Rekindle, and must be reachable with ssh. The command inspects \
+             the data of every member, shows what will be lost, and asks for confirmation:\n\n"
                 .to_owned();
         for source in &self.sources {
             let command = match self.point {

@@ -654,7 +654,7 @@ impl<'a> RunbookFacts<'a> {
                 "\n   If the backup above is unavailable, restore from"
             };
             let kind = if source.is_archive { "archive " } else { "" };
-            let _ = writeln!(text, "{intro} {kind}{}:\n", plain(&source.name));
+            let _ = writeln!(text, "{intro} {kind}\"{}\":\n", plain(&source.name));
             let restore = source.command_at("restore", self.point);
             for flags in members {
                 let command = restore.clone().inputs(flags.clone()).inputs(source.identity.clone());
@@ -692,9 +692,9 @@ impl<'a> RunbookFacts<'a> {
         let host = input::SAVED_HOST.name;
         format!(
             "\n## A host is lost: restore certificates, manifests and \
-             configuration\n\n{lines}\n{host} is the name under which the host saved its files. \
-             Omit `--host` and `--to` to list the hosts that have backups. Use `--diff` instead \
-             of `--to` to show the differences.\n{rebuild}"
+             configuration\n\n{lines}\n{host} is the host's name in the backup. To list the \
+             names, omit `--host` and `--to`. To compare the saved files with the current files, \
+             use `--diff` instead of `--to`.\n{rebuild}"
         )
     }
 }

@@ -26,8 +26,7 @@ fn new_root_password(context: &Context, request: &Request) -> Result<Option<Stri
     match credentials(context)? {
         Some((ROOT, password)) => Ok(Some(password)),
         _ => Err(Failure::refused(
-            "spec.resetRootPassword cannot be used, because spec.etcd does not give the user root \
-             and its password",
+            "spec.resetRootPassword requires the user name \"root\" and its password in spec.etcd",
         )
         .remedy(
             "create a new EtcdRestore with spec.etcd.username set to root. Set \

@@ -275,7 +275,8 @@ fn explain(error: Error) -> Failure {
         Error::InUse { .. } => "stop the pod that still uses this volume".to_owned(),
         Error::FencedBy { path, id } => format!(
             "to roll back, delete the EtcdRestore with the ID {id}. If that EtcdRestore no longer \
-             exists, delete the file {0}, and rename the directory {0}.fenced-{id} to {0}",
+             exists, delete {0} (now a file that blocks etcd), and rename the directory \
+             {0}.fenced-{id} to {0}",
             path.display()
         ),
         _ => return error.into(),

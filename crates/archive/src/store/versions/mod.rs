@@ -191,8 +191,7 @@ impl Selection {
         }
         for ReusedName { name, kept, other } in self.reused_names() {
             tracing::warn!(
-                "several backups are named \"{name}\". The name selects the backup {}. It does \
-                 not select {}",
+                "several backups are named \"{name}\". Using the backup {} instead of {}",
                 kept.backup().escape_debug(),
                 other.backup().escape_debug()
             );

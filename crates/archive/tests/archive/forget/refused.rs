@@ -102,6 +102,6 @@ fn fails_without_keys_to_write() {
     for key in open.store().list("keys").unwrap() {
         open.store().remove(&key.name).unwrap();
     }
-    let refused = check_refused(&open, &all_of("/secret"), "missing encryption key");
+    let refused = check_refused(&open, &all_of("/secret"), "an encryption key file is missing");
     assert!(matches!(refused, Error::KeyFileMissing { .. }));
 }

@@ -223,7 +223,7 @@ fn pause(
     });
     let pause = Pause { reason: args.reason.clone(), until };
     supervisor::pause(&state, &pause).map_err(|error| Failure::io("writing to", &state, &error))?;
-    print(&format!("Paused scheduled jobs: {pause}\n"))?;
+    print(&format!("Paused scheduled jobs. Reason: {pause}\n"))?;
     if !is_agent_running(config) {
         context.warn(format!(
             "no agent is running with state directory {}; the pause takes effect when an \

@@ -170,6 +170,6 @@ fn a_backup_without_its_name_is_a_failure() {
 
     fs::write(place.path("archive/names/corrupt.json"), "{").unwrap();
     let failure = failed(1, backup_now(&config, &["--name=corrupt"]));
-    assert!(failure.contains("saved without a name"), "{failure}");
+    assert!(failure.contains("could not be named"), "{failure}");
     assert_eq!(outcomes().iter().filter(|outcome| *outcome == "failed").count(), 1);
 }

@@ -176,7 +176,7 @@ fn restore_plan_lists_unrestored_changes() {
         "not restored".to_owned(),
         format!("{} later revisions", last - then),
         format!("compared with revision {last}:"),
-        "PersistentVolumes that Kubernetes will no longer track: disk (vol-1)".to_owned(),
+        "PersistentVolumes that will be missing in Kubernetes, although their storage may still exist: disk (vol-1)".to_owned(),
         "Kubernetes objects that will exist again: 1 secret".to_owned(),
         "Kubernetes objects that will revert to their older content: 1 configmap".to_owned(),
     ] {

@@ -244,7 +244,7 @@ fn changes_during_downtime_have_no_observed_time() {
     let output = rekindle(["hashkv", &place.at(time)]).output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();
     assert!(told.contains(&format!("selected revision {seen}, ")), "{told}");
-    let unseen = format!("writes of revision {unseen} are left out");
+    let unseen = format!("does not include revision {unseen}.");
     assert!(told.contains(&unseen), "{told}");
 }
 
@@ -647,7 +647,7 @@ fn goes_back(is_followed: bool) {
     let target = format!("--data-dir={}", place.path().join("restored").display());
     let point = place.at(format!("{then}:{before}"));
     let plan = done(["restore", &point, &target, "--dry-run"]);
-    assert!(plan.contains("newer backups on a separate branch") && plan.contains(now), "{plan}");
+    assert!(plan.contains("newer backups in a separate series") && plan.contains(now), "{plan}");
     let output = rekindle(["hashkv", &place.at(before)]).output().unwrap();
     assert_eq!(output.status.code(), Some(4));
     assert!(String::from_utf8(output.stderr).unwrap().contains("(recommended)"));

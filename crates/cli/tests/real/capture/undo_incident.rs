@@ -290,7 +290,10 @@ fn a_raw_revert_keeps_the_keys_that_changed_again() {
     failed(2, put_back(&[&format!("--until={}", before - 1)]));
     failed(2, put_back(&[&until, "--manager=kubectl"]));
     let printed = exits(0, put_back(&[&until])).stderr;
-    assert!(printed.contains("not fully reverted") && printed.contains("/app/twice"), "{printed}");
+    assert!(
+        printed.contains("one change was not reverted") && printed.contains("/app/twice"),
+        "{printed}"
+    );
     assert_eq!(Vec::from_iter(scene.get("/app/").lines()), ["good", "bad", "good", "kept", "kept"]);
 }
 

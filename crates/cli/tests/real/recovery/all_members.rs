@@ -201,7 +201,7 @@ fn a_journal_that_is_not_uploaded_may_be_newer_than_a_survivor() {
     let steps = format!("*' on-host deliver'*) exit 1;; *' on-host look '*) {claim};;");
     scene.script("lie", &format!("case \"$1\" in {steps} *) exec /bin/sh -c \"$1\";; esac"));
     let text = exits(4, recover(&scene, &[])).all();
-    assert!(text.contains("their upload failed"), "{text}");
+    assert!(text.contains("an upload failed"), "{text}");
     done(pasted(&format!("{} --yes", advised(&text, "--from")), scene.path("").as_ref()));
     scene.has(7);
 }

@@ -79,7 +79,7 @@ fn an_emptied_founder_does_not_hide_a_member_that_requires_a_login() {
     let mut check = rekindle(["check", "--user=root:right", "--endpoints", &hosts.endpoints()]);
     let report = told(&check.output().unwrap());
     assert!(report.contains("of 2 voting members"), "{report}");
-    assert!(!report.contains("belongs to no member"), "{report}");
+    assert!(!report.contains("no member of the cluster has this address"), "{report}");
 }
 
 #[test]

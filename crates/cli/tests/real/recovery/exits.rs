@@ -64,7 +64,7 @@ fn check_messages(version: Version, older: Option<Version>) {
              echo x | dd of=$W bs=1 seek=${at%:*} conv=notrunc",
             "its WAL is corrupt",
         ),
-        (&emptied, "cannot rejoin under its old member ID"),
+        (&emptied, "too old to rejoin the cluster"),
     ];
     let joining = downgrade
         .iter()

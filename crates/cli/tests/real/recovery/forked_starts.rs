@@ -40,7 +40,7 @@ fn a_member_does_not_join_an_emptied_cluster_that_has_passed_its_revision() {
     hosts.wait_until_serving(&["m1", "m2"]);
     put_all(&hosts, &hosts.host(1).client_url, 100..110);
     let refusal = failed(4, reconfigure(&hosts, hosts.host(0)));
-    assert!(refusal.contains("writes that the running cluster lacks"), "{refusal}");
+    assert!(refusal.contains("writes that are not in the running cluster"), "{refusal}");
 }
 
 #[test]
@@ -83,5 +83,5 @@ fn the_longer_of_two_archived_histories_is_not_restored() {
     let scene = forked(25);
     failed(3, rekindle(["save", &scene.path("archive")]).args(scene.reaching()));
     scene.hosts.iter().for_each(Host::lose);
-    assert_alerts(&scene, "that start have different data");
+    assert_alerts(&scene, "two different series of backups");
 }

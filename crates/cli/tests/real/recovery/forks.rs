@@ -53,10 +53,7 @@ fn a_serving_cluster_that_has_passed_the_backup_on_another_history_is_not_called
         let point = scene.path("archive@8");
         let refusal = failed(4, scene.recover(&[&point, "--unless-newer", ANYWAY]));
         assert!(refusal.contains("after revision 4"), "{refusal}");
-        assert!(
-            refusal.contains("6 keys created") && refusal.contains("4 keys created"),
-            "{refusal}"
-        );
+        assert!(refusal.contains("6 new keys") && refusal.contains("4 new keys"), "{refusal}");
         assert!(!refusal.contains("stopped etcd"), "{refusal}");
         done(printed(&scene, &refusal, "--from=backup"));
         scene.has(7);

@@ -82,7 +82,7 @@ fn a_standby_delivers_its_journal_beside_a_running_capture() {
     let (archive, away) = (scene.path("archive"), scene.path("away"));
     fs::rename(&archive, &away).unwrap();
     let refused = exits(6, deliver("m1")).stderr;
-    assert!(refused.contains("cannot upload this host's pending backup data"), "{refused}");
+    assert!(refused.contains("cannot upload the backup data that is waiting"), "{refused}");
     fs::rename(&away, &archive).unwrap();
     done(deliver("m1"));
     done(["get", &format!("{archive}@latest"), "/9"]);

@@ -10,7 +10,7 @@ use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use std::fs;
 
-const WARNING: &str = "set initial-cluster-state=existing on m0,";
+const WARNING: &str = "set initial-cluster-state=existing in etcd's configuration on m0,";
 
 /// Three members with the state `new` in their settings. The backup has five of their seven keys.
 fn static_cluster(version: Version) -> Scene {
@@ -108,7 +108,7 @@ fn with_an_older_host_the_members_get_new_ids_and_the_plan_warns() {
     scene.lie("m1", "look", "s/,\"emptyStart\":{[^}]*}//");
     let text = restore(&scene, "r1");
     assert!(
-        text.contains(". Rekindle cannot prevent this itself, because the host of m1 has an older"),
+        text.contains(". This manual step is needed because the host of m1 has an older"),
         "{text}"
     );
     assert!(text.contains(&format!("{WARNING} m1, m2")), "{text}");

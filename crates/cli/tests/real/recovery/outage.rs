@@ -84,7 +84,7 @@ fn without_room_or_with_a_released_host_etcd_stops_first() {
         |sed: &str| format!("m1*' on-host look '*) /bin/sh -c \"$1\" | sed '{sed}'; exit;;");
     log_steps(&scene, &report("s/\"spareBytes\":[0-9]*/\"spareBytes\":1/"));
     let text = done(scene.go_back("r1"));
-    assert!(text.contains("while etcd runs, m1 needs at least"), "{text}");
+    assert!(text.contains("because m1 has too little disk space"), "{text}");
     assert_eq!(steps(&scene), ["fence", "stage", "open", "finish"]);
     scene.has(5);
 
@@ -157,7 +157,7 @@ fn the_running_etcd_keeps_room_for_its_own_quota() {
         Hosts::with(Version::LATEST, Members(1)).flag("--quota-backend-bytes=8000000000000");
     let scene = Scene::of(setup.start(), None).with_later_writes();
     let text = done(scene.go_back("r1").arg("--dry-run"));
-    assert!(text.contains("will stop etcd before it prepares the restore"), "{text}");
+    assert!(text.contains("will be stopped during the whole restore"), "{text}");
 }
 
 /// The restored cluster would lack that member.

@@ -46,7 +46,7 @@ fn a_member_does_not_join_it_until_the_user_has_decided() {
     scene.hosts.take_down(0, Host::lose);
     let replace = || on_first_host(&scene, &["replace", "--dry-run"]);
     let refusal = failed(4, replace());
-    assert!(refusal.contains("has writes that the running cluster lacks"), "{refusal}");
+    assert!(refusal.contains("has writes that are not in the running cluster"), "{refusal}");
     done(replace().arg("--accept-loss"));
     save_conflicting(&scene);
     failed(4, replace());
@@ -164,7 +164,7 @@ fn a_replacement_states_that_a_left_out_member_has_later_writes() {
         scene.hosts.try_etcdctl_at(&scene.hosts.host(1).client_url, &["put", key, "v"]).unwrap();
     }
     let plan = exits(0, on_first_host(&scene, &["replace", "--dry-run"])).all();
-    assert!(plan.contains("has writes that the cluster lacks"), "{plan}");
+    assert!(plan.contains("has writes that are not in the cluster"), "{plan}");
 }
 
 #[test]

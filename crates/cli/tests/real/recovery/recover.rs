@@ -101,11 +101,11 @@ fn prefers_surviving_disk_to_older_backup() {
     // same plan.
     let planned = exits(0, scene.recover(&["--dry-run", &scene.path("archive")])).all();
     assert!(planned.contains("It will be stopped first"), "{planned}");
-    assert!(planned.contains("this plan keeps 4 revisions"), "{planned}");
+    assert!(planned.contains("4 revisions on m1 will be kept"), "{planned}");
     assert!(scene.hosts.host(1).runs());
     let text = exits(0, scene.recover(&[&scene.path("archive")])).all();
     assert!(text.contains("restored from the data of m1"), "{text}");
-    assert!(text.contains("this plan keeps 4 revisions"), "{text}");
+    assert!(text.contains("4 revisions on m1 will be kept"), "{text}");
     scene.has(9);
     // `--from=backup` overrides that choice.
     let text = exits(
@@ -114,7 +114,7 @@ fn prefers_surviving_disk_to_older_backup() {
     )
     .all();
     // The restored cluster has another ID, but continues the history of this backup.
-    assert!(text.contains("will be lost (4 keys created)"), "{text}");
+    assert!(text.contains("will be lost (with 4 new keys)"), "{text}");
     scene.has(5);
 }
 

@@ -332,7 +332,7 @@ fn a_new_root_password_is_refused_unless_the_restore_sets_it() {
         for (user, password, resets, refusal) in [
             ("nobody", "any", false, "user \"nobody\" does not exist"),
             ("app", "its-own", false, "lacks the root role"),
-            ("app", "its-own", true, "does not give the user root"),
+            ("app", "its-own", true, "requires the user name"),
             ("root", "generated", false, "set spec.resetRootPassword to true"),
         ] {
             jobs.log_in_as(user, password);

@@ -87,7 +87,7 @@ fn a_member_that_missed_a_rollback_keeps_its_later_writes() {
     scene.hosts.host(2).end();
 
     let refusal = failed(4, replace(&scene, "m2"));
-    assert!(refusal.contains("writes that the other members lack"), "{refusal}");
+    assert!(refusal.contains("writes that the other members do not have"), "{refusal}");
     done(replace(&scene, "m2").arg("--accept-loss"));
     scene.has(20);
 }

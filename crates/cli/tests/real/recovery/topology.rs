@@ -118,5 +118,5 @@ fn etcd_3_5_reports_its_quota_and_v2_keys() {
     assert_eq!(check(url, 0).1, ["V2Keys"]);
     let directory = tempfile::tempdir().unwrap();
     let saved = run(directory.path(), url, &["save", "snapshot.db", "--spool=spool"], 0);
-    assert!(saved.contains("the v2 store has keys"), "{saved}");
+    assert!(saved.contains("keys that were written with the v2 API"), "{saved}");
 }

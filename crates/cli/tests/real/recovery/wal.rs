@@ -81,7 +81,7 @@ fn all_acknowledged_writes_are_recovered_without_etcd() {
     scene.lie("m", "look", "s/\"replay\":/\"ignore\":/");
     let refused = exits(4, scene.recover(&[])).all();
     assert!(
-        refused.contains("too old to apply a WAL") && refused.contains("--etcd FILE"),
+        refused.contains("needs an etcd binary to apply a WAL") && refused.contains("--etcd FILE"),
         "{refused}"
     );
     fs::remove_file(scene.path("lie")).unwrap();
@@ -143,7 +143,7 @@ fn a_replay_by_etcd_must_reach_the_end_of_the_wal() {
         let other = format!("exec {etcd} \"$@\" --data-dir {}", scene.path("other"));
         let other = format!("--etcd={}", scene.script("other-etcd", &other));
         let failure = exits(1, scene.recover(&["--from=m0", &other, "--id=r1"])).all();
-        assert!(failure.contains("etcd stopped at entry"), "{failure}");
+        assert!(failure.contains("etcd stopped too early"), "{failure}");
         done(scene.recover(&["--from=m0", &format!("--etcd={etcd}"), "--id=r1"]));
         scene.has(5);
     }

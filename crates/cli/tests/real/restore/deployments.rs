@@ -48,7 +48,7 @@ fn warns_about_v2_keys_in_the_source_and_in_the_target() {
     let cluster = Cluster::with(Version::V3_5).flag("--enable-v2").start();
     let (member, (_kept, snapshot)) = (cluster.member(0), snapshot());
     let warns = |source: &Path, sites: &Sites| {
-        done(restore_alone(source, sites, &["--dry-run"])).contains("No snapshot holds v2 keys")
+        done(restore_alone(source, sites, &["--dry-run"])).contains("snapshots do not contain them")
     };
     member.stop();
     assert!(!warns(snapshot.as_path(), cluster.sites()));

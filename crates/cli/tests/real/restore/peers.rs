@@ -22,7 +22,8 @@ fn a_cluster_that_still_runs_is_not_restored_over() {
     for dry_run in [Some("--dry-run"), None] {
         let told = failed(4, args.iter().map(String::as_str).chain(dry_run));
         let url = old.member(0).peer_url();
-        assert!(told.contains(&format!("peer URL {url} is in use: member m0 ")), "{told}");
+        assert!(told.contains(&format!("peer URL {url} is in use: ")), "{told}");
+        assert!(told.contains("Member m0 of the restored cluster"), "{told}");
         assert!(
             told.contains(&format!("a member of cluster {old_id:x} is running there")),
             "{told}"
@@ -80,10 +81,11 @@ fn a_member_that_never_started_is_restored_later() {
     let told = failed(4, &args);
     let serves = |index: usize| {
         let url = cluster.member(index).peer_url();
-        told.contains(&format!("peer URL {url} is in use: member m{index} "))
+        told.contains(&format!("peer URL {url} is in use: "))
+            && told.contains(&format!("Member m{index} of the restored cluster"))
     };
     assert!(serves(0) || serves(1), "{told}");
-    assert!(told.contains("but a member of cluster "), "{told}");
+    assert!(told.contains("in use: a member of cluster "), "{told}");
 }
 
 /// If `latest` selects different revisions on two hosts, their members must not join one cluster,

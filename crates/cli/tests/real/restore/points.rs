@@ -183,7 +183,10 @@ fn flags_select_restore_points() {
     let certain = format!("selected revision {}, ", between.bases[0]);
     assert!(told.contains("requested time ") && told.contains(&certain), "{told}");
     let others = rekindle_os::text::revision_range(between.bases[0] + 1, between.bases[1]);
-    assert!(told.contains("their exact time is unknown") && told.contains(&others), "{told}");
+    assert!(
+        told.contains("before or after the requested time") && told.contains(&others),
+        "{told}"
+    );
     let goes_to = format!("the newest revision in the archive is {} (", between.bases[1]);
     assert!(told.contains("not restored") && told.contains(&goes_to), "{told}");
     let (code, told) = plan(&archive, &["--latest"]);
@@ -226,7 +229,7 @@ fn flags_select_restore_points() {
     let first = list["restorePoints"][0]["object"].as_str().unwrap();
     std::fs::remove_file(archive.join(first)).unwrap();
     let (code, told) = plan(&archive, &[&format!("--to-time={middle}")]);
-    assert!(code == 0 && told.contains("using only the data up to revision"), "{told}");
+    assert!(code == 0 && told.contains("without the changes after revision"), "{told}");
     assert!(told.contains(&certain) && !told.contains("the archive has no"), "{told}");
     assert!(!only(&sites).data_dir().exists());
 }
@@ -320,7 +323,7 @@ fn restores_revisions_found_only_in_later_base() {
             let to = format!("--to-revision={revision}");
             let plan = done(restore_alone(&archive, &sites, &[&to]));
             assert!(
-                plan.contains(&format!("using only the data up to revision {revision} (about ")),
+                plan.contains(&format!("without the changes after revision {revision} (about ")),
                 "{plan}"
             );
             assert!(plan.contains("not restored"), "{plan}");

@@ -171,7 +171,7 @@ fn decryption_errors_give_the_reason() {
     bytes[300] ^= 1;
     std::fs::write(pack, bytes).unwrap();
     let forged = told(3, &[&sealed.flag("identity", "other")]);
-    assert!(forged.contains("not signed by any of the archive's signers"), "{forged}");
+    assert!(forged.contains("not signed with a key that this archive trusts"), "{forged}");
     assert!(!only(&sites).data_dir().exists(), "nothing was put in place");
 }
 
@@ -217,7 +217,7 @@ fn removed_recipient_reads_only_older_backups() {
     };
     let before = sealed.fingerprint();
     let plan = done(rekey(&[&removed, "--dry-run"]));
-    for printed in ["with a new archive key", "can still decrypt all existing base backups"] {
+    for printed in ["with a new key", "can still decrypt all existing base backups"] {
         assert!(plan.contains(printed), "{plan}");
     }
     assert_eq!(sealed.fingerprint(), before, "a plan touches nothing");

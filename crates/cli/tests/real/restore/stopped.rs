@@ -46,7 +46,9 @@ fn applies_the_wal_and_warns_of_the_rest() {
     std::fs::write(database(source.member(0).data_dir()), older).unwrap();
     let before = listing(source.member(0).data_dir());
     let (plan, cluster) = restored(source.member(0).data_dir(), &[]);
-    for part in ["lacks will be applied", "is a change of users or roles", "the WAL will be lost"] {
+    for part in
+        ["will be applied to the database", "is a change of users or roles", "the WAL will be lost"]
+    {
         assert!(plan.contains(part), "{part} in {plan}");
     }
     assert_eq!(cluster.etcdctl(["get", "a", "--print-value-only"]), "3\n");

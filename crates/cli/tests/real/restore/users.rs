@@ -81,7 +81,8 @@ fn restore_needs_auth_choice_if_successor_enabled_auth() {
     save(&after, &[&root]);
     let told = failed(4, restore(&[]));
     assert!(
-        told.contains("authentication was disabled") && told.contains("from the newer cluster"),
+        told.contains("before authentication was enabled")
+            && told.contains("from the newer cluster"),
         "{told}"
     );
     // The users must come from the successor, because this cluster's own backups have none.
@@ -102,7 +103,7 @@ fn restore_does_not_regrant_revoked_access() {
     };
     let sites = Sites::new(Members(1));
     let told = failed(4, restore(&sites, open, &[]));
-    assert!(told.contains("authentication was disabled"), "{told}");
+    assert!(told.contains("before authentication was enabled"), "{told}");
     assert!(told.contains("--accept-auth-from=latest"), "{told}");
     let told = failed(4, restore(&sites, closed, &[]));
     assert!(told.contains("user eve"), "{told}");
@@ -130,7 +131,7 @@ fn restore_does_not_regrant_revoked_access() {
         (String::from_utf8(output.stderr).unwrap(), sites)
     };
     let (told, sites) = export("point.db", &[]);
-    assert!(told.contains("authentication was disabled"), "{told}");
+    assert!(told.contains("before authentication was enabled"), "{told}");
     let exported = Cluster::with(Version::LATEST).on(sites).start();
     assert_eq!(exported.etcdctl(["get", "key", "--print-value-only"]), "before\n");
     let (told, sites) = export("latest.db", &["--accept-auth-from=latest"]);
@@ -175,7 +176,7 @@ fn users_of_later_source_base_count_as_newer() {
     let restore =
         |more: &[&str]| restore_alone(&archive, &sites, &[&[&*to, "--dry-run"], more].concat());
     let told = failed(4, restore(&[]));
-    assert!(told.contains("authentication was disabled"), "{told}");
+    assert!(told.contains("before authentication was enabled"), "{told}");
     let plan = done(restore(&["--accept-auth-from=latest"]));
     assert!(plan.contains("authentication is enabled"), "{plan}");
     let plan = done(restore(&["--accept-auth-from=point"]));

@@ -46,8 +46,8 @@ fn bases_are_listed_with_their_contents() {
     cluster.etcdctl(["del", "a"]);
     let told = done(save(&cluster, &place, &spool));
     assert!(told.contains("base backup of revision 4 to"), "{told}");
-    assert!(told.contains("consistent with the base backup of revision 2;"), "{told}");
-    assert!(told.contains("; 1 key version already stored, 2 new"), "{told}");
+    assert!(told.contains("consistent with the base backup of revision 2 ("), "{told}");
+    assert!(told.contains("(1 key version already in the archive, 2 new)"), "{told}");
     let points = listed(&place);
     let numbers =
         |field: &str| points.iter().map(|point| point[field].as_i64().unwrap()).collect::<Vec<_>>();
@@ -256,7 +256,7 @@ fn prune_deletes_old_points_after_confirmation() {
     done(archive(&["verify", "--level=proven"], &place));
     cluster.etcdctl(["put", "a", "4"]);
     let told = done(save(&cluster, &place, &spool));
-    assert!(told.contains("consistent with the base backup of revision 4;"), "{told}");
+    assert!(told.contains("consistent with the base backup of revision 4 ("), "{told}");
     // Without a retention rule nothing is deleted. With the daily rule, one backup per day is kept.
     let prune = |words: &[&str]| {
         let Printed { stdout: json, stderr: warned } =

@@ -196,7 +196,7 @@ fn the_released_policy_works_with_a_warning() {
         .filter(|line| !line.contains("/prune/") && !line.contains("/verified/"))
         .collect();
     let log = Scene::start().check_lifecycle(&released.concat());
-    assert!(log.contains("backups still work, but use more space"), "{log}");
+    assert!(log.contains("Backups still work, but use more space"), "{log}");
 }
 
 #[test]

@@ -215,8 +215,8 @@ impl<'a> Reader<'a> {
 fn refuse(longer: &[LastSnapshot], newest: &LastSnapshot) -> Option<Failure> {
     let best = longer.first()?;
     let message = format!(
-        "the newest snapshot (revision {}) may lack your data. An earlier one has revision {}, \
-         so etcd was started empty or rolled back",
+        "data may be missing from the newest snapshot (revision {}), because an older one has a \
+         higher revision ({}). etcd was started empty or rolled back",
         newest.revision, best.revision
     );
     let mut failure = Failure::refused(message).of_kind(FailureKind::Ambiguous);

@@ -90,8 +90,8 @@ fn examine<'a>(
         let Some(stored) = storage.inspect(name, earlier)? else { continue };
         let Some(lineage) = stored.lineage else {
             context.warn(format!(
-                "cannot read snapshot {}. It is corrupt, compressed, or encrypted by another \
-                 program. Rekindle cannot check whether it has writes that later snapshots lack",
+                "cannot read snapshot {}, so it was not compared with the later snapshots. The \
+                 file is corrupt, or another program has compressed or encrypted it",
                 storage.location(name)
             ));
             continue;

@@ -80,7 +80,10 @@ pub(crate) fn summary(check: &HostFilesCheck) -> String {
                 count(check.objects.len(), "host")
             )
         }
-        (gaps, _) => format!("found {} with the saved host files", count(gaps, "problem")),
+        (gaps, _) => format!(
+            "found {} with the backups of certificates and configuration files",
+            count(gaps, "problem")
+        ),
     };
     let parts = check.unread.iter().chain(&check.not_checked);
     parts.fold(verdict, |text, why| format!("{text}\nnot checked: {why}"))

@@ -159,9 +159,9 @@ impl SetupPlan {
         let identity = self.paths.identity();
         if identity.exists() && !self.paths.recovery_key().exists() {
             context.warn(format!(
-                "`rekindle init` will create a new archive in {}, but the private key file {} \
-                 already exists. To share another host's archive, run `rekindle init` with that \
-                 archive's bucket or shared mount instead",
+                "the archive {} will be new, but the private key file {} already exists. If you \
+                 meant to share another host's archive, give its bucket or shared mount to \
+                 `rekindle init` instead",
                 self.location,
                 identity.display()
             ));

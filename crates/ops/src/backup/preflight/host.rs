@@ -161,9 +161,9 @@ pub(super) fn warn_of_unencrypted_snapshots(context: &Context, cluster: &Cluster
     for job in cluster.snapshots.iter().filter(|it| !it.unencrypted && it.recipients.is_empty()) {
         for to in job.to.iter().filter(|to| to.contains("://") && !to.starts_with("file://")) {
             context.warn(format!(
-                "the snapshots of job {} are not encrypted. Anyone who can read {to} has all \
-                 secrets of cluster {}. To encrypt them, add \"recipients: [age1...]\" to the job. \
-                 To accept the risk, add \"unencrypted: true\"",
+                "the snapshots of job \"{}\" are not encrypted. Anyone who can read {to} has all \
+                 secrets of cluster {}. To encrypt them, add a public key to the job \
+                 (\"recipients: [age1...]\"). To accept the risk, add \"unencrypted: true\"",
                 job.name, cluster.name
             ));
         }
@@ -184,7 +184,7 @@ pub(super) fn check_listener(config: &Config) -> Result<CheckSuccess, Failure> {
         token.reveal(&env_var).map_err(Failure::usage)?;
     }
     if is_agent_running(config) {
-        return Ok(format!("{address} (test skipped: the agent is already running)").into());
+        return Ok(format!("{address} (not tested: the agent is already running)").into());
     }
     TcpListener::bind(address).map_err(|error| {
         Failure::new(Code::Failed, format!("cannot listen on {address}: {error}"))

@@ -127,7 +127,7 @@ pub fn run(
     }
     if !config.alarms.accept.is_empty() {
         text += &format!(
-            "\nWarnings turned off by alerts.accept: {}\n",
+            "\nWarnings that the configuration turns off in alerts.accept: {}\n",
             config.alarms.accept.join(", ")
         );
     }

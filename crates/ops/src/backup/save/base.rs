@@ -337,14 +337,15 @@ impl Report for BaseReport<'_> {
 fn format_comparison(comparison: &BaseComparison) -> String {
     match comparison {
         BaseComparison::First => {
-            "skipped: there is no earlier base backup of this data to compare with".to_owned()
+            "skipped (not an error): this is the first backup of a new series".to_owned()
         }
         BaseComparison::Unknown { reason } => {
-            format!("not compared with the previous backup, because {reason}. All data was written")
+            format!("skipped, because {reason}. All data was written to the archive")
         }
         BaseComparison::Agreed { older, counts, .. } => {
             let mut text = format!(
-                "OK: consistent with the base backup of revision {older}; {} already stored, {} new",
+                "OK: consistent with the base backup of revision {older} ({} already in the \
+                 archive, {} new)",
                 text::count(counts.known, "key version"),
                 group_digits(counts.new)
             );

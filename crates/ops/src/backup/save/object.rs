@@ -50,7 +50,7 @@ impl ObjectTarget {
         let folder = text.ends_with('/');
         let (place, name) = place.split_object().filter(|_| !folder).ok_or_else(|| {
             let message = format!(
-                "{} is not an archive, and the URL has no object name for a snapshot",
+                "cannot save to {}: it is not an archive, and does not end with a file name",
                 text.trim_end_matches('/')
             );
             Failure::usage(message).remedy(advice!(

@@ -112,8 +112,8 @@ impl PreviousSnapshot {
             self.storage.location(&self.name)
         };
         context.warn(format!(
-            "etcd was emptied, restored or replaced, so this snapshot (revision {}) may lack \
-             writes that the previous snapshot (revision {}) has. The previous snapshot is kept \
+            "this snapshot (revision {}) may be missing data from the previous snapshot (revision \
+             {}), because etcd was emptied, restored or replaced. The previous snapshot is kept \
              as {kept}",
             new.revision(),
             old.revision()

@@ -110,8 +110,10 @@ impl SaveAttempt<'_> {
     ) -> Result<u64, Failure> {
         let mut out = self.context.binary_output()?;
         let failed = |error| {
-            Failure::new(Code::Failed, format!("writing to standard output: {error}"))
-                .remedy("discard the incomplete output, and check the command that reads it")
+            Failure::new(Code::Failed, format!("writing to standard output: {error}")).remedy(
+                "the output is incomplete, so do not use it. Check the program or file \
+                     that receives the output",
+            )
         };
         spooled.copy(encryption, self.calls, |bytes: Bytes| out.write_all(&bytes).map_err(failed))
     }

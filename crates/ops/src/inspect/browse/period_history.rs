@@ -197,8 +197,10 @@ impl<'a> Period<'a> {
             let counts = list.routine.iter().map(|(kind, count)| {
                 format!("{} ({})", printable(kind.as_bytes()), group_digits(count))
             });
-            lines
-                .push(format!("Not shown (routine writes): {}", Vec::from_iter(counts).join(", ")));
+            lines.push(format!(
+                "Number of routine updates that are not shown: {}",
+                Vec::from_iter(counts).join(", ")
+            ));
         }
         if !revert.is_empty() {
             lines.push("Each command below reverts some of these changes. Run only those that you need. Each asks for confirmation.".to_owned());

@@ -86,7 +86,9 @@ pub(super) fn ensure_consistent_bump(
     match plan.bump {
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_explicit => {
             let message = format!(
-                "the default revision bump is too small, so clients could miss changes. The old cluster had already reached revision {highest}. The restored cluster must start well above that. The default adds only {} to revision {}",
+                "the default revision bump is too small, so clients could miss changes. The old \
+                 cluster had already reached revision {highest}. The restored cluster must start \
+                 at a much higher revision. The default adds only {} to revision {}",
                 group_digits(DEFAULT_BUMP),
                 plan.revision
             );

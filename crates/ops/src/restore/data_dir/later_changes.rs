@@ -25,7 +25,11 @@ pub fn describe(context: &Context, point: &ArchivePoint) -> Vec<String> {
                 format_bytes(MAX_CHANGE_SCAN_BYTES)
             )];
         }
-        Err(error) => return vec![format!("cannot list the affected keys: {error}")],
+        Err(error) => {
+            return vec![format!(
+                "cannot list the keys that changed after this restore point: {error}"
+            )];
+        }
     };
     let lines =
         describe_objects(context, point, &changed).unwrap_or_else(|| describe_keys(&changed));

@@ -105,7 +105,8 @@ fn describe_conflict(
 
 fn refusal(member: &Member, url: &str, cluster_id: ClusterId, server: &str) -> Failure {
     let message = format!(
-        "peer URL {url} is in use: member {} of the new cluster {cluster_id} needs it, but {server}",
+        "peer URL {url} is in use: {server}. Member {} of the restored cluster ({cluster_id}) \
+         needs this URL",
         member.name
     );
     Failure::refused(message)
@@ -123,9 +124,8 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
                 && let Some(before) = base.predecessor =>
         {
             format!(
-                "{remedy}.\nIf you have just restored the running members from this archive, \
-                 restore the same backup here. Append @{before}:latest to the archive name, and \
-                 use the same flags as on those hosts"
+                "{remedy}.\nIf you have just restored the other members from this archive, use \
+                 the same flags and the same backup here: ARCHIVE@{before}:latest"
             )
         }
         _ => remedy.to_owned(),

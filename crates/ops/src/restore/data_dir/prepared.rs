@@ -383,7 +383,9 @@ fn ensure_never_joined(plan: &Plan, target: &Target) -> Result<(), Failure> {
     match log.state.last_entry {
         Some((_, index)) if is_same && index > plan.index() => {
             let message = format!(
-                "cannot restore {} again with the same cluster ID. Member {} has already run in cluster {}. It would lose its newer WAL entries (the WAL would go back from entry {index} to {})",
+                "cannot restore {} again with the same cluster ID. Member {} was already started \
+                 in cluster {}, and would lose its newer writes (its WAL would go back from entry \
+                 {index} to {})",
                 place.data_dir.display(),
                 target.member.name,
                 plan.cluster.id,

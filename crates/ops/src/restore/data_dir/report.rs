@@ -136,7 +136,7 @@ impl PlanFormatter<'_> {
         };
         let applied = text::count(outcome.applied, "entry");
         (outcome.applied > 0)
-            .then(|| format!("{applied} that the database lacks will be applied{uncommitted}"))
+            .then(|| format!("{applied} will be applied to the database{uncommitted}"))
     }
 
     fn revision_line(&self) -> String {
@@ -150,7 +150,8 @@ impl PlanFormatter<'_> {
                 bump.to,
                 match self.settings.bump {
                     BumpRequest::IfKubernetes =>
-                        ",\nso that Kubernetes clients reload their caches.\nTo disable both, add --bump-revision 0",
+                        ",\nso that Kubernetes clients reload their caches.\nTo keep the original \
+                         revision instead, add --bump-revision 0",
                     _ => "",
                 }
             ),
@@ -170,7 +171,7 @@ impl PlanFormatter<'_> {
         for (target, replaced) in self.targets.iter().zip(self.replaced) {
             let place = &target.place;
             let mut line = format!(
-                "{} for member {}",
+                "{} for member \"{}\"",
                 place.data_dir.display(),
                 escape_controls(&target.member.name)
             );
@@ -304,15 +305,14 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
     if let SourceKind::DataDir(log) = &source.kind {
         let applied = AppliedState::of(facts);
         let fault = log.fault(&applied);
-        let lost = "Writes that cannot be read from the WAL will be lost";
         warnings.extend(fault.as_ref().map(|fault| match fault {
             WalFault::Missing => {
-                format!("{fault}. {lost}. If the WAL is in another directory, set --source-wal-dir")
+                format!("{fault}, so writes that were only in the WAL will be lost. If the WAL is in another directory, set --source-wal-dir")
             }
             _ if log.loss(&applied).is_none() => {
                 format!("{fault}. The database already has these entries")
             }
-            _ => format!("{fault}. {lost}, even if they were committed"),
+            _ => format!("{fault}. Writes that cannot be read from the WAL will be lost, even if they were committed"),
         }));
         let outcome = source.replayed.as_ref().map(|wal| wal.outcome);
         if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome {
@@ -324,7 +324,8 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
                 }
             };
             warnings.push(format!(
-                "{} of the member's WAL cannot be applied ({stop}). The rest of the WAL will be lost, and may include acknowledged writes{start}",
+                "{} at the end of the WAL will be lost, and may include acknowledged writes. \
+                 Cause: {stop}{start}",
                 text::count(not_applied, "entry")
             ));
         }
@@ -335,7 +336,7 @@ pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
 /// Formats the first [`MAX_KEYS_SHOWN`] keys and the number of remaining ones.
 pub(super) fn format_key_sample(keys: &[Vec<u8>]) -> String {
     let shown = keys.iter().take(MAX_KEYS_SHOWN);
-    let shown = shown.map(|key| rekindle_browse::printable(key));
+    let shown = shown.map(|key| format!("\"{}\"", rekindle_browse::printable(key)));
     let more = match keys.len().saturating_sub(MAX_KEYS_SHOWN) {
         0 => String::new(),
         more => format!(" and {} more", group_digits(more)),

@@ -132,9 +132,8 @@ impl<'a> FlagMerger<'a> {
     fn conflict_error(&self, flag: &str, given: &str, listed: &str) -> Failure {
         let source = self.local.map(LocalEtcd::description).unwrap_or_default();
         let message = format!("--{flag} is \"{given}\", but {source} sets it to \"{listed}\"");
-        Failure::refused(message).remedy(format!(
-            "remove --{flag}, or change {source} to match it. etcd will start with the value that is set there"
-        ))
+        Failure::refused(message)
+            .remedy(format!("remove --{flag}, or set the same value in {source}"))
     }
 }
 
@@ -253,7 +252,8 @@ fn resolve_single_member(
             text(listed)
         ))
         .remedy(
-            "use the same peer URLs in both flags, or host names that resolve to those addresses",
+            "use the same peer URLs in both flags. A host name also works if it resolves to the \
+             same IP address",
         ));
     }
     let data_dir = merger.merge_path("data-dir", options.target.data_dir.as_ref())?;

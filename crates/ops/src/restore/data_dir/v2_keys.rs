@@ -27,7 +27,9 @@ pub(super) fn warning(
         None => format!("{} enables the v2 API", local.filter(|it| enables_v2(it))?.description()),
     };
     Some(format!(
-        "{finding}. No snapshot holds v2 keys, so the restored cluster will not have them. Export them from the old member (GET /v2/keys/?recursive=true). After the restore, write them again"
+        "{finding}. v2 keys will not be restored, because snapshots do not contain them. To keep \
+         them, export them from the old member (GET /v2/keys/?recursive=true). After the restore, \
+         write them again"
     ))
 }
 

@@ -48,7 +48,8 @@ impl EtcdBinary {
         match self {
             Self::Installed(_) | Self::StaticPod(_) => None,
             Self::Unusable(reason) => Some(format!(
-                "etcd was not found in PATH, and cannot be taken from a static pod ({reason})"
+                "etcd was not found in PATH, and its binary cannot be copied from a static pod \
+                 ({reason})"
             )),
             Self::Missing => Some("etcd was not found in PATH".to_owned()),
         }

@@ -90,7 +90,7 @@ impl Report for DrillReport<'_> {
         }
         rows.extend(self.etcd.map(|path| ("etcd binary", path.display().to_string())));
         if !results.has_started_etcd {
-            rows.push(("member hash", results.describe_witness()));
+            rows.push(("etcd HashKV", results.describe_witness()));
         }
         if let Some(write) = &results.write_result {
             rows.push((
@@ -156,8 +156,8 @@ impl DrillResults {
                 let (member, revision) = (entry.facts.member, group_digits(entry.facts.last.get()));
                 format!("matches the HashKV that member {member} reported at revision {revision}")
             }
-            None => "not compared with the original cluster (not an error): its HashKV was not \
-                 recorded for this restore point"
+            None => "not checked (not an error): the original cluster's HashKV was not recorded \
+                 for this restore point"
                 .to_owned(),
         }
     }

@@ -40,11 +40,8 @@ const OWNERS: Omission = omission(
     "owner references",
     "a reference to a missing owner is removed. --as manifest removes all references",
 );
-const OWNER_UIDS: Omission = omission(
-    "ownerUids",
-    "UIDs in owner references",
-    "they are updated to the owners' current UIDs",
-);
+const OWNER_UIDS: Omission =
+    omission("ownerUids", "UIDs in owner references", "the owners' current UIDs are used instead");
 const MANAGERS: Omission = omission(
     "managedFields",
     "managed fields",

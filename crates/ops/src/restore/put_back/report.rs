@@ -179,7 +179,8 @@ impl Report<'_> {
         let kept: Vec<_> = self.items.iter().filter(is_kept).map(|item| &item.name).collect();
         if !kept.is_empty() && !self.options.dry_run {
             self.context.warn(format!(
-                "{}: not fully reverted. See the conflicts in the plan",
+                "{}: at least one change was not reverted, because of a conflict. The plan lists \
+                 the conflicts",
                 name_some(&kept)
             ));
         }

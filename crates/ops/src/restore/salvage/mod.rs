@@ -242,7 +242,7 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
         .optional_flag("--spool", options.spool.directory().map(Path::display))
         .optional_flag("--fingerprint", options.keys.fingerprint);
     let restore = match summary.is_restore_equivalent() {
-        true => "\n  - Or pass the original data to `rekindle restore`, without a salvage.",
+        true => "\n  - To restore the original data as it is, use `rekindle restore` instead.",
         false => "",
     };
     let fill = match options.fill_from.is_empty() {

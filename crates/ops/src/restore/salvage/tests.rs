@@ -89,7 +89,7 @@ fn keys_that_the_output_lacks_are_called_missing() {
     };
     let text = Summary { output: None, ..summary(report) }.text();
     assert!(
-        text.starts_with("5 keys can be recovered") && text.contains("Nothing was written"),
+        text.starts_with("5 keys can be recovered") && text.contains("No file was written"),
         "{text}"
     );
     let section = |heading| text.split("\n\n").find(|part| part.starts_with(heading)).unwrap();
@@ -167,7 +167,7 @@ fn a_data_directory_without_a_usable_wal_has_an_uncertain_end() {
     let check = |reason: &str| {
         let options = options(&path("data"), &path("out.db"));
         let (summary, status) = salvage(&test_context(), &options).unwrap();
-        assert!(status.unwrap_err().remedy_text().contains("pass the original data"));
+        assert!(status.unwrap_err().remedy_text().contains("restore the original data as it is"));
         assert!(summary.report.is_end_uncertain && !path("out.db").exists());
         let text = summary.text();
         for part in [reason, "rekindle restore ", "rekindle doctor --data-dir"] {

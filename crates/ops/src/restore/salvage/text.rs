@@ -102,7 +102,7 @@ impl Summary {
             (Some(_), false) => format!("Salvaged {keys}. No loss was found.\n"),
             (Some(_), true) => format!("Salvaged {keys}, but {loss}.\n"),
             (None, _) => {
-                format!("{keys} can be recovered, but {loss}. Nothing was written yet.\n")
+                format!("{keys} can be recovered, but {loss}. No file was written yet.\n")
             }
         }
     }
@@ -224,7 +224,7 @@ impl Summary {
                 .into();
         };
         if wal.applied == 0 && wal.not_applied == 0 && wal.first_not_applied.is_none() {
-            return "no readable entries to apply".into();
+            return "0 entries applied: no readable entry changes the data".into();
         }
         let (applied, not_applied) = (group_digits(wal.applied), group_digits(wal.not_applied));
         let mut text = format!("readable entries: {applied} applied, {not_applied} not applied");

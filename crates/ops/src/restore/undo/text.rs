@@ -39,7 +39,9 @@ fn describe_skip(reason: UndoSkip) -> &'static str {
             "their namespace, CRD or owner is missing or was replaced, so Kubernetes would delete them"
         }
         UndoSkip::NameReused => "Kubernetes has created them again",
-        UndoSkip::Lease => "keys with a lease would never expire if they were restored",
+        UndoSkip::Lease => {
+            "keys with a lease are temporary, and a restored copy would never expire"
+        }
         UndoSkip::Pod => "controllers start these pods again",
         UndoSkip::Controller => "a controller will create each one again",
     }
@@ -191,9 +193,9 @@ impl Report<'_> {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times (the first {OLDEST_SHOWN}, then up to {WRITES_SHOWN_MAX} RBAC \
-                 objects, ServiceAccounts and Secrets):\n{lines}    and {} more (--dry-run -w \
-                 json lists all of them)\n",
+                "  deletion times of the first {OLDEST_SHOWN} objects, and of up to \
+                 {WRITES_SHOWN_MAX} others that grant access (RBAC, ServiceAccounts, \
+                 Secrets):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
                 group_digits(more)
             ),
         }
@@ -268,7 +270,7 @@ impl Report<'_> {
             (count(Share::Existing), "already present"),
             (
                 count(Share::LeftToController),
-                "skipped (left for a controller or client to create again)",
+                "skipped (a controller or client is expected to create these again)",
             ),
             (self.not_restored(), failed),
         ] {

@@ -126,7 +126,9 @@ fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
         K::InvalidLocation => {
             "specify a local path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
         }
-        K::InvalidOption => "correct the storage flag or setting that the error describes",
+        K::InvalidOption => {
+            "correct the storage setting as described above, and run the command again"
+        }
         K::WrongSecret => {
             "check that AWS_SECRET_ACCESS_KEY belongs to the access key, and that no proxy changes \
              the requests"
@@ -309,7 +311,7 @@ impl Failure {
                 corrupt_archive(message).remedy(advice!(
                     "do one of these:\n  - If you have a copy of the archive (COPY), run ",
                     suggest::repair_archive(),
-                    format!("\n  - Otherwise, remove the restore point's name {name:?} with "),
+                    format!("\n  - Otherwise, remove only the name {name:?} with "),
                     remove.arg(name).purpose("remove the name")
                 ))
             }
@@ -499,7 +501,7 @@ mod tests {
             (K::Unsupported, "s3", "archive probe", "--single-writer"),
             (K::NoConditionalWrites, "s3", "--single-writer", "--sse"),
             (K::EncryptionUnsupported, "s3", "--sse", "--single-writer"),
-            (K::InvalidOption, "s3", "flag or setting", "BUCKET"),
+            (K::InvalidOption, "s3", "storage setting", "BUCKET"),
             (K::InvalidEnvironment, "s3", "AWS_PROFILE", "BUCKET"),
             (K::CredentialProcess, "s3", "credential_process", "GOOGLE"),
             (K::NoCredentials, "s3", "AWS_ACCESS_KEY_ID", "AZURE"),

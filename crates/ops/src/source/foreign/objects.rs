@@ -95,7 +95,10 @@ fn open_object(store: &Store, object: &SnapshotName) -> Result<Box<dyn Read + Se
 }
 
 fn bad_object_error(store: &Store, object: &SnapshotName, error: &str) -> Failure {
-    let message = format!("{}: {error}", store.full_name(&object.name));
+    let message = format!(
+        "cannot unpack the backup file {}. Details: {error}",
+        store.full_name(&object.name)
+    );
     Failure::new(Code::BadData, message).remedy(
         "to restore the data from before this snapshot, add --to-revision with an earlier \
              revision",

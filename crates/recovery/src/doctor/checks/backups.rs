@@ -84,8 +84,8 @@ pub(crate) fn check_archive(
         let remedy = remedy![
             "run ",
             Action::DoctorWithKey,
-            " with the private key that you keep offline (the recovery key). If a file is missing \
-             from the archive, repair the archive from a copy"
+            " with the private key that you keep offline. Missing archive files can be restored \
+             from a copy of the archive"
         ];
         let finding = Finding::new(FindingKind::Encrypted, message, remedy).about(place);
         found.push(Finding { severity: Severity::Urgent, ..finding });
@@ -187,8 +187,8 @@ fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
         )
     } else {
         format!(
-            "the cluster has lost writes that {place} has. The backups reached revision {last} \
-             ({}). The cluster is now at revision {revision}, but with different writes",
+            "the cluster has lost writes that are in the backup {place} (up to revision {last}, \
+             {}). The cluster has reached revision {revision} without them",
             format_time(end.time)
         )
     };

@@ -169,7 +169,7 @@ fn describe_cluster(observed: &ObservedCluster, is_only_member: bool) -> String 
             format!("{} down", of_voters(stopped, IS))
         } else {
             format!(
-                "{} not respond, and the others have no leader",
+                "{} not respond, and the rest of the cluster has no leader",
                 of_voters(down, ("does", "do"))
             )
         };

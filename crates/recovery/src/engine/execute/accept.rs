@@ -218,10 +218,11 @@ impl Executor<'_> {
         let name = &self.survey.hosts[0].name;
         let accepted = match &blindness {
             Some(why) => Ok(format!(
-                "{recovered}: etcd runs on every host, and the cluster serves requests.\nThe result \
-                 is not verified, because Rekindle cannot check the members or try a write.\nCause: \
-                 {why}\nA restored cluster has the users and passwords from the time of the backup. \
-                 To check the cluster, run `rekindle doctor` with --user set to one of those users.\n"
+                "{recovered}: etcd runs on every host, and the cluster serves requests.\nThe \
+                 result is not verified, because Rekindle cannot query the members or make a test \
+                 write.\nCause: {why}\nA restored cluster has the users and passwords from the \
+                 time of the backup. To check the cluster, run `rekindle doctor` with --user set \
+                 to one of those users.\n"
             )),
             None if matches!(plan.kind, Kind::Replace) => self
                 .test_write()

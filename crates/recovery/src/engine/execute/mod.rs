@@ -331,7 +331,7 @@ impl Executor<'_> {
             replies.extend(self.run_on(&hosts, Some((DONE, None)), |at| steps[at].clone())?);
         }
         self.last_step =
-            Some(format!("before the error, all hosts had completed this step: {DONE}"));
+            Some(format!("last step that all hosts completed before the error: {DONE}"));
         self.prepared.iter_mut().try_for_each(|prepared| prepared.add_stopped(&replies))
     }
 
@@ -401,7 +401,7 @@ impl Executor<'_> {
         let replies =
             self.run_on(&self.survey.select(|_| true), Some((done, input)), |_| step.clone())?;
         self.last_step =
-            Some(format!("before the error, all hosts had completed this step: {done}"));
+            Some(format!("last step that all hosts completed before the error: {done}"));
         Ok(replies)
     }
 

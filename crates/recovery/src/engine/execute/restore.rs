@@ -92,9 +92,9 @@ impl Executor<'_> {
         let why = if initial_cluster != self.survey.initial_cluster() {
             "the members have changed"
         } else if stopped.iter().any(|old| old.staged != self.staged) {
-            "at least one host no longer has the temporary copy"
+            "the prepared data is missing from the temporary directory on at least one host"
         } else if !self.is_bump_enough(plan.expected.revision, highest) {
-            "the old cluster has accepted more writes, so the new cluster needs a higher revision"
+            "the old cluster's revision has increased, and the restored cluster must start above it"
         } else {
             return Ok(());
         };
@@ -146,7 +146,7 @@ impl Executor<'_> {
             let replies = self.world.build_on(&Permit(()), &hosts, &step, &restore)?;
             hosts.iter().for_each(|host| self.ui.info(format!("{}: {DONE}", host.name())));
             self.last_step =
-                Some(format!("before the error, all hosts had completed this step: {DONE}"));
+                Some(format!("last step that all hosts completed before the error: {DONE}"));
             replies
         } else {
             if let Some(file) = file.as_deref() {
@@ -219,7 +219,7 @@ impl Executor<'_> {
             ready_timeout: self.goal.options.ready_timeout,
         })?;
         self.last_step =
-            Some(format!("before the error, all hosts had completed this step: {done}"));
+            Some(format!("last step that all hosts completed before the error: {done}"));
         // A host with release 474910f does not report the cluster that it has started.
         let started = replies.iter().find_map(|reply| parse_reply::<MemberIdentity>(reply).ok());
         expected.cluster = expected.cluster.or(started.map(|member| member.cluster));

@@ -195,8 +195,9 @@ impl Planner<'_> {
                 if was_available && self.has_left_archive()? =>
             {
                 format!(
-                    "cannot tell which data is correct: {name} lacks writes that the backup has. \
-                     etcd was started with an empty or old data directory, perhaps on purpose"
+                    "cannot tell which data is correct: some writes in the backup are missing \
+                     from {name}. etcd was started with an empty or old data directory, perhaps \
+                     on purpose"
                 )
             }
             (Relation::Unknown, _) if needs_proof => format!(
@@ -226,14 +227,16 @@ impl Planner<'_> {
             let restore = advice!("choose one:\n  - To restore the backup, run ", restore);
             let remedy = remedy![
                 restore,
-                "\n  - To give up those writes and back up the members' data from now on, run ",
+                "\n  - To keep and back up the members' data, without the writes that exist only \
+                 in the backup, run ",
                 Action::KeepData
             ];
             return Err(Objection::advising(Failure::refused(message), remedy).into());
         }
         let keep = from.map_or_else(|| goal.stating(&Statement::AcceptLoss).same_command(), choose);
         let remedy = advice!(
-            "choose one:\n  - To keep the members' data and give up those writes, run ",
+            "choose one:\n  - To keep the members' data, without the writes that exist only in \
+             the backup, run ",
             keep.purpose("continue without the backup's writes"),
             "\n  - To restore the backup, run ",
             restore
@@ -287,7 +290,8 @@ impl Planner<'_> {
                 Relation::Unknown => {
                     writeln!(
                         text,
-                        "  {name} could not be compared with {kept}. It may have writes that {kept} lacks"
+                        "  {name} could not be compared with {kept}, and may have writes that are \
+                         not in {kept}"
                     )
                 }
                 _ => Ok(()),
@@ -301,8 +305,12 @@ impl Planner<'_> {
             let is_choice = matches!(loss.comparison.relation, Relation::Forked { .. })
                 || (loss.copy == CopyId::Backup && draft.source().is_some());
             if let Some(saved) = loss.comparison.surplus[1].as_ref().filter(|_| is_choice) {
-                let saved = describe(saved, &self.copy_place(loss.kept));
-                let _ = writeln!(text, "  this plan keeps {saved}, which {name} lacks");
+                let revisions = count(saved, &self.copy_place(loss.kept));
+                let _ = writeln!(
+                    text,
+                    "  {revisions} will be kept{}. These writes are not in {name}",
+                    keys(saved)
+                );
             }
         }
         text
@@ -329,18 +337,17 @@ fn keys(surplus: &Surplus) -> String {
     let Some(NewerKeyCounts { created, deleted, written, kinds }) = &surplus.keys else {
         return String::new();
     };
-    let counts = [(created, "created"), (deleted, "deleted"), (written, "modified")];
+    let counts = [(created, "new key"), (deleted, "key deletion"), (written, "changed key")];
     let counts = counts.into_iter().filter(|(count, _)| **count > 0);
-    let counts: Vec<_> = counts
-        .map(|(count, word)| format!("{} {word}", rekindle_os::text::count(*count, "key")))
-        .collect();
+    let counts: Vec<_> =
+        counts.map(|(count, noun)| rekindle_os::text::count(*count, noun)).collect();
     match (counts.join(", "), top_kinds(kinds)) {
         (counts, _) if counts.is_empty() => counts,
         (counts, kinds) if kinds.is_empty() => {
-            format!(" ({counts})")
+            format!(" (with {counts})")
         }
         (counts, kinds) => {
-            format!(" ({counts}; Kubernetes objects created or deleted: {kinds})")
+            format!(" (with {counts}; Kubernetes objects created or deleted: {kinds})")
         }
     }
 }

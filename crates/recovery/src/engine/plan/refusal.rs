@@ -72,7 +72,7 @@ impl Refusal {
             let command =
                 self.stated.same_command().purpose("continue with all of the suggested flags");
             advice!(
-                "to continue despite all problems above, and only if you accept their risks, run ",
+                "if you accept the risks of all problems above, continue with ",
                 command,
                 "\nOtherwise, solve each problem:"
             )
@@ -201,8 +201,8 @@ impl Planner<'_> {
         }
         let reasons: Vec<_> = hosts.iter().map(|host| host.describe()).collect();
         let failure = Failure::refused(format!(
-            "risk of two clusters: Rekindle cannot check or stop etcd on the hosts below. etcd \
-             may still accept writes there, or have newer data\n{}",
+            "two clusters could run at the same time: Rekindle cannot check or stop etcd on the \
+             hosts below. etcd may still accept writes there, or have newer data\n{}",
             reasons.join("\n")
         ));
         let reach = "make these hosts reachable with ssh, or give their ssh addresses";
@@ -226,8 +226,8 @@ impl Planner<'_> {
         source: &str,
         member: Option<&str>,
     ) -> Objection {
-        const DISCARD: &str = "\n  - To continue instead and lose the writes that the cluster lacks, repeat your \
-             command with --accept-loss";
+        const DISCARD: &str = "\n  - To continue anyway, and lose the writes that are not in the \
+             cluster, repeat your command with --accept-loss";
         let goal = self.goal;
         let discard_purpose = "continue without those writes";
         let discard = ShellCommand::again().arg("--accept-loss").purpose(discard_purpose);

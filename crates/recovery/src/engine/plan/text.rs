@@ -17,7 +17,8 @@ use std::fmt::Write;
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
 const IF_REJECTED: &str = ". If etcd exits during startup, the member will be replaced";
-const OWN_WRITES: &str = "Writes that only this member has will not reach the cluster. They stay in its old data directory";
+const OWN_WRITES: &str = "Any writes that exist only on this member will not be copied to the \
+     cluster. They stay in its old data directory";
 
 /// The source label of a member's data. Hosts store it, so it must not change.
 pub(crate) fn member_source_label(name: &str) -> String {
@@ -270,7 +271,7 @@ impl Planner<'_> {
                     let _ = writeln!(
                         text,
                         "  {name} will not be started, because its data conflicts with the other \
-                         members. {name} was once started with empty or outdated data. \
+                         members. {name} was started earlier with empty or outdated data. \
                          {OWN_WRITES}"
                     );
                 }
@@ -299,8 +300,8 @@ impl Planner<'_> {
                 self.losses_text(draft)
             ),
             Source::Backup(backup) if backup.is_salvaged => format!(
-                "{}All members will be restored from {}.\n  some data may be lost or wrong; the \
-                 salvage report lists it\n",
+                "{}All members will be restored from {}.\n  that data is damaged, so some keys \
+                 may be missing or wrong. The salvage report in this output has the details\n",
                 self.hosts_text(Some(backup)),
                 backup.name
             ),
@@ -319,8 +320,8 @@ impl Planner<'_> {
         if !omitted.is_empty() {
             let _ = writeln!(
                 text,
-                "  excluded members: {}. Their old data was not inspected. Never start etcd with \
-                 their old data again",
+                "  members left out of the recovery: {}. Their data was not inspected. Never \
+                 start etcd with that data again",
                 Vec::from_iter(omitted).join(", ")
             );
         }
@@ -347,8 +348,8 @@ impl Planner<'_> {
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
             let _ = writeln!(
                 text,
-                "  Rekindle will stop etcd before it prepares the restore. To prepare it while \
-                 etcd runs, {name} needs at least {} more free space",
+                "  etcd will be stopped during the whole restore, because {name} has too little \
+                 disk space. For a shorter outage, free at least {} there",
                 format_bytes(missing)
             );
         }
@@ -362,7 +363,8 @@ impl Planner<'_> {
         for (at, host) in survey.hosts.iter().enumerate() {
             let _ = writeln!(
                 text,
-                "  {}: will {before}stop etcd ({}), move the data directory aside, {after}and start etcd ({})",
+                "  {}: will {before}stop etcd ({}), move and keep its old data, {after}and start \
+                 etcd ({})",
                 host.name, host.stops, host.starts
             );
             text += &self.changed_lines(&self.restored_settings(), at, "    ");
@@ -385,7 +387,7 @@ impl Planner<'_> {
             Some(false) => "the revision will not be bumped (increased), so",
             None => {
                 "if this etcd belongs to Kubernetes, the revision will be bumped (increased) \
-                 automatically.\n  If it does not,"
+                 automatically.\n  Without Kubernetes,"
             }
         };
         format!(
@@ -401,8 +403,8 @@ impl Planner<'_> {
         let is_running = survey.reports().any(|it| it.is_running);
         let has_data = survey.reports().any(|it| it.data.is_some());
         if self.goal.options.copy {
-            let own =
-                "  the data that is on these hosts now will not be used. It will be moved aside\n";
+            let own = "  the data that is on these hosts now will not be used. It will be moved to \
+                 another directory and kept\n";
             return format!(
                 "{}  the restored cluster is a copy. The original cluster will not be changed\n",
                 if is_running || has_data { own } else { "" }
@@ -420,9 +422,9 @@ impl Planner<'_> {
             "  any writes after this backup will be lost. Their number is unknown, because no \
              member has readable data left\n"
         } else if draft.losses.iter().all(is_older) {
-            "  the members' data is older than the backup, and will be moved aside\n  possible \
-             causes: the members missed writes, or etcd was started with an empty or old data \
-             directory\n"
+            "  the members' data is older than the backup, and will be moved to another directory \
+             and kept\n  possible causes: the members missed writes, or etcd was started with an \
+             empty or old data directory\n"
         } else {
             ""
         }
@@ -490,7 +492,7 @@ impl Planner<'_> {
         if host.evidence().is_some_and(|own| own.revision > 1) {
             let finding = match draft.losses.first().map(|loss| loss.comparison.relation) {
                 Some(Relation::Ahead | Relation::Forked { .. }) => {
-                    "This member has writes that the cluster lacks. "
+                    "This member has writes that are not in the cluster. "
                 }
                 Some(Relation::Unknown) => {
                     "This member's last writes could not be compared with the cluster. "
@@ -517,8 +519,8 @@ impl Planner<'_> {
             };
             let action = match host.was_running {
                 _ if self.stays_stopped(host) => {
-                    "has no data from before the recovery. etcd will be stopped. Do not start it \
-                     again. Run `rekindle replace` on this host afterwards"
+                    "has no old data to move back, so etcd will be stopped and must stay stopped. \
+                     After the rollback, run `rekindle replace` on this host"
                         .to_owned()
                 }
                 None if host.is_prepared => {
@@ -526,8 +528,8 @@ impl Planner<'_> {
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
-                    "will {first}move the old data back. etcd will stay stopped, because the \
-                     other members belong to a different cluster"
+                    "will {first}move the old data back. etcd will stay stopped, because that \
+                     data is not from the cluster that the other members will run"
                 ),
                 Some(true) => format!(
                     "will {first}move the old data back and start etcd with its earlier settings"
@@ -545,7 +547,7 @@ impl Planner<'_> {
 }
 
 fn format_host(host: &SurveyedHost) -> String {
-    format!("{} ({}, {})", escape_controls(&host.name), host.host.name(), host.data_dir.display())
+    format!("{} ({} on {})", escape_controls(&host.name), host.data_dir.display(), host.host.name())
 }
 
 fn format_age(milliseconds: i64) -> String {
@@ -585,7 +587,7 @@ fn format_host_state(report: &HostReport) -> String {
         Some(data) if report.fault.is_none() => {
             let facts = data.to_facts();
             format!(
-                "intact data up to revision {} (WAL index {}, cluster {:x})",
+                "intact data up to revision {} (WAL index {}, cluster ID {:x})",
                 facts.revision, facts.last_entry.1, facts.cluster
             )
         }

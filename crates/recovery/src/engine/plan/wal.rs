@@ -141,7 +141,7 @@ impl UnappliedWal {
             None => Some(Rest {
                 entries,
                 reason:
-                    "Rekindle on the member's host is too old to apply a WAL without an etcd binary"
+                    "the older Rekindle release on the member's host needs an etcd binary to apply a WAL"
                         .to_owned(),
             }),
         };

@@ -46,8 +46,8 @@ impl std::fmt::Display for Commits {
         let Self { cluster, from, to } = self;
         write!(
             formatter,
-            "cluster {cluster:x} is still committing writes, so it has a quorum. Its archive advanced \
-             from revision {from} to {to} while this command ran"
+            "cluster {cluster:x} is still committing writes, so it has a quorum. While this \
+             command ran, its backups grew from revision {from} to {to}"
         )
     }
 }

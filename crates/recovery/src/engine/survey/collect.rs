@@ -252,7 +252,7 @@ impl Survey {
             self.find_backup(world, goal)?;
             self.unread.extend(delivery.err().map(|it| {
                 with_subject(
-                    "the archive may lack the newest writes, because their upload failed",
+                    "the newest writes may be missing from the archive, because an upload failed",
                     it,
                 )
             }));
@@ -350,7 +350,7 @@ impl Survey {
                 ));
                 return Ok(());
             }
-            ui.info(format!("{name}: uploading its pending backup data to the archive"));
+            ui.info(format!("{name}: uploading backup data that is not in the archive yet"));
             world.inspect(host, &HostStep::Deliver).map(drop)
         });
         all_or_first_failure(ui, delivered).map(drop)

@@ -41,9 +41,9 @@ impl Survey {
         };
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(
-                "after the recovery, set initial-cluster-state=existing on {}. Otherwise, members \
-                 that lose their data could start a new, empty cluster. Rekindle cannot prevent \
-                 this itself, because {reason}",
+                "after the recovery, set initial-cluster-state=existing in etcd's configuration \
+                 on {}. Otherwise, members that lose their data could start a new, empty cluster. \
+                 This manual step is needed because {reason}",
                 names.join(", ")
             )
         })

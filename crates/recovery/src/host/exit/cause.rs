@@ -2,8 +2,8 @@
 
 /// How to remove the v2 data. The deletion is itself a v2 request, so a raft snapshot must follow.
 pub(crate) const V2_REMEDY: &str = "remove the v2 data before you upgrade:\n  1. Run etcd 3.5 \
-     with --enable-v2 on every member\n  2. Copy the v2 keys that you need\n  3. Delete all v2 \
-     keys, directories, users and roles. For keys, use etcdctl ls and etcdctl rm -r, with \
+     with --enable-v2 on every member\n  2. Export the v2 keys that you still need\n  3. Delete \
+     all v2 keys, directories, users and roles. For keys, use etcdctl ls and etcdctl rm -r, with \
      ETCDCTL_API=2\n  4. Still on 3.5, remove --enable-v2, add --snapshot-count=1, and restart \
      each member. This stops etcd from replaying old v2 requests\n  5. Remove \
      --snapshot-count=1\n  6. Upgrade etcd";
@@ -64,8 +64,8 @@ static CAUSES: [ExitCause; 11] = [
         phrases: &["cannot assign requested address"],
         origin: Origin::Outside,
         summary: "its listen address does not exist on the host",
-        remedy: "add the listen address to the host, or put the host's current address in etcd's \
-         URLs and certificates",
+        remedy: "assign that IP address to the host, or put the host's current address in etcd's \
+             URLs and certificates",
     },
     ExitCause {
         phrases: &["address already in use"],
@@ -82,7 +82,7 @@ static CAUSES: [ExitCause; 11] = [
         ],
         origin: Origin::Outside,
         summary: "its version is too old for its data or for the cluster",
-        remedy: "install the newer etcd version that the cluster last ran. If you want to \
+        remedy: "install the newer etcd version that the cluster runs or last ran. If you want to \
              downgrade, start the cluster first, and then follow etcd's downgrade guide",
     },
     ExitCause {
@@ -143,7 +143,7 @@ static CAUSES: [ExitCause; 11] = [
     ExitCause {
         phrases: &["tocommit(", "has already been bootstrapped"],
         origin: Origin::Data,
-        summary: "its data is missing or outdated, so it cannot rejoin under its old member ID",
+        summary: "its data is missing, or too old to rejoin the cluster",
         remedy: REPAIR,
     },
 ];

@@ -394,7 +394,7 @@ impl<'a> Administrator<'a> {
             self.decisions.has_accepted_loss = true;
         }
         let excludes_hosts = argv.iter().any(|word| word.starts_with(HOST_LOSS_FLAGS[0]))
-            || command_result.output.contains("excluded members:");
+            || command_result.output.contains("members left out of the recovery:");
         let has_removed = is_confirmed && command_result.output.contains("remove member ");
         let has_recovered =
             ["Recovered in", "Recovery ID: "].iter().any(|it| command_result.output.contains(it));

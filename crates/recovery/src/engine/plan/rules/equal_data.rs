@@ -37,8 +37,8 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         if planner.is_true(Question::Etcd(endpoints, Query::HashesAgree))? {
             return Ok(());
         }
-        let message = "cannot tell which data is correct: etcd has raised the CORRUPT alarm, and no majority \
-                       of the voting members has the same HashKV";
+        let message = "cannot tell which data is correct: etcd has raised the CORRUPT alarm, and \
+             too few voting members agree on the HashKV";
         // A member whose host could not be asked may complete a majority.
         let unclear = || Objection::advising(Failure::refused(message), inconsistency_remedy());
         return Err(still_down(planner.survey, planner.goal).unwrap_or_else(unclear).into());

@@ -256,16 +256,15 @@ fn no_quorum(serving: usize, voters: usize) -> Objection {
 fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Objection {
     if let Some(mut objection) = still_down(planner.survey, planner.goal) {
         objection.failure = objection.failure.append(&format!(
-            "etcd cannot add a member until {} is started or removed",
+            "no member can be added or replaced until {} is started or removed",
             down.label()
         ));
         return objection;
     }
     let rule = if cluster.needs_all_voters {
-        "Adding a member while a voting member is down needs at least etcd 3.5.30 (for 3.5) or \
-         3.6.11 (for 3.6)"
+        "Adding a member while a voting member is down needs etcd 3.5.30+ or 3.6.11+"
     } else {
-        "With one more member, the cluster would lose its quorum"
+        "The larger cluster would have too few running members for a quorum"
     };
     Failure::refused(format!(
         "cannot add a member: member {:x} ({}) is down too. {rule}",
@@ -348,8 +347,8 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         if planner.is_true(Question::Superseded(old.cluster))? {
             let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
-                "cannot roll back {id}: automatic recovery now protects the recovered cluster, \
-                 and would stop the old cluster if it started"
+                "cannot roll back {id}: automatic recovery is enabled for the new cluster, and \
+                 would stop the old cluster again"
             ));
             return Err(failure
                 .remedy(advice!(

@@ -28,8 +28,8 @@ pub(super) fn none_is_ahead(planner: Planner<'_>, draft: &Draft) -> Result<(), S
 /// The objection to continuing without the data of `host`.
 pub(super) fn objection(planner: Planner<'_>, host: &SurveyedHost) -> Objection {
     let failure = Failure::refused(format!(
-        "an unfinished replacement has moved {} aside. This old data has writes that the cluster \
-         lacks",
+        "an unfinished replacement has moved {} to another directory. This old data has writes \
+         that are not in the cluster",
         member_source_label(&host.name)
     ));
     // The configuration and the ssh options of this command are valid only on this host.

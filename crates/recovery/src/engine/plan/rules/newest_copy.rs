@@ -171,8 +171,8 @@ fn lacks_archived_writes(planner: Planner<'_>) -> Result<Option<Objection>, Stop
     }
     let Some(left) = left else { return Ok(None) };
     let failure = Failure::refused(format!(
-        "the backup (up to revision {}) has writes that the running cluster lacks. The cluster \
-         was started empty or from older data, and has since accepted writes that the backup lacks",
+        "the backup (up to revision {}) has writes that are not in the running cluster. The \
+         cluster was started empty or from older data. It has also accepted new writes since then",
         left.revision
     ));
     let discard = ShellCommand::again().arg("--accept-loss");
@@ -370,8 +370,8 @@ fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection 
         }
         Lead::History => {
             let failure = Failure::refused(format!(
-                "{source} has committed writes that the other members lack. Those members may have been started \
-                 empty or from older data"
+                "{source} has committed writes that the other members do not have. Those members \
+                 may have been started empty or from older data"
             ));
             planner.keep_or_discard(failure, &source, Some(&host.name))
         }

@@ -136,7 +136,7 @@ fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
         return Ok(());
     }
     let failure = Failure::refused(format!(
-        "this recovery does not include the host of every member. Missing members: {}",
+        "this recovery needs a host for every member, but no host was given for: {}",
         names.join(", ")
     ));
     Err(planner.without_hosts(failure, "add the hosts of these members", names).into())
@@ -158,7 +158,7 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let mut names: Vec<_> = absent.iter().map(|voter| voter.label()).collect();
         names.sort_unstable();
         let mut failure = Failure::refused(format!(
-            "risk of two clusters: the old cluster can keep accepting writes. This recovery will \
+            "two clusters could run at the same time: the old cluster can keep accepting writes. This recovery will \
              not stop its members {}, and they are a quorum ({} of {})",
             names.join(", "),
             absent.len(),
@@ -169,7 +169,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
             failure = failure.append(
                 "a member has moved to a new address. Its old machine does not answer, but may \
                  still run etcd\nif the old machine is off, add --exclude-member for this member. \
-                 The member will still be restored at its new address",
+                 This excludes only the old machine: the member will be restored at its new \
+                 address",
             );
         } else if absent.iter().any(|voter| survey.hosts.iter().any(|it| it.name == voter.name)) {
             let urls: Vec<_> = absent.iter().map(|voter| voter.peer_urls.join(",")).collect();
@@ -181,8 +182,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
             failure = failure.append(
-                "the member list in the backup differs from the one in the data directories. \
-                 Members of either list may still be running",
+                "the backup and the data directories list different members. Any of these members \
+                 may still be running",
             );
         }
         if !goal.options.lost.excluded.is_empty()
@@ -222,7 +223,7 @@ fn excluded_quorum_commits_nothing(planner: Planner<'_>, voters: &[Voter]) -> Re
         survey.possibly_elsewhere(voters).into_iter().map(Voter::label).collect();
     names.sort_unstable();
     let failure = Failure::refused(format!(
-        "risk of two clusters: {evidence}. This host may be cut off from {}",
+        "two clusters could run at the same time: {evidence}. This host may be cut off from {}",
         names.join(", ")
     ));
     let anyway = goal.same_command().arg("--allow-live-peers");

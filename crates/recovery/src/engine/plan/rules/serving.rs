@@ -176,7 +176,7 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
         Service::Unavailable => return Ok(()),
     };
     let failure = Failure::refused(format!(
-        "{state}. After a rollback, the cluster would lack all writes made since the recovery"
+        "{state}. A rollback would lose all writes made since the recovery"
     ))
     .remedy(format!("add {flag} to roll back anyway"))
     .or_again_with([flag], Action::RecoverRollback.purpose());

@@ -68,7 +68,8 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let without = goal.same_command().args(names.iter().map(|name| flag("exclude-member", name)));
     let remedy = advice!(
         failure.remedy.clone().unwrap_or_default(),
-        "\n  - Only if the host is permanently switched off, continue without it: ",
+        "\n  - Only if the host of every excluded member is permanently switched off, continue \
+         without those members: ",
         without.purpose("recover without these members")
     );
     Err(Objection::from(failure.remedy(remedy)).unless(Statement::Exclude(names)).into())
