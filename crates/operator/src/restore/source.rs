@@ -76,7 +76,7 @@ pub fn resolve(
     let plan = ClusterPlan::build(&reduced, secrets, None).map_err(|errors| {
         errors.iter().map(|error| describe(error, spec)).collect::<Vec<_>>().join("; ")
     })?;
-    let archive = plan.archives.first().map(|archive| &*archive.place).unwrap_or_default();
+    let archive = plan.cluster["archives"][0]["place"].as_str().unwrap_or_default();
     let folder = archive.rsplit_once('/').map_or(archive, |(folder, _)| folder);
     let location = match &spec.source.snapshot {
         Some(file) => format!("{folder}/{}", check_file_name(file)?),
@@ -278,7 +278,10 @@ mod tests {
         let configuration = serde_json::from_value(changed(usual, configuration)).unwrap();
         let minimal = json!({"statefulSet": {"name": "etcd"}, "source": {"configuration": "prod"}});
         let spec = serde_json::from_value(changed(minimal, restore)).unwrap();
-        let configuration = EtcdBackupConfiguration::new("prod", configuration);
+        let mut configuration = EtcdBackupConfiguration::new("prod", configuration);
+        // Only the first archive has had a backup.
+        configuration.status.get_or_insert_default().archives =
+            vec!["s3://one/a/archive-prod".to_owned()];
         resolve(&spec, Some(&configuration), &secrets(version))
     }
 
