@@ -25,8 +25,12 @@ const STEPS_MAX: usize = 1000;
 /// # Errors
 /// A pattern is invalid.
 pub fn fill_pattern(name: &str, now: Timestamp) -> Result<String, String> {
-    strtime::format(name, &now.to_zoned(TimeZone::UTC))
-        .map_err(|_| "a % is not followed by a known date field".to_owned())
+    let fill = |text: &str| strtime::format(text, &now.to_zoned(TimeZone::UTC));
+    fill(name).map_err(|_| {
+        let mut splits = name.rmatch_indices('%').map(|(at, _)| name.split_at(at));
+        let rest = splits.find(|(before, _)| fill(before).is_ok()).map_or(name, |(_, rest)| rest);
+        format!("unknown date field at the start of {rest:?}")
+    })
 }
 
 /// The inverse of [`fill_pattern`]: returns a time for which `pattern` expands to exactly `name`.
@@ -184,7 +188,9 @@ mod tests {
         assert_eq!(filled("snap.db").as_deref(), Ok("snap.db"));
         assert_eq!(filled("b/%Y-%m-%d/%H%M%S.db").as_deref(), Ok("b/2026-11-20/090503.db"));
         assert_eq!(filled("100%%.db").as_deref(), Ok("100%.db"));
-        assert!(filled("%!").is_err());
+        for (name, rest) in [("%!", "%!"), ("%Y-%%%é-%d", "%é-%d"), ("%Y%", "%")] {
+            assert!(filled(name).unwrap_err().ends_with(&format!(" \"{rest}\"")), "{name}");
+        }
     }
 
     #[test]

@@ -309,7 +309,8 @@ impl Remedy {
         })
     }
 
-    /// The remedy up to its first displayed command, if it displays several.
+    /// The remedy up to its first displayed command, if it displays several. The reason for that
+    /// command must therefore come before it.
     pub(crate) fn first_step(&self) -> Option<Self> {
         let is_shown = |part: &Part| matches!(part, Part::Command { is_shown: true, .. });
         let (first, rest) = self.parts.split_at(self.parts.iter().position(is_shown)? + 1);

@@ -31,8 +31,8 @@ impl fmt::Display for Dispute {
         write!(
             f,
             "the change log and a later snapshot have different data. The change log may be wrong \
-             from revision {first} onwards. To restore the snapshot's data, use --timeline={by}. \
-             To restore the change log's data, use --timeline={timeline}"
+             from revision {first} onwards. To restore the snapshot's data, add --timeline={by} \
+             to the restore command. For the change log's data, add --timeline={timeline}"
         )
     }
 }

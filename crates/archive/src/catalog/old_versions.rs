@@ -79,9 +79,9 @@ fn choose_generation(
             object: store.full_name(name),
             kind: StoreErrorKind::Other,
             cause: format!(
-                "this encryption key file was deleted, and then replaced with a different one at {}. \
-                 To use the earlier encryption keys, add --versions-before with a time before the \
-                 deletion",
+                "this encryption key file was deleted, and then replaced with a different one at \
+                 {}. To use the earlier encryption keys, add --versions-before with a time at \
+                 which the archive was still intact",
                 format_time(version.created)
             ),
         }));

@@ -149,6 +149,7 @@ fn tls_to_plain_http_server_fails() {
     secure.endpoint_url = secure.endpoint_url.replace("http:", "https:");
     let fault = open(&secure, "").read("a", 100).unwrap_err();
     assert_eq!(fault.kind, StoreErrorKind::Tls, "{fault}");
+    assert!(fault.to_string().contains("the server does not use TLS"), "{fault}");
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn init_warns_if_a_copied_key_finds_no_archive() {
         ]);
         init
     };
-    let warning = "will be new";
+    let warning = "a new, empty archive will be created";
     assert!(!exits(0, init("first").arg("--yes")).all().contains(warning));
     let path = |name| scene.directory.path().join(name);
     fs::create_dir(path("second")).unwrap();

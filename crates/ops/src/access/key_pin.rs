@@ -140,10 +140,11 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "saved the fingerprint of the public keys of {}: {}\n  If the keys change, this \
-                 host will refuse to use them.\n  Check that `rekindle archive init` or `rekindle \
-                 archive rekey` printed the same fingerprint.\n  If not, someone may have \
-                 replaced the archive's encryption keys",
+                "saved the fingerprint of the public keys of {}: {}\n  If these public keys \
+                 change, this host will stop saving backups to the archive until you accept the \
+                 change.\n  Check that `rekindle archive init` or `rekindle archive rekey` \
+                 printed the same fingerprint.\n  If not, someone may have replaced the archive's \
+                 encryption keys",
                 self.location, self.fingerprint
             ));
         }

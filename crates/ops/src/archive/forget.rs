@@ -300,9 +300,9 @@ impl Report for ForgetReport<'_> {
         (
             "old data",
             format!(
-                "not deleted yet: {marked} ({bytes}) with the erased keys.\nAfter {goes}, run \
-                 `rekindle archive prune` to delete the old data.\nBucket versioning or Object \
-                 Lock can delay the deletion."
+                "not deleted yet: {marked} ({bytes}) that may still contain the erased \
+                 keys.\nAfter {goes}, run `rekindle archive prune` to delete the old \
+                 data.\nBucket versioning or Object Lock can delay the deletion."
             ),
         ),
         (

@@ -226,9 +226,9 @@ fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String 
     let as_of = until.map_or_else(String::new, |until| format!(", up to {until}"));
     let untimed = match unlogged {
         0 => String::new(),
-        1 => ". One revision has no timestamp, and can be restored only by its number".to_owned(),
+        1 => ". The time of one revision is unknown: to restore it, use --to-revision".to_owned(),
         count => format!(
-            ". {} of them have no timestamp, and can be restored only by their number",
+            ". The time of {} revisions is unknown: to restore one of them, use --to-revision",
             group_digits(count)
         ),
     };
@@ -484,14 +484,14 @@ mod tests {
                 50,
                 1,
                 "revisions 3 to 50",
-                ". One revision has no timestamp, and can be restored only by its number",
+                ". The time of one revision is unknown: to restore it, use --to-revision",
             ),
             (
                 3,
                 50,
                 3,
                 "revisions 3 to 50",
-                ". 3 of them have no timestamp, and can be restored only by their number",
+                ". The time of 3 revisions is unknown: to restore one of them, use --to-revision",
             ),
         ] {
             let [first, last] = [first, last].map(|it| Revision::new(it).unwrap());

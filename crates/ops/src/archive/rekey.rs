@@ -203,7 +203,7 @@ fn next_steps(context: &Context, archive: &Archive, has_followed: bool) -> Strin
         "On each host"
     };
     let advice = confirmation_advice(archive, writers.first());
-    let mut text = format!("{hosts} that writes to the archive, {advice}\n");
+    let mut text = format!("{hosts} that writes to the archive, accept the new keys: {advice}\n");
     if writers.is_empty() {
         text += "If the host runs a Rekindle agent, add --config with the agent's configuration \
          file.\n";

@@ -139,14 +139,14 @@ impl Report for StatsReport<'_> {
             _ => format!("{} of keys and values before compression", text::format_bytes(logical)),
         };
         if let Some(ratio) = compression.filter(|ratio| *ratio > 1.0) {
-            data += &format!(
-                " (compression makes them {ratio:.1} times smaller, not counting the \
-                 archive's metadata)"
-            );
+            data += &format!(" (compression makes them {ratio:.1} times smaller)");
         }
         let mut bases = match stats.bases_bytes {
             0 => "0 B in total".to_owned(),
-            bytes => format!("{} before compression and deduplication", text::format_bytes(bytes)),
+            bytes => format!(
+                "{} of keys and values, if each backup is counted separately and uncompressed",
+                text::format_bytes(bytes)
+            ),
         };
         if let Some(ratio) = saved.filter(|ratio| *ratio > 1.0) {
             bases += &format!(" (the archive is {ratio:.1} times smaller)");

@@ -354,9 +354,8 @@ fn undone_text(plan: &UndeletePlan) -> String {
     let warning = |(at, command, effect): (Option<Moment>, &str, &str)| {
         Some(format!(
             "Warning: --versions-before also undoes `rekindle archive {command}` (run at {}), so \
-             {effect}.\nTo prevent this, do one of these:\n  - If you have not undeleted yet, set \
-             --versions-before to a time after that `rekindle archive {command}`.\n  - After the \
-             undelete, run `rekindle archive {command}` again.\n",
+             {effect}.\nAfter the undelete, run `rekindle archive {command}` again.\nAn undelete \
+             does not undo that `{command}` if --versions-before is later than its end.\n",
             format_time(at?)
         ))
     };

@@ -62,8 +62,9 @@ fn report_note(context: &Context, location: &str, note: Note) {
             ));
         }
         Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
-            "using revision {revision}, because cluster {cluster} was restored to this revision. \
-             For the data from before that restore, use {}",
+            "using revision {revision}: cluster {cluster} was restored to this revision earlier, \
+             and no later backup of that cluster was found. For the data from before that \
+             restore, use {}",
             source_argument(location, &given_up)
         )),
         Note::Discarded(selector) => context.warn(format!(

@@ -72,9 +72,9 @@ pub fn declare_dead(
     let hosts = names.join(", ");
     context.print(&format!(
         "The cluster will continue without the data on {hosts}. etcd must never start with that \
-         data again.\nErase etcd's data on {hosts} before you let etcd start there.\nException: \
-         erasing the data is optional if etcd's service runs `rekindle reconfigure` before every \
-         start.\n"
+         data again.\nErase etcd's data on {hosts} before you let etcd start there.\nYou need not \
+         erase the data if etcd's service runs `rekindle reconfigure` before every start. With \
+         autoRecovery configured, that command first checks whether the cluster was recovered.\n"
     ))?;
     if !yes {
         context.confirm(&format!("{hosts} will be declared dead (permanently switched off)."))?;
@@ -248,7 +248,8 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
             local_state::remember_superseded(context, &replaces);
             empty_start::accept_data(&local.paths.data_dir)?;
             context.print(&format!(
-                "{}: automatic recovery is now enabled for the recovered cluster {cluster:x}.\n",
+                "{}: the automatic recovery that you configured now applies to the recovered \
+                 cluster {cluster:x}.\n",
                 local.name
             ))
         }

@@ -51,9 +51,9 @@ pub(super) async fn check_second_cluster(
             remedy![
                 &*format!(
                     "stop etcd on {members} now, so that clients cannot write to it. Then \
-                     choose:\n  - If you need its data, stop etcd on the other members too. Do \
-                     not replace {members}\n  - If you do not need its data, run this on the host \
-                     of {members}: "
+                     choose:\n  - If you need its data, do not replace {members}. Stop etcd on \
+                     the other members too, so that neither copy changes while you choose one\n  \
+                     - If you do not need its data, run this on the host of {members}: "
                 ),
                 Action::ReplaceOther.on(Host::OfMember)
             ],
@@ -77,9 +77,10 @@ pub(super) async fn check_second_cluster(
                 remedy![
                     &*format!(
                         "stop etcd on {own} now, so that clients cannot write to it. Then \
-                         choose:\n  - If you need the data of {own}, stop etcd on the other \
-                         members too. Do not replace {own}\n  - If you do not need its data, run \
-                         this on the host of {own}: "
+                         choose:\n  - If you need the data of {own}, do not replace {own}. Stop \
+                         etcd on the other members too, so that neither copy changes while you \
+                         choose one\n  - If you do not need its data, run this on the host of \
+                         {own}: "
                     ),
                     Action::ReplaceSeparated.on(Host::Each)
                 ],

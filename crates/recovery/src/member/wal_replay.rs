@@ -26,8 +26,9 @@ const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OTHER_ETCD_REMEDY: &str = "choose one:\n  - Add --etcd FILE with an etcd binary of the \
-     cluster's version\n  - To continue and lose these WAL entries, remove etcd's directory from \
-     $PATH, and add --allow-wal-loss";
+     cluster's version\n  - To continue and lose these WAL entries, add --allow-wal-loss, without \
+     --etcd. Rekindle also tries the etcd binary in $PATH on the member's host, so remove its \
+     directory from $PATH";
 
 /// A member's database with the entries of its WAL.
 #[derive(Debug)]

@@ -200,7 +200,7 @@ fn a_registered_recovery_is_not_rolled_back() {
     done(recover(&[&archive, "--from=backup", "--resume=r1"]));
     let check_refused = || {
         let refused = failed(4, recover(&["--resume=r1", "--rollback"]));
-        assert!(refused.contains("would stop the old cluster"), "{refused}");
+        assert!(refused.contains("would stop any etcd that starts with the old data"), "{refused}");
     };
     check_refused();
     fs::rename(&archive, scene.path("away")).unwrap();

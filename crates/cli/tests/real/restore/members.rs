@@ -77,7 +77,10 @@ fn restoring_three_members_as_one_clears_alarm() {
     let endpoints = source.client_urls().join(",");
     done(["save", snapshot.to_str().unwrap(), "--endpoints", &endpoints]);
     let plan = done(restore_alone(&snapshot, &sites, &[]));
-    assert!(plan.contains("NOSPACE alarm will be cleared"), "{plan}");
+    assert!(
+        plan.contains("NOSPACE alarm at the time of this backup. The restore will clear"),
+        "{plan}"
+    );
     assert!(plan.contains("from \"m0, m1, m2\" (in the backup) to \"m0\"."), "{plan}");
     let cluster = Cluster::with(Version::V3_6).on(sites).start();
     booted::check_members(&cluster, &[plan]);

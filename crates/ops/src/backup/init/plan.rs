@@ -159,9 +159,9 @@ impl SetupPlan {
         let identity = self.paths.identity();
         if identity.exists() && !self.paths.recovery_key().exists() {
             context.warn(format!(
-                "the archive {} will be new, but the private key file {} already exists. If you \
-                 meant to share another host's archive, give its bucket or shared mount to \
-                 `rekindle init` instead",
+                "a new, empty archive will be created at {}, with the existing private key file \
+                 {}. If you copied this key to share another host's archive, give that archive's \
+                 bucket or shared mount to `rekindle init` instead",
                 self.location,
                 identity.display()
             ));

@@ -231,7 +231,8 @@ impl SavedBase<'_> {
         };
         let message = format!(
             "the snapshot conflicts with the earlier backups (since revision {older}). It was \
-             saved separately, and may contain wrong data\nDetails: {contradiction}"
+             saved in the archive as a new series of backups, and may contain wrong \
+             data\nDetails: {contradiction}"
         );
         Some(Failure::new(Code::BadData, message).remedy(
             "if the cluster was restored from another backup, do nothing. Otherwise, find the \
@@ -340,7 +341,10 @@ fn format_comparison(comparison: &BaseComparison) -> String {
             "skipped (not an error): this is the first backup of a new series".to_owned()
         }
         BaseComparison::Unknown { reason } => {
-            format!("skipped, because {reason}. All data was written to the archive")
+            format!(
+                "not compared with the previous backup, because {reason}. All data was \
+                 written to the archive"
+            )
         }
         BaseComparison::Agreed { older, counts, .. } => {
             let mut text = format!(

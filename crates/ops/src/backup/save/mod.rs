@@ -350,7 +350,8 @@ fn resolve_target_file(text: &str, named_at: Timestamp) -> Result<PathBuf, Failu
             advice!(
                 "do one of these:\n  - To save a snapshot, specify a file name, such as \
             etcd-%Y%m%dT%H%M%SZ.db\n  - To create an archive, choose an empty directory and run ",
-                suggest::create_archive()
+                suggest::create_archive(),
+                suggest::RECIPIENT_HINT
             ),
         ));
     }

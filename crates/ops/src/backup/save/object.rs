@@ -56,7 +56,8 @@ impl ObjectTarget {
             Failure::usage(message).remedy(advice!(
                 "do one of these:\n  - To save a snapshot, add an object name to the URL, such as \
                 /etcd-%Y%m%dT%H%M%SZ.db\n  - To create an archive, choose an empty prefix and run ",
-                suggest::create_archive()
+                suggest::create_archive(),
+                suggest::RECIPIENT_HINT
             ))
         })?;
         let store = options.store.open(context, &place)?;

@@ -112,9 +112,9 @@ impl PreviousSnapshot {
             self.storage.location(&self.name)
         };
         context.warn(format!(
-            "this snapshot (revision {}) may be missing data from the previous snapshot (revision \
-             {}), because etcd was emptied, restored or replaced. The previous snapshot is kept \
-             as {kept}",
+            "etcd was emptied, restored or replaced, and may have lost data: this snapshot has \
+             revision {}, and the previous one has revision {}. The previous snapshot is kept as \
+             {kept}",
             new.revision(),
             old.revision()
         ));

@@ -137,8 +137,8 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
 fn clear_alarms(context: &Context, calls: &CallRunner, client: &Client) -> Result<(), Failure> {
     if let Some(status) = calls.wait(fullest_member(client))? {
         let mut message = format!(
-            "the current keys alone fill the quota. Even without old revisions, the database uses \
-             {}, and the quota is {}",
+            "the current keys alone fill the quota. After defragmentation, the database still \
+             uses {}, and the quota is {}",
             text::format_bytes(status.db_size),
             text::format_bytes(status.db_size_quota)
         );

@@ -103,7 +103,7 @@ fn list_keys(
         listed => listed.map(|()| false)?,
     };
     // A running cluster's revision may be known only after its first response.
-    listing.finish(is_truncated, source.revision()?.get())
+    listing.finish(prefix, is_truncated, source.revision()?.get())
 }
 
 impl KeyPrinter<'_> {
@@ -144,7 +144,7 @@ impl KeyPrinter<'_> {
         }
     }
 
-    fn finish(&mut self, is_truncated: bool, revision: i64) -> Result<(), Halt> {
+    fn finish(&mut self, prefix: &[u8], is_truncated: bool, revision: i64) -> Result<(), Halt> {
         match self.format {
             Format::Json => {
                 let header = KeysHeader { revision };
@@ -172,7 +172,8 @@ impl KeyPrinter<'_> {
                 .info(format!("more keys exist: the list was truncated by --limit {}", self.limit));
         }
         if self.count == 0 {
-            self.context.info("no matching keys found");
+            let filter = if prefix.is_empty() { "" } else { " with this prefix" };
+            self.context.info(format!("there are no keys{filter} at revision {revision}"));
         }
         Ok(())
     }

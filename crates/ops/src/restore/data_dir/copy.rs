@@ -96,8 +96,10 @@ impl Original {
             return Ok(());
         }
         let cluster = ClusterId(cluster);
-        Err(refusal(&format!("endpoint {endpoint} reaches the original cluster {cluster}"))
-            .remedy("set --endpoints to the client URLs of the new cluster, or pass the new cluster's file with --config"))
+        Err(refusal(&format!("endpoint {endpoint} reaches the original cluster {cluster}")).remedy(
+            "set --endpoints to the client URLs of the new cluster, or set --config to \
+                 the new cluster's Rekindle configuration file",
+        ))
     }
 }
 

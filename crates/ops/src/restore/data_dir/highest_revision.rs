@@ -94,8 +94,8 @@ pub(super) fn ensure_consistent_bump(
             );
             Err(Failure::refused(message).remedy(format!(
                 "if you already restored other members from this backup, use the same \
-                 --bump-revision here.\nOtherwise restore every host with --bump-revision {} \
-                 --mark-compacted.",
+                 --bump-revision here. Their restore plans show the number (type it without \
+                 commas).\nOtherwise restore every host with --bump-revision {} --mark-compacted.",
                 bump.amount
             )))
         }

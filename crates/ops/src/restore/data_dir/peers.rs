@@ -124,8 +124,9 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
                 && let Some(before) = base.predecessor =>
         {
             format!(
-                "{remedy}.\nIf you have just restored the other members from this archive, use \
-                 the same flags and the same backup here: ARCHIVE@{before}:latest"
+                "{remedy}.\nIf you have just restored the other members from this archive, leave \
+                 them running. Restore this member with their flags and their backup: \
+                 ARCHIVE@{before}:latest"
             )
         }
         _ => remedy.to_owned(),

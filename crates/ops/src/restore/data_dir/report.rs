@@ -222,7 +222,8 @@ impl PlanFormatter<'_> {
         for action in &plan.alarms {
             warnings.push(match action {
                 AlarmAction::Cleared(alarm) => format!(
-                    "the backup's {} alarm will be cleared if the restored database is smaller than the quota ({})",
+                    "etcd had a {} alarm at the time of this backup. The restore will clear the \
+                     alarm if the restored database is smaller than the quota ({})",
                     alarm_name(alarm.kind),
                     text::format_bytes(self.quota.bytes())
                 ),

@@ -242,7 +242,10 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
         .optional_flag("--spool", options.spool.directory().map(Path::display))
         .optional_flag("--fingerprint", options.keys.fingerprint);
     let restore = match summary.is_restore_equivalent() {
-        true => "\n  - To restore the original data as it is, use `rekindle restore` instead.",
+        true => {
+            "\n  - The database file itself is intact. To restore it without salvaging, use \
+             `rekindle restore`."
+        }
         false => "",
     };
     let fill = match options.fill_from.is_empty() {

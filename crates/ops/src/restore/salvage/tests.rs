@@ -167,7 +167,7 @@ fn a_data_directory_without_a_usable_wal_has_an_uncertain_end() {
     let check = |reason: &str| {
         let options = options(&path("data"), &path("out.db"));
         let (summary, status) = salvage(&test_context(), &options).unwrap();
-        assert!(status.unwrap_err().remedy_text().contains("restore the original data as it is"));
+        assert!(status.unwrap_err().remedy_text().contains("restore it without salvaging"));
         assert!(summary.report.is_end_uncertain && !path("out.db").exists());
         let text = summary.text();
         for part in [reason, "rekindle restore ", "rekindle doctor --data-dir"] {

@@ -83,9 +83,9 @@ fn compare_history(
         && keys_agree(source, cluster, prefix)?
         && had_deleted_version(cluster, prefix, found)?;
     Ok((!is_same).then(|| {
-        "the selected backups: its keys or its revision differ\nif the cluster was just \
-         restored, wait for its next backup, or select the revision that it was restored to \
-         (ARCHIVE@REVISION)"
+        "the selected backups: its revision is lower, or its older keys differ from those in the \
+         backups\nif the cluster was just restored, wait for its next backup, or select the \
+         revision that it was restored to (ARCHIVE@REVISION)"
             .to_owned()
     }))
 }

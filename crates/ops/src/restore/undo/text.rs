@@ -189,13 +189,16 @@ impl Report<'_> {
             )
         };
         let lines: String = items.iter().map(line).collect();
+        let granting = match items.len().saturating_sub(OLDEST_SHOWN) {
+            0 => String::new(),
+            n => format!(", and of {n} of the later RBAC objects, ServiceAccounts and Secrets"),
+        };
         match total - items.len() {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times of the first {OLDEST_SHOWN} objects, and of up to \
-                 {WRITES_SHOWN_MAX} others that grant access (RBAC, ServiceAccounts, \
-                 Secrets):\n{lines}    and {} more (--dry-run -w json lists all of them)\n",
+                "  deletion times of the first {OLDEST_SHOWN} objects{granting}:\n{lines}    and \
+                 {} more (--dry-run -w json lists all of them)\n",
                 group_digits(more)
             ),
         }

@@ -268,7 +268,8 @@ impl Failure {
                     .purpose("create an encrypted archive");
                 Self::new(Code::NotFound, message).of_kind(FailureKind::NoArchive).remedy(advice!(
                     "check the path. To create a new, empty archive instead, run ",
-                    init
+                    init,
+                    suggest::RECIPIENT_HINT
                 ))
             }
             Error::ArchiveExists { .. } | Error::NotEmpty { .. } => Self::refused(message)

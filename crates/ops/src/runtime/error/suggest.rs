@@ -11,6 +11,9 @@ const NEW_ARCHIVE: Input =
 const NEW_SNAPSHOT: Input = Input::new("NEW_FILE", "the path of the snapshot file to write");
 /// A public key in a suggested command.
 pub const PUBLIC_KEY: Input = Input::new("KEY", "a public key");
+/// Follows a suggested `archive init`, for a user who has no key yet.
+pub const RECIPIENT_HINT: &str =
+    ". KEY is your public key. If you have none, use --generate-keys FILE instead of --recipient";
 
 fn on_archive(subcommand: &'static str) -> ShellCommand {
     ShellCommand::rekindle(subcommand).input(Input::ARCHIVE)

@@ -71,9 +71,9 @@ pub(crate) fn check_archive(
             FindingKind::ArchiveAway,
             message,
             remedy![
-                "run ",
+                "to diagnose the storage, run ",
                 Action::ArchiveProbe,
-                " to diagnose the storage. If the archive was never created, run ",
+                ". If the archive was never created, run ",
                 Action::ArchiveInit
             ],
         );
@@ -84,8 +84,8 @@ pub(crate) fn check_archive(
         let remedy = remedy![
             "run ",
             Action::DoctorWithKey,
-            " with the private key that you keep offline. Missing archive files can be restored \
-             from a copy of the archive"
+            " to check whether your offline private key opens the archive. If a file of the \
+             archive is missing, get it from a copy of the archive"
         ];
         let finding = Finding::new(FindingKind::Encrypted, message, remedy).about(place);
         found.push(Finding { severity: Severity::Urgent, ..finding });
@@ -165,7 +165,13 @@ fn check_loss(archive: &ArchiveFacts, protection: &Protection) -> Option<Finding
         let verify = Action::ArchiveVerify;
         (
             Severity::Urgent,
-            remedy!["run ", Action::Save, " now. Then ", verify, " lists what is lost"],
+            remedy![
+                "take a new backup now: ",
+                Action::Save,
+                ". Then ",
+                verify,
+                " lists what is lost"
+            ],
         )
     };
     Some(Finding {
@@ -197,10 +203,10 @@ fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
         && archive.ambiguity.is_none()
         && archive.newest.is_some_and(|(newest, _)| newest >= last);
     let remedy = remedy![
-        "run ",
+        "to restore the lost writes, run ",
         if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest },
-        " to restore the lost writes\n  Cause: etcd was started with an empty or old data \
-         directory.\n  If that was intended, keep the current data instead: ",
+        "\n  Cause: etcd was started with an empty or old data directory.\n  \
+         If that was intended, keep the current data instead: ",
         Action::KeepData
     ];
     let point = format!("{place}@{}:{last}", end.timeline);
@@ -258,9 +264,9 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
              {revision}, as recorded in {place}"
         );
         let remedy = remedy![
-            "run ",
+            "to see whether the members still differ, run ",
             Action::DeepCheck,
-            " to see whether the members still differ. If they do, ",
+            ". If they do, ",
             inconsistency_remedy()
         ];
         add(FindingKind::WitnessesDiffer, message, remedy);
@@ -280,9 +286,9 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     if let Some(why) = &archive.ambiguity {
         let message = format!("archive {place}: {why}");
         let remedy = remedy![
-            "when you restore, name one of the restore points above\n  - To restore your choice \
-             unless a member has newer data, add --unless-newer to `recover`\n  - To list all \
-             restore points, run ",
+            "when you restore, name one of the restore points above\n  - With `rekindle recover \
+             --unless-newer`, Rekindle uses that restore point only if no member has newer \
+             data\n  - To list all restore points, run ",
             Action::ArchiveList,
             "\n  - If several clusters run at the same time, give each its own archive"
         ];

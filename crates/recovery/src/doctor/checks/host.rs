@@ -295,8 +295,8 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
             FindingKind::DiskFull,
             message,
             remedy![
-                "free some space on this disk. etcd exits if it cannot create a WAL file (64 \
-                 MB). Never delete a file in etcd's `member` directory"
+                "free some space on this disk. Keep at least 128 MB free, because etcd exits if \
+                 it cannot create a WAL file. Never delete a file in etcd's `member` directory"
             ],
         );
     }

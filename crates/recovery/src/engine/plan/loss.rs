@@ -281,7 +281,8 @@ impl Planner<'_> {
                  since the recovery may be lost\n";
         }
         for loss in &draft.losses {
-            let (name, kept) = (self.copy_name(loss.copy), self.copy_name(loss.kept));
+            let age = if is_rollback { " from before the recovery" } else { "" };
+            let (name, kept) = (self.copy_name(loss.copy), self.copy_name(loss.kept) + age);
             let place = self.copy_place(loss.copy);
             let _ = match loss.comparison.relation {
                 Relation::Forked { at } => {
@@ -308,7 +309,7 @@ impl Planner<'_> {
                 let revisions = count(saved, &self.copy_place(loss.kept));
                 let _ = writeln!(
                     text,
-                    "  {revisions} will be kept{}. These writes are not in {name}",
+                    "  {revisions} that {name} does not have will be kept{}",
                     keys(saved)
                 );
             }
@@ -344,10 +345,10 @@ fn keys(surplus: &Surplus) -> String {
     match (counts.join(", "), top_kinds(kinds)) {
         (counts, _) if counts.is_empty() => counts,
         (counts, kinds) if kinds.is_empty() => {
-            format!(" (with {counts})")
+            format!(" (in total: {counts})")
         }
         (counts, kinds) => {
-            format!(" (with {counts}; Kubernetes objects created or deleted: {kinds})")
+            format!(" (in total: {counts}; Kubernetes objects created or deleted: {kinds})")
         }
     }
 }

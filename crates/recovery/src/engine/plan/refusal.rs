@@ -126,10 +126,12 @@ impl Planner<'_> {
         let flags =
             names.iter().map(|name| format!("--exclude-member {}", quote_for_display(name)));
         let all = if goal.all_members() { "--all-members " } else { "" };
-        let (hosts, verb) =
-            if names.len() == 1 { ("the host", "is") } else { ("the hosts", "are") };
+        let (hosts, verb) = if names.len() == 1 { ("host", "is") } else { ("hosts", "are") };
+        let has_new_host = |name: &String| self.survey.hosts.iter().any(|it| it.name == *name);
+        let old = if names.iter().all(has_new_host) { "old " } else { "" };
         let text = format!(
-            "{reach} with --host\n  - Only if {hosts} of {} {verb} permanently switched off, add {all}{}",
+            "{reach} with --host\n  - Only if the {old}{hosts} of {} {verb} permanently switched \
+             off, add {all}{}",
             escape_controls(&names.join(", ")),
             flags.collect::<Vec<_>>().join(" ")
         );

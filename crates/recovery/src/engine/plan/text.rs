@@ -387,7 +387,7 @@ impl Planner<'_> {
             Some(false) => "the revision will not be bumped (increased), so",
             None => {
                 "if this etcd belongs to Kubernetes, the revision will be bumped (increased) \
-                 automatically.\n  Without Kubernetes,"
+                 automatically.\n  If this etcd does not belong to Kubernetes,"
             }
         };
         format!(

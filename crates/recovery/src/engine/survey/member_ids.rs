@@ -43,7 +43,7 @@ impl Survey {
             format!(
                 "after the recovery, set initial-cluster-state=existing in etcd's configuration \
                  on {}. Otherwise, members that lose their data could start a new, empty cluster. \
-                 This manual step is needed because {reason}",
+                 Rekindle cannot prevent this, because {reason}",
                 names.join(", ")
             )
         })

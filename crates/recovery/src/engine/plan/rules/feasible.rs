@@ -347,8 +347,8 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         if planner.is_true(Question::Superseded(old.cluster))? {
             let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
-                "cannot roll back {id}: automatic recovery is enabled for the new cluster, and \
-                 would stop the old cluster again"
+                "cannot roll back {id}: automatic recovery is enabled for the new cluster, so the \
+                 Rekindle agents would stop any etcd that starts with the old data"
             ));
             return Err(failure
                 .remedy(advice!(

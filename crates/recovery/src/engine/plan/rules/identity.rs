@@ -77,7 +77,8 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     {
         let rollback = planner.rollback_command(&goal.id);
         let failure = Failure::refused(format!(
-            "recovery {} was started with the backup {chosen}, and can resume only with that backup",
+            "recovery {} was started with the backup {chosen}, and can resume only with that \
+             backup. This command does not name it",
             goal.id
         ));
         let statement = Statement::Backup(chosen.clone());

@@ -168,9 +168,9 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
             failure = failure.append(
                 "a member has moved to a new address. Its old machine does not answer, but may \
-                 still run etcd\nif the old machine is off, add --exclude-member for this member. \
-                 This excludes only the old machine: the member will be restored at its new \
-                 address",
+                 still run etcd\nif the old machine is off, add --exclude-member with the \
+                 member's name. This excludes only the old machine: the member will be restored \
+                 at its new address",
             );
         } else if absent.iter().any(|voter| survey.hosts.iter().any(|it| it.name == voter.name)) {
             let urls: Vec<_> = absent.iter().map(|voter| voter.peer_urls.join(",")).collect();
@@ -182,8 +182,8 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
             failure = failure.append(
-                "the backup and the data directories list different members. Any of these members \
-                 may still be running",
+                "the copies of the data list different members (their member IDs differ). Any of \
+                 these members may still be running",
             );
         }
         if !goal.options.lost.excluded.is_empty()

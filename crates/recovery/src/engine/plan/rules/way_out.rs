@@ -53,7 +53,8 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let absent = survey.absent(&roster).into_iter().filter(|voter| !goal.is_excluded(voter));
     let names: Vec<_> = absent.map(Voter::label).collect();
     let failure = first.failure.clone();
-    if roster.is_empty() {
+    // Without any host, an exclusion would leave nothing to recover.
+    if roster.is_empty() || survey.hosts.is_empty() {
         return Err(failure.into());
     }
     if names.is_empty() {
@@ -136,7 +137,8 @@ fn without_coordinator(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> A
         return Advice::default();
     }
     let text = format!(
-        "\n  - Only if the host of {} is permanently switched off:\n    - Continue with ",
+        "\n  - The host of {} could not be inspected. Only if it is permanently switched \
+         off:\n    - Continue with ",
         names.join(", ")
     );
     let backup = host.backup_of_fence.clone().map(Statement::Backup);
