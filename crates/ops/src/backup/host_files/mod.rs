@@ -9,6 +9,7 @@ mod collect;
 mod defaults;
 mod empty_etcd;
 mod exclude;
+mod last_save;
 mod local_files;
 mod local_member;
 mod needs;

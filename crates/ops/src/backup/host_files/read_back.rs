@@ -61,12 +61,17 @@ pub fn check_configured(
 
 /// What to do about a gap in the archive at `location`.
 pub fn gap_advice(context: &Context, location: &str, gap: &Gap) -> Advice {
+    advice!(gap.advice_before_command(), forced_save(context, location))
+}
+
+/// The command that saves this host's files in any case, with the agent's settings.
+pub(super) fn forced_save(context: &Context, location: &str) -> Advice {
     let save = ShellCommand::rekindle("save-files").location(location).arg("--force");
     let save = match AgentWriter::find(context, location).first() {
         Some(writer) => writer.add_flags(save),
         None => save,
     };
-    advice!(gap.advice_before_command(), save.purpose("save the host's files"))
+    save.purpose("save the host's files").into()
 }
 
 /// The result of a check, with a line for each part that was not done.

@@ -2,8 +2,9 @@
 
 use super::certificates::certificates;
 use super::collect::CollectedFiles;
+use super::last_save::{LastSave, SavedFiles};
 use super::local_files::LocalFiles;
-use super::read_back::{Reader, gap_advice, summary};
+use super::read_back::{Reader, forced_save, gap_advice, summary};
 use super::{local_hostname, parse_host};
 use crate::access::agent::is_agent_job;
 use crate::access::archive::open_archive;
@@ -16,19 +17,13 @@ use crate::runtime::options::{SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text;
-use crate::runtime::time::{format_time, now};
 use clap::Args;
 use jiff::Timestamp;
-use rekindle_archive::format::files::HostFilesBackup;
-use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, ListedObject};
-use rekindle_datadir::SnapshotDigest;
-use rekindle_os::directory::Directory;
-use rekindle_os::fs::{Durability, set_private_umask, write_atomic};
+use rekindle_os::advice;
+use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::host_files::{Certificate, HostFilesCheck};
 use rekindle_protocol::jobs::HostFilesOutput;
 use serde::Serialize;
-use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 /// Settings of [`save`].
@@ -43,7 +38,7 @@ pub struct SaveFilesOptions {
     /// host's name]
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     pub host: Option<String>,
-    /// Save the files even if none has changed
+    /// Save the files even if none has changed, or a control-plane manifest has been removed
     #[arg(long)]
     pub force: bool,
     /// Staging directory, if not the default.
@@ -72,15 +67,18 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
         _ => &options.paths,
     };
     let reader = Reader::new(context, &archive);
+    let mut newest = archive.newest_host_files()?;
+    let previous = newest.get(&host).filter(|_| !options.force);
+    let last = LastSave::read(spool.directory(), &archive, &host, previous);
+    if let Some(manifest) = last.missing_manifest() {
+        return Err(missing_manifest_error(context, &options.archive, manifest));
+    }
     let local =
         LocalFiles::read(context, &host, &absolute_paths(paths)?, reader.members.as_deref());
     let files = &local.found.files;
-    let mut newest = archive.newest_host_files()?;
     let mut saved = None;
     if !files.entries.is_empty() {
-        let known = LastSaveRecord::new(spool.directory(), &archive, &host);
-        let previous = newest.get(&host).filter(|_| !options.force);
-        let object = known.save_if_changed(&archive, files, previous)?;
+        let object = last.save_if_changed(files)?;
         if object.unchanged_since.is_none() {
             newest = archive.newest_host_files()?;
         }
@@ -110,6 +108,23 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
     Ok(Outcome { report: Output::of(&report), status })
 }
 
+fn missing_manifest_error(context: &Context, archive: &str, manifest: &Path) -> Failure {
+    let force = match is_agent_job() {
+        true => advice!("run ", forced_save(context, archive)),
+        false => "add --force".into(),
+    };
+    Failure::refused(format!(
+        "the host files were not saved, because {} is missing. The previous backup has this \
+         manifest, and remains the newest backup",
+        manifest.display()
+    ))
+    .remedy(advice!(
+        "if you moved the manifest to stop its pod, finish that work first. If you removed it \
+         permanently, ",
+        force
+    ))
+}
+
 fn absolute_paths(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {
     let absolute = paths.iter().map(|path| {
         let whole =
@@ -118,71 +133,6 @@ fn absolute_paths(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {
         text.map_err(|path| Failure::usage(format!("path {} is not valid UTF-8", path.display())))
     });
     absolute.collect()
-}
-
-/// The archive object that holds the files, whether new or reused.
-struct SavedFiles {
-    name: String,
-    unchanged_since: Option<String>,
-}
-
-/// A local record of this host's last save. The host has no private key, so it cannot compare its
-/// files with the archive's contents.
-struct LastSaveRecord {
-    path: PathBuf,
-    host: String,
-}
-
-impl LastSaveRecord {
-    fn new(directory: &Path, archive: &Archive, host: &str) -> Self {
-        Self { path: directory.join(format!("{}.files", archive.id())), host: host.to_owned() }
-    }
-
-    /// Saves `files`, unless the host's `previous` backup has the same.
-    fn save_if_changed(
-        &self,
-        archive: &Archive,
-        files: &HostFilesBackup,
-        previous: Option<&ListedObject>,
-    ) -> Result<SavedFiles, Failure> {
-        let mut digest = SnapshotDigest::new();
-        digest.update(&files.encode());
-        let digest = digest.of_all().to_string();
-        if let Some((previous, at)) = previous.zip(self.time_of(archive, &digest))
-            && archive.host_files_time(previous) == Some(at)
-        {
-            let name = previous.name.clone();
-            return Ok(SavedFiles { name, unchanged_since: Some(format_time(at)) });
-        }
-        // Write the local digest first: if that keeps failing, every run would upload the files
-        // again.
-        let now = now();
-        self.write(archive, &digest, now)?;
-        Ok(SavedFiles { name: archive.add_host_files(files, now)?, unchanged_since: None })
-    }
-
-    /// The time of the last save, if the record shows that it had this `digest`.
-    fn time_of(&self, archive: &Archive, digest: &str) -> Option<Moment> {
-        let read = std::fs::read(&self.path).unwrap_or_default();
-        let known: Value = serde_json::from_slice(&read).unwrap_or_default();
-        let is = |field: &str, value: &str| known.get(field).and_then(Value::as_str) == Some(value);
-        // After a key change, the files must be saved again with the new keys.
-        let fingerprint = archive.fingerprint().to_string();
-        if !(is("digest", digest) && is("host", &self.host) && is("fingerprint", &fingerprint)) {
-            return None;
-        }
-        known.get("at").and_then(Value::as_i64).map(Moment)
-    }
-
-    fn write(&self, archive: &Archive, digest: &str, at: Moment) -> Result<(), Failure> {
-        let failure = |error| Failure::io("writing", &self.path, &error);
-        self.path.parent().map(Directory::create).transpose().map_err(failure)?;
-        let fingerprint = archive.fingerprint().to_string();
-        let text = json!({
-            "digest": digest, "host": self.host, "at": at.0, "fingerprint": fingerprint,
-        });
-        write_atomic(&self.path, text.to_string(), 0o600, Durability::Cached).map_err(failure)
-    }
 }
 
 /// The result of `save-files`.

@@ -113,6 +113,33 @@ fn needed_files_are_saved_beside_the_leftovers_of_an_upgrade() {
 }
 
 #[test]
+fn a_control_plane_that_is_stopped_by_hand_keeps_its_complete_backup() {
+    let host = control_plane(1);
+    host.rekindle(0, &INIT);
+    let save = ["save-files", ARCHIVE, CONFIG];
+    let complete = json_of(&host, &save)["file"].clone();
+    for (from, to) in [
+        ("manifests/kube-apiserver.yaml", "/var/lib/kube-apiserver.yaml"),
+        ("manifests/etcd.yaml", "etcd.yaml"),
+        ("manifests", "stopped"),
+    ] {
+        host.paste(&format!("cd /etc/kubernetes; mv {from} {to}"));
+        let refusal = told(&host.rekindle(4, &save));
+        assert!(refusal.contains(from) && refusal.contains("add --force"), "{refusal}");
+        host.paste(&format!("cd /etc/kubernetes; mv {to} {from}"));
+        assert_eq!(json_of(&host, &save)["file"], complete);
+    }
+    // A recovery holds a manifest where a restore of the files finds it.
+    host.paste("cd /etc/kubernetes; mkdir rekindle-held; mv manifests/etcd.yaml rekindle-held");
+    host.rekindle(0, &save);
+
+    host.paste("rm /etc/kubernetes/manifests/kube-apiserver.yaml");
+    host.rekindle(4, &save);
+    host.rekindle(0, &["save-files", ARCHIVE, CONFIG, "--force"]);
+    assert_eq!(json_of(&host, &save)["unchanged"], true);
+}
+
+#[test]
 fn init_is_complete_only_without_a_gap_and_names_the_remaining_hosts() {
     let host = control_plane(2);
     let key = format!("{PKI}/apiserver.key");
