@@ -286,7 +286,7 @@ impl Scene<'_> {
 
     fn undo_terminating(&self) -> Result<()> {
         self.kubectl(r#"-n shop patch widget n1 --type=merge -p {"metadata":{"finalizers":["shop.example/hold"]}}"#)?;
-        let before = self.objects()?;
+        let mut before = self.objects()?;
         self.kubectl("delete namespace shop --wait=false")?;
         self.interrupt.until("the sweep has begun", WITHIN, || {
             Ok((self.objects()?.len() < before.len()).then_some(()))
@@ -297,6 +297,11 @@ impl Scene<'_> {
         let refusal = self.rekindle(4, undo)?;
         ensure!(refusal.contains("--include-terminating"), "{refusal}");
         print!("{}", self.rekindle(0, &format!("{undo} --include-terminating"))?);
+        // A deletion that is still under way can remove these again, and Kubernetes then creates new ones.
+        let mut now = self.objects()?;
+        for name in ["serviceaccounts/shop/default", "configmaps/shop/kube-root-ca.crt"] {
+            before.extend(now.remove_entry(&format!("/registry/{name}")));
+        }
         self.ensure_equals(&before)?;
         self.kubectl(r#"-n shop patch widget n1 --type=merge -p {"metadata":{"finalizers":null}}"#)
             .map(drop)
