@@ -182,8 +182,8 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
         rows.push((
             "hosts",
             "Other hosts cannot save to this archive until you accept the archive's new keys on \
-             each host.\nRekindle will print the command for this after the change.\nUntil you \
-             accept the keys, continuous backup keeps new changes on each host's own disk."
+             each host.\nRekindle will print the command for this after the change.\nUntil a host \
+             accepts the changed encryption keys, continuous backup keeps new changes on that host's disk."
                 .to_owned(),
         ));
     }

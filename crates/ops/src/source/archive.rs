@@ -95,8 +95,8 @@ fn warn_of_erased_data(context: &Context, base: &Base, tail: Option<&Tail>, revi
     }
     if base.erased > 0 {
         context.warn(format!(
-            "`rekindle archive forget` erased {}, so this restore point does not contain all data \
-            that the cluster had at revision {revision}",
+            "an earlier `rekindle archive forget` erased {}, so this restore point does not \
+             contain all data that the cluster had at revision {revision}",
             text::count(base.erased, "key version")
         ));
     }

@@ -182,8 +182,8 @@ impl<'a> Undo<'a> {
         Err(Failure::new(Code::Failed, unchecked).remedy(
             "the Services already exist. Check their addresses:\n  - If the API server encrypts \
              with a local key, run the command again with --encryption-config FILE.\n  - If it \
-             uses a KMS provider, check that `kubectl get services -A` shows no IP address or \
-             node port twice.",
+             uses a KMS provider, check with `kubectl get services -A` that no two Services have \
+             the same IP address or node port.",
         ))
     }
 }

@@ -445,7 +445,8 @@ impl Transport {
                     "install rekindle in that host's PATH, or give its path with --remote-command",
                 )
             }
-            _ => self.failure(why("the command for this host failed without an error message")),
+            _ => self
+                .failure(why("the call to Rekindle on that host failed without an error message")),
         }
     }
 
