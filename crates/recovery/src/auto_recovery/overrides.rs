@@ -72,9 +72,10 @@ pub fn declare_dead(
     let hosts = names.join(", ");
     context.print(&format!(
         "The cluster will continue without the data on {hosts}. etcd must never start with that \
-         data again.\nErase etcd's data on {hosts} before you let etcd start there.\nYou need not \
-         erase the data if etcd's service runs `rekindle reconfigure` before every start. With \
-         autoRecovery configured, that command first checks whether the cluster was recovered.\n"
+         data again.\nErase etcd's data on {hosts} before you let etcd start there.\nYou can skip \
+         this only if that host has autoRecovery configured, and etcd's service runs `rekindle \
+         reconfigure` before every start. That command first checks whether the cluster was \
+         recovered.\n"
     ))?;
     if !yes {
         context.confirm(&format!("{hosts} will be declared dead (permanently switched off)."))?;
