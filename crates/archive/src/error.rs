@@ -81,7 +81,7 @@ pub enum Error {
     },
     /// The secret key that decrypts an object is unavailable.
     #[error(
-        "cannot decrypt {object} (it needs generation {generation} of the archive's key): {why}"
+        "cannot decrypt a backup file: {why}. File: {object} (encryption key generation {generation})"
     )]
     KeyUnavailable {
         /// The object's full path or URL.
@@ -262,8 +262,8 @@ pub enum Error {
     },
     /// A range of the change log that a restore depends on is missing.
     #[error(
-        "cannot restore a base backup: it needs revision {missing}, which is missing from the \
-         change log. The backup is {base}"
+        "cannot restore a base backup: part of its data is stored in the change log, where \
+         revision {missing} is missing. Backup file: {base}"
     )]
     LogMissing {
         /// The name of the affected base backup.
@@ -468,12 +468,10 @@ impl fmt::Display for Contradiction {
             }
             ContradictionKind::Added => "is in the snapshot but not in the archive",
             ContradictionKind::Changed => "differs between the snapshot and the archive",
-            ContradictionKind::Gap => {
-                "does not directly follow the previous key version in the snapshot"
-            }
+            ContradictionKind::Gap => "does not directly follow the previous write in the snapshot",
         };
         let RecordKey { revision, sub, tombstone } = self.record;
-        let change = if tombstone { "deletion" } else { "key version" };
+        let change = if tombstone { "deletion" } else { "write" };
         write!(f, "the {change} at revision {revision} (sub-revision {sub}) {what}")
     }
 }
@@ -522,8 +520,9 @@ impl fmt::Display for KeyUnavailableReason {
                 let open: Vec<_> = open.iter().map(ToString::to_string).collect();
                 write!(
                     f,
-                    "`rekindle archive rekey` has changed the keys, and your private keys \
-                     (--identity) work only for generation {}",
+                    "it needs another private key (--identity), because `rekindle archive rekey` \
+                     has changed the encryption keys. Your private keys work only for generation \
+                     {}",
                     open.join(" or ")
                 )
             }

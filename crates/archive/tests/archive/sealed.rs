@@ -318,10 +318,8 @@ fn rejects_and_names_unprotected_objects() {
     let plain = Header { flags: 0, generation: Generation::NONE, ..header.clone() };
     check(&unsigned(&plain, body), "unencrypted object");
     let newer = Header { generation: Generation(9), ..header.clone() };
-    check(
-        &unsigned(&newer, body),
-        "generation 9 of the archive's key): the archive has no encryption key",
-    );
+    check(&unsigned(&newer, body), "the archive has no encryption key");
+    check(&unsigned(&newer, body), "(encryption key generation 9)");
 
     // Conversely, an unencrypted archive rejects encrypted objects.
     let open = Place::sealed();
@@ -372,7 +370,7 @@ fn added_recipient_reads_all_and_removed_only_old_data() {
         assert_eq!(older.header.generation, Generation(1));
         read_base(&archive, older).expect("the older generation stays readable");
     }
-    let want = "generation 2 of the archive's key): `rekindle archive rekey` has changed the keys, and your private keys (--identity) work only for generation 1";
+    let want = "`rekindle archive rekey` has changed the encryption keys. Your private keys work only for generation 1";
     check_told(place.read_as(std::slice::from_ref(second)), want);
 }
 

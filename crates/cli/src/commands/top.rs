@@ -290,9 +290,9 @@ fn render_screen(clusters: &[ClusterSummary], now: Timestamp, size: TerminalSize
     let standings: Vec<_> = clusters.iter().map(|it| it.standing).collect();
     let width = clusters.iter().map(|it| it.name.chars().count()).max().unwrap_or(0).clamp(7, 32);
     let row = |name: &str, state: &str, newest: &str, proven: &str, takes: &str, wrong: &str| {
-        format!("{name:<width$}  {state:<13}  {newest:<11}  {proven:<9}  {takes:>12}  {wrong}")
+        format!("{name:<width$}  {state:<13}  {newest:<11}  {proven:<9}  {takes:>13}  {wrong}")
     };
-    let head = row("CLUSTER", "STATUS", "LAST BACKUP", "VERIFIED", "RESTORE TIME", "PROBLEM");
+    let head = row("CLUSTER", "STATUS", "LAST BACKUP", "VERIFIED", "RESTORE TAKES", "PROBLEM");
     let verdict = match clusters {
         [only] => only.verdict.clone(),
         _ => headline(&standings),
@@ -360,10 +360,10 @@ mod tests {
             "1 of 3 clusters cannot be restored now.",
             "2026-12-18 10:00:09 UTC",
             "",
-            "CLUSTER  STATUS         LAST BACKUP  VERIFIED   RESTORE TIME  PROBLEM",
-            r"b        No backup      none         not yet         unknown  access\x1b[2J denied",
-            "prod     Warning        9 s ago      2 h ago           6.3 s  one place (and 1 more)",
-            "z        Healthy        9 s ago      not yet         unknown",
+            "CLUSTER  STATUS         LAST BACKUP  VERIFIED   RESTORE TAKES  PROBLEM",
+            r"b        No backup      none         not yet          unknown  access\x1b[2J denied",
+            "prod     Warning        9 s ago      2 h ago            6.3 s  one place (and 1 more)",
+            "z        Healthy        9 s ago      not yet          unknown",
         ];
         assert_eq!(render(200, 24), want);
     }

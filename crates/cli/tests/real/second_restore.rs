@@ -287,7 +287,7 @@ fn time_between_clusters_notes_possible_successor_data() {
         assert!(told.contains(part), "{told}");
     }
     let told = host.restore(0, "archive@2:59", &["--dry-run"]);
-    assert!(told.contains("without the changes after revision 59"), "{told}");
+    assert!(told.contains("rolled back to revision 59"), "{told}");
 }
 
 /// The plan must mention later clusters, not only later revisions of the same cluster.
@@ -295,7 +295,7 @@ fn time_between_clusters_notes_possible_successor_data() {
 fn plan_reports_omitted_successor_cluster() {
     let host = Host::new();
     host.archive(&[(120, 1, 50, &[]), (24, 2, 70, &[])]);
-    let later = "all backups of the newer cluster 2 (";
+    let later = "the backups of a newer cluster, 2 (";
     for point in ["1:49", "1:latest", "30h"] {
         let told = host.restore(0, &format!("archive@{point}"), &["--dry-run"]);
         assert!(told.contains("not restored") && told.contains(later), "{point}: {told}");
@@ -310,7 +310,7 @@ fn revision_before_first_base_has_no_time() {
     let host = Host::new();
     host.archive(&[(1, 1, 40, &[])]);
     let told = host.restore(0, "archive@39", &["--dry-run"]);
-    assert!(told.contains("without the changes after revision 39 (some time before "), "{told}");
+    assert!(told.contains("rolled back to revision 39 (exact time unknown, before "), "{told}");
     assert!(told.contains("1 later revision; the newest revision"), "{told}");
 }
 

@@ -24,7 +24,7 @@ use std::io::Write;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
     /// The outcome of the entry cannot be known.
-    #[error("entry {index} is {request}, and {reason}")]
+    #[error("the entry at WAL index {index} is {request}, and {reason}")]
     Undecided {
         /// The index of the entry.
         index: RaftIndex,

@@ -140,11 +140,11 @@ impl KeyPin {
         }
         if self.should_announce {
             context.info(format!(
-                "saved the fingerprint of the public keys of {}: {}\n  If these public keys \
-                 change, this host will stop saving backups to the archive until you accept the \
-                 change.\n  Check that `rekindle archive init` or `rekindle archive rekey` \
-                 printed the same fingerprint.\n  If not, someone may have replaced the archive's \
-                 encryption keys",
+                "this host now trusts the public encryption keys of {}. Their fingerprint: {}\n  \
+                 If these public keys change, this host will stop saving backups to the archive \
+                 until you accept the change.\n  Compare this fingerprint with the one that was \
+                 printed when the archive was created, or last rekeyed.\n  If they differ, \
+                 someone may have replaced the archive's encryption keys",
                 self.location, self.fingerprint
             ));
         }

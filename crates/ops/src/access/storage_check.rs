@@ -56,8 +56,8 @@ pub(crate) fn ensure_writes_are_conditional(store: &Store) -> Result<(), Failure
     ))
     .remedy(advice!(
         "do one of these:\n  - Undo recent changes to the bucket's settings, such as \
-         versioning.\n  - If only one host writes backups, copy the archive to a new location \
-         (COPY) with ",
+         versioning.\n  - If only one host writes backups, use single-writer mode, which needs no \
+         conditional writes. Copy the archive to a new location (COPY) with ",
         copy.arg("--single-writer").purpose("copy the archive")
     )))
 }

@@ -327,8 +327,8 @@ impl ExportedSnapshot<'_> {
             let compact = self.compact_revision();
             format!("OK: matches the archive's data; compact revision {compact}")
         } else if !point.is_exactly_base() {
-            "not compared, because no HashKV from etcd was recorded at this revision. This is not \
-             an error"
+            "not compared with etcd's own HashKV, which was not recorded at this revision. This \
+             is not an error"
                 .to_owned()
         } else if point.base.erased > 0 {
             "differs from the hash of the original snapshot, because etcd keys were erased"

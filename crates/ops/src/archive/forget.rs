@@ -204,7 +204,7 @@ impl Report for ForgetPlanReport<'_> {
         let rows: Vec<_> = plan.points().map(row).collect();
         let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
         let written = format!(
-            "found matching keys in {} ({})",
+            "the matching keys are stored in {} ({})",
             text::count(objects, "archive object"),
             text::format_bytes(bytes)
         );
@@ -314,9 +314,10 @@ impl Report for ForgetReport<'_> {
         ),
         (
             "other copies",
-            "Hosts that run continuous backup keep the key on their disk for up to two days.\nIf \
-             a host could not reach this archive, it may upload the key later.\nRun this command \
-             again after that host has reconnected."
+            "Hosts that run continuous backup may still have the erased etcd key on their disk \
+             for up to two days.\nA host that could not reach this archive may later upload \
+             backups that contain the erased key.\nRun this command again after that host has \
+             reconnected."
                 .into(),
         ),
 ]) + &undeleted_text(&forgot.undeletable)

@@ -263,9 +263,9 @@ impl NewKeys {
             rows.push((
                 "fingerprint",
                 format!(
-                    "{}\nWrite down this fingerprint of the archive's public keys.\nWith \
-                     `rekindle save --fingerprint`, a backup fails if someone has replaced these \
-                     public keys.",
+                    "{}\nWrite down this fingerprint of the archive's public keys.\nTo detect \
+                     replaced public keys before a backup, add --fingerprint with this value to \
+                     `rekindle save`.",
                     archive.fingerprint()
                 ),
             ));

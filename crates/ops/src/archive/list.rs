@@ -132,7 +132,7 @@ fn describe_record(record: &HistoryRecord) -> String {
     let mut text = format!("{}: cluster {} {what}", format_time(record.time), record.cluster);
     if let Some(HistoryPoint { timeline, revision }) = record.continues_from {
         text += &format!(
-            ".\nIts data came from the backup at revision {revision} (timeline ID {timeline})"
+            ".\nThe cluster's data came from the backup at revision {revision} (timeline ID {timeline})"
         );
     }
     let cluster = &record.cluster;
@@ -140,8 +140,8 @@ fn describe_record(record: &HistoryRecord) -> String {
     match given_up.collect::<Vec<_>>().join(" or ") {
         none if none.is_empty() => text,
         timelines => format!(
-            "{text}.\nThe older backups (timeline ID {timelines}) may contain writes that are not \
-             in cluster {cluster}"
+            "{text}.\nCluster {cluster} may lack some writes that are in the older backups \
+             (timeline ID {timelines})"
         ),
     }
 }
@@ -226,9 +226,10 @@ fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String 
     let as_of = until.map_or_else(String::new, |until| format!(", up to {until}"));
     let untimed = match unlogged {
         0 => String::new(),
-        1 => ". The time of one revision is unknown: to restore it, use --to-revision".to_owned(),
+        1 => ". One revision has no timestamp, and can be selected only with --to-revision"
+            .to_owned(),
         count => format!(
-            ". The time of {} revisions is unknown: to restore one of them, use --to-revision",
+            ". {} revisions have no timestamp, and can be selected only with --to-revision",
             group_digits(count)
         ),
     };
@@ -484,14 +485,14 @@ mod tests {
                 50,
                 1,
                 "revisions 3 to 50",
-                ". The time of one revision is unknown: to restore it, use --to-revision",
+                ". One revision has no timestamp, and can be selected only with --to-revision",
             ),
             (
                 3,
                 50,
                 3,
                 "revisions 3 to 50",
-                ". The time of 3 revisions is unknown: to restore one of them, use --to-revision",
+                ". 3 revisions have no timestamp, and can be selected only with --to-revision",
             ),
         ] {
             let [first, last] = [first, last].map(|it| Revision::new(it).unwrap());

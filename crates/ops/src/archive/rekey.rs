@@ -181,9 +181,10 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.new_generation.is_some() {
         rows.push((
             "hosts",
-            "Other hosts cannot save to this archive until you accept the archive's new keys on \
-             each host.\nRekindle will print the command for this after the change.\nUntil a host \
-             accepts the changed encryption keys, continuous backup keeps new changes on that host's disk."
+            "This changes the archive's encryption keys. Other hosts cannot save backups until \
+             you confirm the change on each host.\nRekindle will print the command for this after \
+             the change.\nUntil then, continuous backup stores new writes only on each host's \
+             disk, not in the archive."
                 .to_owned(),
         ));
     }
@@ -208,8 +209,8 @@ fn next_steps(context: &Context, archive: &Archive, has_followed: bool) -> Strin
         text += "If the host runs a Rekindle agent, add --config with the agent's configuration \
          file.\n";
     }
-    text + "Continuous backup resumes after this command.\nIf `rekindle capture` was started with \
-     --fingerprint, restart it with the new fingerprint."
+    text + "Continuous backup resumes after you run that `rekindle save` command.\nIf `rekindle \
+         capture` was started with --fingerprint, restart it with the new fingerprint."
 }
 
 fn result_text(archive: &Archive, plan: &RekeyPlan, next: Option<String>) -> String {

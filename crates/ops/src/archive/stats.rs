@@ -136,7 +136,10 @@ impl Report for StatsReport<'_> {
         };
         let mut data = match logical {
             0 => "none stored".to_owned(),
-            _ => format!("{} of keys and values before compression", text::format_bytes(logical)),
+            _ => format!(
+                "{} of keys and values in this archive, before compression",
+                text::format_bytes(logical)
+            ),
         };
         if let Some(ratio) = compression.filter(|ratio| *ratio > 1.0) {
             data += &format!(" (compression makes them {ratio:.1} times smaller)");
@@ -144,7 +147,8 @@ impl Report for StatsReport<'_> {
         let mut bases = match stats.bases_bytes {
             0 => "0 B in total".to_owned(),
             bytes => format!(
-                "{} of keys and values, if each backup is counted separately and uncompressed",
+                "{} of keys and values (the sum of all base backups, before deduplication and \
+                 compression)",
                 text::format_bytes(bytes)
             ),
         };

@@ -354,8 +354,8 @@ fn undone_text(plan: &UndeletePlan) -> String {
     let warning = |(at, command, effect): (Option<Moment>, &str, &str)| {
         Some(format!(
             "Warning: --versions-before also undoes `rekindle archive {command}` (run at {}), so \
-             {effect}.\nAfter the undelete, run `rekindle archive {command}` again.\nAn undelete \
-             does not undo that `{command}` if --versions-before is later than its end.\n",
+             {effect}.\nAfter the undelete, run `rekindle archive {command}` again.\nTo avoid \
+             this, set --versions-before to a time after the `{command}` finished.\n",
             format_time(at?)
         ))
     };

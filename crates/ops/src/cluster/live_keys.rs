@@ -58,7 +58,7 @@ impl LiveKeys {
 
 impl fmt::Display for LiveKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Without old revisions, the keys")?;
+        f.write_str("The current keys (not counting old revisions)")?;
         if !self.is_complete {
             write!(f, " that were read within {} s", SCAN_TIMEOUT.as_secs())?;
         }

@@ -186,8 +186,7 @@ impl Journals {
             match backlog.deliver(&writable, &host, now) {
                 Ok(reached) => {
                     context.info(format!(
-                        "uploaded the backup data that was waiting on this host to {location}, up \
-                         to revision {reached}"
+                        "uploaded pending backup data to {location}, up to revision {reached}"
                     ));
                     return Ok(reached);
                 }

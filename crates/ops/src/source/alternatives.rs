@@ -85,17 +85,14 @@ fn intact_point_remedy(
     };
     let intact: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
     let repair = advice!(
-        "If you have a copy (COPY), repair the archive with ",
+        "If you have a copy of the archive (COPY), repair the archive with ",
         repair_command(context, archive)
     );
     // Prefer an earlier restore point: a later one may contain the mistake that the user wants to
     // undo.
     let is_before = |point: &&&RestorePoint| point.entry.revision() <= base.revision();
     let Some(nearest) = intact.iter().rfind(is_before).or(intact.last()) else {
-        return advice!(
-            format!("cluster {cluster} has no other intact restore point.\n  "),
-            repair
-        );
+        return advice!(repair, format!("\n  Cluster {cluster} has no other intact restore point"));
     };
     let facts = &nearest.entry.header.facts;
     let point = source_argument(location, &Selector::in_base(&nearest.entry, Position::Base));

@@ -218,8 +218,8 @@ impl AdjustedBase {
         let before = base_before(context, catalog, &entry, to)?;
         if before.is_none() {
             context.warn(format!(
-                "users, roles and passwords will be those of revision {own_revision}, which is \
-                 after this restore point. The archive has no readable older copy of them"
+                "users, roles and passwords will come from revision {own_revision}, which is \
+                 newer than this restore point. The archive has no readable older copy of them"
             ));
         }
         let unknown_leases_from = before.and_then(|before| before.revision().later(1));
@@ -463,7 +463,7 @@ impl ArchivePoint {
         self.successors.iter().map(|newest| {
             let (cluster, until) = (newest.cluster(), format_time(newest.time()));
             format!(
-                "all backups of the newer cluster {cluster} (its last base backup is from {until})"
+                "the backups of a newer cluster, {cluster} (its last base backup is from {until})"
             )
         })
     }
@@ -471,7 +471,7 @@ impl ArchivePoint {
     /// Formats the restore point's time, with a qualifier if it is not exact.
     pub(crate) fn describe_time(&self) -> String {
         let certainty = match (self.is_before_base_time, self.is_time_estimated) {
-            (true, _) => "some time before ",
+            (true, _) => "exact time unknown, before ",
             (false, true) => "about ",
             (false, false) => "",
         };
@@ -599,8 +599,8 @@ impl ArchivePoint {
         let next = first.cluster();
         Some(format!(
             "\n  The next backup is of cluster {next}, at revision {} ({}).\n  That backup may \
-             have a revision that is closer to the requested time, but the times of its revisions \
-             are unknown.\n  To select one of its revisions, use ARCHIVE@{next}:REVISION",
+             have a revision that is closer to the requested time. It does not record when each \
+             revision was written.\n  To select one of its revisions, use ARCHIVE@{next}:REVISION",
             first.revision(),
             format_time(first.time())
         ))

@@ -108,8 +108,8 @@ pub(super) fn base_before<'a>(
                 return Err(error.into());
             }
             Err(error) => context.warn(format!(
-                "cannot read etcd's users and roles from a base backup. Trying an earlier \
-                 backup\n  cause: {error}"
+                "cannot read etcd's users and roles from one base backup. Rekindle will try to \
+                 read them from an older one\n  cause: {error}"
             )),
         }
     }
@@ -198,13 +198,21 @@ fn newest_comparable_base<'a>(
         // If the restore point has no users, unreadable later backups must not block the restore.
         Some(error) if accepted.is_none() && base.has_users()? => {
             let message = format!(
-                "the users and passwords of this restore point may be out of date. Rekindle cannot \
-                 check them, because no later base backup is readable.\nCause: {error}"
+                "cannot check whether users or passwords were changed after this restore point, \
+                 because no later base backup is readable.\nCause: {error}"
             );
-            Err(Failure::refused(message).remedy(
-                advice!("do one of these:\n  - To restore these users anyway, add --accept-auth-from=point\
-                 \n  - If you have a copy (COPY), repair the archive with ", suggest::repair_archive()),
-            ).of_kind(FailureKind::RevokedAccess).or_again_with(["--accept-auth-from", "point"], "restore the users of the restore point"))
+            Err(Failure::refused(message)
+                .remedy(advice!(
+                    "do one of these:\n  - To restore anyway, with the users and passwords of \
+                     this restore point, add --accept-auth-from=point\n  - If you have a copy of \
+                     the archive (COPY), repair the archive with ",
+                    suggest::repair_archive()
+                ))
+                .of_kind(FailureKind::RevokedAccess)
+                .or_again_with(
+                    ["--accept-auth-from", "point"],
+                    "restore the users of the restore point",
+                ))
         }
         _ => Ok(None),
     }

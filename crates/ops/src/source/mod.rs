@@ -525,9 +525,7 @@ impl Source {
         let (revision, when) = (base.revision(), base.describe_time());
         let extent = match (base.base_revision, &base.tail) {
             (Some(own), _) => {
-                format!(
-                    "at revision {own},\n  without the changes after revision {revision} ({when})"
-                )
+                format!("at revision {own},\n  rolled back to revision {revision} ({when})")
             }
             (None, Some(_)) => format!(
                 "at revision {} ({}),\n  plus the change log up to revision {revision} ({when})",

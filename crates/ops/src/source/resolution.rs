@@ -56,15 +56,16 @@ fn report_note(context: &Context, location: &str, note: Note) {
             let earlier: Vec<_> =
                 earlier.iter().map(|selector| source_argument(location, selector)).collect();
             context.warn(format!(
-                "the archive has revision {revision} both before and after an earlier restore. \
-                 Using the later one (cluster {cluster}). For the earlier one, use {}",
+                "revision {revision} exists more than once in the archive, because the cluster \
+                 was restored in the past. Using the newer one (cluster {cluster}). For the older \
+                 one, use {}",
                 earlier.join(" or ")
             ));
         }
         Note::RestoredWithoutBackup { cluster, revision, given_up } => context.warn(format!(
-            "using revision {revision}: cluster {cluster} was restored to this revision earlier, \
-             and no later backup of that cluster was found. For the data from before that \
-             restore, use {}",
+            "using revision {revision}. An earlier restore started cluster {cluster} from \
+             revision {revision}, and no backup of the cluster was found since then. For the data \
+             from before the restore, use {}",
             source_argument(location, &given_up)
         )),
         Note::Discarded(selector) => context.warn(format!(
@@ -74,7 +75,7 @@ fn report_note(context: &Context, location: &str, note: Note) {
             source_argument(location, &selector)
         )),
         Note::RecordIgnored(reason) => context.warn(format!(
-            "cannot read the archive's file about an earlier recovery. Cause: {reason}"
+            "cannot read the details of an earlier recovery from the archive. Cause: {reason}"
         )),
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
@@ -123,7 +124,7 @@ fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Fai
         }
         Reason::Unreadable { count, first_error, readable } => {
             let message = format!(
-                "the requested restore point may be in {} that cannot be read. Cause: {first_error}",
+                "cannot read {} that may contain the requested restore point. Cause: {first_error}",
                 text::count(count, "archive object")
             );
             let names = ShellCommand::from(&list).flag("-w", "json");
@@ -183,16 +184,16 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
                  restored or replaced"
             )
         }
-        AmbiguityCause::CorruptRecord => "cannot tell which backups to use, because the archive's \
-             file about an earlier recovery is corrupt"
+        AmbiguityCause::CorruptRecord => "cannot tell which backups to use, because the file that \
+             describes an earlier recovery is corrupt"
             .to_owned(),
         AmbiguityCause::RestoredElsewhere(cluster) => format!(
             "the archive has backups of several clusters. The newest cluster, {cluster}, was \
              restored on other hosts, and may be only a test copy"
         ),
         AmbiguityCause::Forked(Fork { later, shared, .. }) => format!(
-            "the archive has two different series of backups{1}. Cause: etcd was started with an \
-             empty or old data directory before {0}",
+            "the archive has two different series of backups{1}. Cause: at some time before {0}, \
+             etcd was started with an empty or old data directory",
             format_time(later.first_seen),
             shared.map(|shared| format!(" after revision {shared}")).unwrap_or_default(),
         ),
@@ -270,7 +271,7 @@ fn refuse_with_choices(
     };
     failure.remedy(format!(
         "{caution}.\n  If it is the right backup, run the command again with {} as the source.\n  \
-         Do not combine it with --to-time, --to-revision or --timeline",
+         With that source, do not add --to-time, --to-revision or --timeline",
         source_argument(location, &best.selector)
     ))
 }

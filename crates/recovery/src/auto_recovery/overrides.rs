@@ -249,8 +249,8 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
             local_state::remember_superseded(context, &replaces);
             empty_start::accept_data(&local.paths.data_dir)?;
             context.print(&format!(
-                "{}: the automatic recovery that you configured now applies to the recovered \
-                 cluster {cluster:x}.\n",
+                "{}: automatic recovery stays enabled, now with the ID of the recovered cluster \
+                 ({cluster:x}).\n",
                 local.name
             ))
         }

@@ -168,8 +168,7 @@ impl KeySample {
         }
         let lacking: Vec<_> = lacking.iter().map(|it| ObservedMember::label(it.0)).collect();
         let (source, lacking) = (source.label(), lacking.join(", "));
-        finding.what +=
-            &format!(". The archive has keys that are on {source}, but not on {lacking}");
+        finding.what += &format!(". {source} has backed-up keys that are missing on {lacking}");
         finding.remedy = remedy![
             &*format!(
                 "do not replace {source}. Restore the cluster from the data of {source} instead. \

@@ -52,8 +52,8 @@ pub(super) async fn check_second_cluster(
                 &*format!(
                     "stop etcd on {members} now, so that clients cannot write to it. Then \
                      choose:\n  - If you need its data, do not replace {members}. Stop etcd on \
-                     the other members too, so that neither copy changes while you choose one\n  \
-                     - If you do not need its data, run this on the host of {members}: "
+                     the other members too, so that no data changes. Then decide whose data to \
+                     keep\n  - If you do not need its data, run this on the host of {members}: "
                 ),
                 Action::ReplaceOther.on(Host::OfMember)
             ],
@@ -78,9 +78,9 @@ pub(super) async fn check_second_cluster(
                     &*format!(
                         "stop etcd on {own} now, so that clients cannot write to it. Then \
                          choose:\n  - If you need the data of {own}, do not replace {own}. Stop \
-                         etcd on the other members too, so that neither copy changes while you \
-                         choose one\n  - If you do not need its data, run this on the host of \
-                         {own}: "
+                         etcd on the other members too, so that no data changes. Then decide \
+                         whose data to keep\n  - If you do not need its data, run this on the \
+                         host of {own}: "
                     ),
                     Action::ReplaceSeparated.on(Host::Each)
                 ],

@@ -134,8 +134,8 @@ fn split_finding(split: &Split) -> Finding {
         remedy![
             rename,
             "\n  3. Choose the member whose data you want to keep. Writes to the other members \
-             will be lost\n  4. To form one cluster, replace MEMBER with the chosen member's \
-             name, and run ",
+             will be lost\n  4. To form one cluster, run this command, with that member's name as \
+             MEMBER: ",
             Action::RecoverSplit
         ]
     } else {

@@ -419,7 +419,7 @@ fn replaced_data(local: &LocalMember) -> Option<Obstacle> {
     path.to_string_lossy().contains(&format!(".fenced-{REPLACE_FENCE_PREFIX}")).then_some(())?;
     let revision = evidence::of_data_dir(&path, Some(&wal))?.revision;
     let message = format!(
-        "{}: an earlier replacement kept this member's old data up to revision {revision} in {}",
+        "{}: this member was replaced earlier. Its old data (up to revision {revision}) is still in {}",
         local.name,
         path.display()
     );

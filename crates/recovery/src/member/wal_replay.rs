@@ -26,9 +26,9 @@ const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OTHER_ETCD_REMEDY: &str = "choose one:\n  - Add --etcd FILE with an etcd binary of the \
-     cluster's version\n  - To continue and lose these WAL entries, add --allow-wal-loss, without \
-     --etcd. Rekindle also tries the etcd binary in $PATH on the member's host, so remove its \
-     directory from $PATH";
+     cluster's version\n  - To continue and lose these WAL entries, do all of these:\n    1. Add \
+     --allow-wal-loss, and do not use --etcd\n    2. On the member's host, make sure that no etcd \
+     binary is in $PATH";
 
 /// A member's database with the entries of its WAL.
 #[derive(Debug)]
@@ -122,8 +122,8 @@ fn ensure_applied(database: &Path, last: RaftIndex) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "cannot apply the WAL: etcd stopped too early (at raft index {reached}, before {last}). \
-         etcd ran on a copy of the data, so the original data is unchanged"
+        "cannot apply the WAL: a temporary etcd stopped at raft index {reached}, but had to reach \
+         index {last}. It ran on a copy of the data, so the original data is unchanged"
     );
     Err(Failure::new(Code::Failed, message).remedy(OTHER_ETCD_REMEDY))
 }

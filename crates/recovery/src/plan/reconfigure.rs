@@ -107,7 +107,8 @@ pub(crate) fn keep_data_remedy() -> Remedy {
     remedy![
         "do not replace or start this member. Run ",
         Action::RecoverNewest,
-        ". It restores the cluster from the newest data, and keeps the old data of every member"
+        ". It restores the cluster from the newest data, and keeps each member's current data in \
+         another directory"
     ]
 }
 

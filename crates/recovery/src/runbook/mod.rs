@@ -432,9 +432,9 @@ impl<'a> RunbookFacts<'a> {
         }
         let _ = write!(
             text,
-            "Printed at {now}. Cluster ID {id}, etcd {version}. Program: rekindle {} at \
-             {program}, with SHA-256\n{digest}.\nEmergency contact: {BLANK}\n\n## Members\n\n| \
-             Name | ID | Peer URLs | Client URLs |\n|---|---|---|---|\n",
+            "Printed at {now}. Cluster ID {id}, etcd {version}. Rekindle {}. Its binary \
+             ({program}) has the SHA-256\n{digest}.\nEmergency contact: {BLANK}\n\n## \
+             Members\n\n| Name | ID | Peer URLs | Client URLs |\n|---|---|---|---|\n",
             env!("CARGO_PKG_VERSION"),
         );
         for member in &self.members {

@@ -126,7 +126,10 @@ impl<'a> Volume<'a> {
                 let _ = fs::remove_dir(fence.exchanged());
             }
         }
-        context.info(format!("{}: the volume is as it was before the restore", self.name));
+        context.info(format!(
+            "{}: rolled back: the volume is as it was before the restore",
+            self.name
+        ));
         Ok(())
     }
 

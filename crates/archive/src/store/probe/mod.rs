@@ -86,7 +86,7 @@ impl StoreCapability {
     pub fn description(self) -> &'static str {
         match self {
             Self::Create => "writing a test object",
-            Self::CreateIfAbsent => "creating an object only if it does not exist",
+            Self::CreateIfAbsent => "a conditional write (create if absent)",
             Self::ReadAfterWrite => "reading a new object",
             Self::Ranges => "reading part of an object",
             Self::Listing => "listing objects",

@@ -198,7 +198,7 @@ fn drill_without_etcd_verifies_offline() {
     // Probes require a running etcd, so they are refused.
     let probed = drill_natively(&place, &["--probe=/shop/"]);
     assert_eq!(probed.status.code(), Some(2), "{}", told(&probed));
-    assert!(told(&probed).contains("needs an etcd binary to check keys"), "{}", told(&probed));
+    assert!(told(&probed).contains("needs an etcd binary for --probe"), "{}", told(&probed));
     // A recorded member hash is checked, even if the archive is internally consistent.
     let hash = u32::try_from(seen["hash"].as_u64().unwrap()).unwrap();
     witness(&place, hash);
@@ -252,7 +252,7 @@ fn agent_reports_missing_etcd_binary() {
     assert!(told(&named).contains(&format!("starts {}", etcd())), "{}", told(&named));
     let probed = check(&configure("probes: [/shop/]"));
     assert_eq!(probed.status.code(), Some(2), "{}", told(&probed));
-    assert!(told(&probed).contains("needs an etcd binary to check keys"), "{}", told(&probed));
+    assert!(told(&probed).contains("needs an etcd binary for --probe"), "{}", told(&probed));
     let config = configure("schedule: '@every 1s'");
     let checked = check(&config);
     assert!(told(&checked).contains("without starting etcd"), "{}", told(&checked));

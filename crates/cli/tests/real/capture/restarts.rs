@@ -137,7 +137,7 @@ fn check_inspection(scene: &Scene) {
     let text = String::from_utf8(scene.run("archive list archive").stdout).unwrap();
     assert!(text.contains(" to 10 (timeline") && !text.contains("TIMELINE"), "{text}");
     // Revisions 8 and 9 were written while capture was not running.
-    assert!(text.contains(" is unknown: to restore"), "{text}");
+    assert!(text.contains(" no timestamp, and can be selected"), "{text}");
     let without_key = scene.place.listed();
     assert_eq!(
         (&without_key["gaps"], &without_key["log"][0]["history"]),

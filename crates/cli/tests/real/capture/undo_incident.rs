@@ -177,7 +177,7 @@ fn owners_are_written_after_the_collector_has_deleted_the_lease() {
     let (leases, deadline) = ("leases/kube-system/rekindle-", Instant::now() + DEADLINE);
     let start = || {
         let mut undo = Logged::start(rekindle(scene.undo(&["-n=shop", "--yes"])));
-        undo.wait_for("will first make sure that the garbage collector");
+        undo.wait_for("will first make sure that the Kubernetes garbage collector");
         while scene.get(leases).is_empty() {
             assert!(poll_again(deadline));
         }

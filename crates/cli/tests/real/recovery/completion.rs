@@ -64,7 +64,10 @@ fn a_resume_from_another_host_does_not_drop_the_chosen_backup() {
     let mut elsewhere = recover(&scene, &["--resume=r1", "--all-members", "--exclude-member=m2"]);
     elsewhere.env("HOME", scene.path("elsewhere"));
     let refusal = failed(4, elsewhere);
-    assert!(refusal.contains("can resume only with that backup"), "{refusal}");
+    assert!(
+        refusal.contains("must include the backup that the recovery started with"),
+        "{refusal}"
+    );
 
     // The ID alone recalls the configuration, and so must the command that it prints.
     let mut by_id = rekindle(["recover", "--resume=r1", "--yes"]);

@@ -107,7 +107,11 @@ fn the_archive_confirms_the_member_that_an_emptied_majority_contradicts() {
     hosts.host(0).begin();
     hosts.wait_until_they_serve();
     let text = critical(&scene, 1, "Diverged");
-    assert!(text.contains("on m0, but not on m1, m2") && text.contains("--from=m0"), "{text}");
+    assert!(
+        text.contains("m0 has backed-up keys that are missing on m1, m2")
+            && text.contains("--from=m0"),
+        "{text}"
+    );
 }
 
 #[test]

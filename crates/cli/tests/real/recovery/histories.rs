@@ -204,7 +204,7 @@ fn a_recovery_succeeds_without_its_record() {
     save_on_host(&scene, &archive);
     let listed = done(rekindle(["archive", "list", &archive]));
     assert_eq!(listed.matches("was restored").count(), 1, "{listed}");
-    assert!(!listed.contains("may contain writes"), "{listed}");
+    assert!(!listed.contains("may lack some writes"), "{listed}");
 }
 
 #[test]

@@ -107,10 +107,7 @@ fn with_an_older_host_the_members_get_new_ids_and_the_plan_warns() {
     let (_, members) = ids(&scene);
     scene.lie("m1", "look", "s/,\"emptyStart\":{[^}]*}//");
     let text = restore(&scene, "r1");
-    assert!(
-        text.contains(". Rekindle cannot prevent this, because the host of m1 has an older"),
-        "{text}"
-    );
+    assert!(text.contains("is not available, because the host of m1 has an older"), "{text}");
     assert!(text.contains(&format!("{WARNING} m1, m2")), "{text}");
     assert!(ids(&scene).1.iter().all(|id| !members.contains(id)));
     scene.has(5);

@@ -101,17 +101,11 @@ fn prefers_surviving_disk_to_older_backup() {
     // same plan.
     let planned = exits(0, scene.recover(&["--dry-run", &scene.path("archive")])).all();
     assert!(planned.contains("It will be stopped first"), "{planned}");
-    assert!(
-        planned.contains("4 revisions on m1 that the backup does not have will be kept"),
-        "{planned}"
-    );
+    assert!(planned.contains("the cluster will keep 4 revisions on m1"), "{planned}");
     assert!(scene.hosts.host(1).runs());
     let text = exits(0, scene.recover(&[&scene.path("archive")])).all();
     assert!(text.contains("restored from the data of m1"), "{text}");
-    assert!(
-        text.contains("4 revisions on m1 that the backup does not have will be kept"),
-        "{text}"
-    );
+    assert!(text.contains("the cluster will keep 4 revisions on m1"), "{text}");
     scene.has(9);
     // `--from=backup` overrides that choice.
     let text = exits(
@@ -120,7 +114,7 @@ fn prefers_surviving_disk_to_older_backup() {
     )
     .all();
     // The restored cluster has another ID, but continues the history of this backup.
-    assert!(text.contains("will be lost (in total: 4 new keys)"), "{text}");
+    assert!(text.contains("will be lost (affected: 4 new keys)"), "{text}");
     scene.has(5);
 }
 

@@ -143,7 +143,7 @@ fn a_replay_by_etcd_must_reach_the_end_of_the_wal() {
         let other = format!("exec {etcd} \"$@\" --data-dir {}", scene.path("other"));
         let other = format!("--etcd={}", scene.script("other-etcd", &other));
         let failure = exits(1, scene.recover(&["--from=m0", &other, "--id=r1"])).all();
-        assert!(failure.contains("etcd stopped too early"), "{failure}");
+        assert!(failure.contains("a temporary etcd stopped at raft index"), "{failure}");
         done(scene.recover(&["--from=m0", &format!("--etcd={etcd}"), "--id=r1"]));
         scene.has(5);
     }

@@ -131,7 +131,10 @@ fn a_plan_names_the_data_that_a_replacement_has_left() {
     let aside = host.data_dir.with_extension("fenced-replace-1");
     fs::rename(&host.data_dir, &aside).unwrap();
     let plan = done(recover(&scene, &["--all-members", "--dry-run"]));
-    assert!(plan.contains(&format!("up to revision 10 in {}", aside.display())), "{plan}");
+    assert!(
+        plan.contains(&format!("(up to revision 10) is still in {}", aside.display())),
+        "{plan}"
+    );
 }
 
 /// etcd adds no fourth member while the dead third one is listed, however long one waits.

@@ -343,7 +343,7 @@ fn corrupt_archive_is_refused_without_leftovers() {
     };
     for (kind, when_gone) in [
         ("pack", ".pack: a base backup cannot be restored without this file"),
-        ("seg", "which is missing from the change log"),
+        ("seg", "part of its data is stored in the change log"),
     ] {
         let mut objects = files(&archive);
         objects.retain(|path| path.extension().unwrap() == kind);

@@ -229,7 +229,7 @@ fn flags_select_restore_points() {
     let first = list["restorePoints"][0]["object"].as_str().unwrap();
     std::fs::remove_file(archive.join(first)).unwrap();
     let (code, told) = plan(&archive, &[&format!("--to-time={middle}")]);
-    assert!(code == 0 && told.contains("without the changes after revision"), "{told}");
+    assert!(code == 0 && told.contains("rolled back to revision"), "{told}");
     assert!(told.contains(&certain) && !told.contains("the archive has no"), "{told}");
     assert!(!only(&sites).data_dir().exists());
 }
@@ -315,7 +315,7 @@ fn restores_revisions_found_only_in_later_base() {
         assert!(told.contains(&format!("revision {lost} is not in the archive")), "{told}");
         let exported = directory.path().join("exported.db");
         let told = done(["archive", "export", &at(found), exported.to_str().unwrap()]);
-        assert!(told.contains("no HashKV from etcd was recorded"), "{told}");
+        assert!(told.contains("etcd's own HashKV, which was not recorded"), "{told}");
 
         // The compact revision itself is still complete.
         for (revision, then) in [(compact, "lost\n"), (found, "found\n")] {
@@ -323,7 +323,7 @@ fn restores_revisions_found_only_in_later_base() {
             let to = format!("--to-revision={revision}");
             let plan = done(restore_alone(&archive, &sites, &[&to]));
             assert!(
-                plan.contains(&format!("without the changes after revision {revision} (about ")),
+                plan.contains(&format!("rolled back to revision {revision} (about ")),
                 "{plan}"
             );
             assert!(plan.contains("not restored"), "{plan}");

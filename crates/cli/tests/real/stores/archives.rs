@@ -100,7 +100,7 @@ fn probe_reports_its_findings() {
     let bucket = minio.bucket("bucket");
     let url = bucket.url("x");
     let table = done(archive(&bucket, &["probe", &url]));
-    assert!(table.contains("only if it does not exist"), "{table}");
+    assert!(table.contains("create if absent"), "{table}");
     let json = done(archive(&bucket, &["probe", "-w=json", &url]));
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["good"], true);

@@ -233,8 +233,8 @@ fn refuse(longer: &[LastSnapshot], newest: &LastSnapshot) -> Option<Failure> {
         failure.candidates.push(PointCandidate { point, description, recommended });
     }
     Some(failure.remedy(format!(
-        "run the command again with one snapshot in place of the folder:\n  - If etcd was \
-         emptied on purpose, use the newest snapshot.\n  - Otherwise, use {}",
+        "run the command again with the path of one snapshot file, not the folder:\n  - If etcd \
+         was emptied on purpose, use the newest snapshot.\n  - Otherwise, use {}",
         quote_for_display(&best.location)
     )))
 }

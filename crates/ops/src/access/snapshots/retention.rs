@@ -90,9 +90,8 @@ fn examine<'a>(
         let Some(stored) = storage.inspect(name, earlier)? else { continue };
         let Some(lineage) = stored.lineage else {
             context.warn(format!(
-                "cannot read snapshot {}, so Rekindle cannot tell whether it has data that later \
-                 snapshots lack. The file is corrupt, or another program has compressed or \
-                 encrypted it",
+                "cannot read snapshot {}, so it was not compared with the other snapshots. The \
+                 file is corrupt, or another program has compressed or encrypted it",
                 storage.location(name)
             ));
             continue;

@@ -118,7 +118,8 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
          backups, delete expired ones, test a restore"
         .to_owned();
     if plan.host_files {
-        schedule += "\nbackup of this host's certificates, manifests and encryption-at-rest keys";
+        schedule +=
+            "\nalso: back up this host's certificates, manifests and encryption-at-rest keys";
     }
     let rows = [
         ("etcd", plan.cluster_description.clone()),

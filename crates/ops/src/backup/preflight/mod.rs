@@ -127,7 +127,7 @@ pub fn run(
     }
     if !config.alarms.accept.is_empty() {
         text += &format!(
-            "\nWarnings that the configuration turns off in alerts.accept: {}\n",
+            "\nThese alerts are turned off by the setting alerts.accept: {}\n",
             config.alarms.accept.join(", ")
         );
     }

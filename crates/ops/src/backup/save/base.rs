@@ -158,8 +158,8 @@ impl ArchiveTarget {
                 return Ok(Err(error.into()));
             }
             context.info(
-                "New backups will continue from the cluster's current data. The earlier backups \
-                 stay in the archive.",
+                "New backups will be based on the data that the cluster has now. The earlier \
+                 backups stay in the archive.",
             );
         }
         Ok(Ok((
@@ -338,13 +338,10 @@ impl Report for BaseReport<'_> {
 fn format_comparison(comparison: &BaseComparison) -> String {
     match comparison {
         BaseComparison::First => {
-            "skipped (not an error): this is the first backup of a new series".to_owned()
+            "skipped (not an error): there is no comparable earlier backup".to_owned()
         }
         BaseComparison::Unknown { reason } => {
-            format!(
-                "not compared with the previous backup, because {reason}. All data was \
-                 written to the archive"
-            )
+            format!("skipped, because {reason}. All data was written to the archive")
         }
         BaseComparison::Agreed { older, counts, .. } => {
             let mut text = format!(

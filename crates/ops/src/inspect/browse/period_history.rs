@@ -198,7 +198,7 @@ impl<'a> Period<'a> {
                 format!("{} ({})", printable(kind.as_bytes()), group_digits(count))
             });
             lines.push(format!(
-                "Number of routine updates that are not shown: {}",
+                "Frequent automatic updates are not shown: {}",
                 Vec::from_iter(counts).join(", ")
             ));
         }

@@ -43,7 +43,8 @@ pub(super) fn check(
     };
     if let Some(target) = targets.iter().find(|target| !reuses_ids && has_started(&target.member)) {
         let message = format!(
-            "cannot restore member {} while its cluster is running. The member has already run in cluster {}, so a restore could lose acknowledged writes",
+            "cannot restore member {} while its cluster is running (cluster ID {}). A restore \
+             could lose writes that this member has already acknowledged",
             target.member.name, cluster.id
         );
         let remedy = advice!(
@@ -125,7 +126,7 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
         {
             format!(
                 "{remedy}.\nIf you have just restored the other members from this archive, leave \
-                 them running. Restore this member with their flags and their backup: \
+                 them running. Restore this member in the same way, from the same backup: \
                  ARCHIVE@{before}:latest"
             )
         }

@@ -113,9 +113,9 @@ impl Quota {
                 text::format_bytes(DEFAULT_QUOTA)
             )),
             Self::Assumed if has_nospace(facts) && !history.is_live_only() => Some(
-                "the old cluster's database was full. If you raised etcd's quota, add \
-                 --quota-backend-bytes with the new value to this command. Otherwise add \
-                 --compact to make the restored database smaller"
+                "the old cluster's database was full, so the restored one may be full too. To \
+                 make it smaller, restore with --compact. If you raised etcd's quota, give the \
+                 new value with --quota-backend-bytes"
                     .to_owned(),
             ),
             Self::Assumed if has_long_history(history) => Some(

@@ -406,12 +406,12 @@ pub(crate) fn next_steps(source: &Source, plan: &Plan, targets: &[Target]) -> St
             SourceKind::Base(base) => {
                 format!("exactly this restore point: {}", quote_for_display(&base.exact_argument()))
             }
-            _ => "the same source".to_owned(),
+            _ => "the same backup".to_owned(),
         };
         format!(
-            "next:\n  1. On the other {hosts}, run the same restore with that member's --name. \
-             Use {point}\n  2. Check that each plan shows cluster {}.\n  3. Start etcd on all \
-             hosts.\n",
+            "next:\n  1. On the other {hosts}, run the same restore. Set --name to the member \
+             that runs there. Use {point}\n  2. Check that each plan shows cluster {}.\n  3. \
+             Start etcd on all hosts.\n",
             plan.cluster.id
         )
     } else {

@@ -48,8 +48,8 @@ impl EtcdBinary {
         match self {
             Self::Installed(_) | Self::StaticPod(_) => None,
             Self::Unusable(reason) => Some(format!(
-                "etcd was not found in PATH, and its binary cannot be copied from a static pod \
-                 ({reason})"
+                "etcd was not found in PATH. Rekindle also tried the etcd binary of the static \
+                 pod: {reason}"
             )),
             Self::Missing => Some("etcd was not found in PATH".to_owned()),
         }
@@ -58,10 +58,8 @@ impl EtcdBinary {
     /// Fails if there is no binary, which probes require.
     pub(crate) fn ensure_runs_probes(&self) -> Result<(), Failure> {
         self.missing_reason().map_or(Ok(()), |reason| {
-            Err(Failure::usage(format!(
-                "the drill needs an etcd binary to check keys (--probe), but {reason}"
-            ))
-            .remedy(format!("choose one:\n  - {SET_ETCD}\n  - remove the probes")))
+            Err(Failure::usage(format!("the drill needs an etcd binary for --probe, but {reason}"))
+                .remedy(format!("choose one:\n  - {SET_ETCD}\n  - remove the probes")))
         })
     }
 }

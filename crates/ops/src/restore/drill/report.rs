@@ -132,7 +132,7 @@ impl DrillReport<'_> {
             return format!("{verdict}: etcd started, and {compared}");
         }
         let limit = if self.results.was_denied {
-            "etcd started. Queries were skipped, because the drill could not log in"
+            "etcd started. Queries were skipped, because the drill could not log in to the restored etcd"
         } else {
             "etcd was not started"
         };

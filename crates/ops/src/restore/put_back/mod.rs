@@ -157,7 +157,7 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
             || (options.until.is_some() && options.way == PutBackMethod::Manifest))
     {
         return Err(Failure::usage(if options.manager.is_some() {
-            "--manager requires both --as api and --until"
+            "--manager requires both --as=api and --until"
         } else {
             "--until works only with --as api or --as raw"
         }));

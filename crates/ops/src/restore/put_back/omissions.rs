@@ -40,8 +40,11 @@ const OWNERS: Omission = omission(
     "owner references",
     "a reference to a missing owner is removed. --as manifest removes all references",
 );
-const OWNER_UIDS: Omission =
-    omission("ownerUids", "UIDs in owner references", "the owners' current UIDs are used instead");
+const OWNER_UIDS: Omission = omission(
+    "ownerUids",
+    "UIDs in owner references",
+    "these references will point to the owners' current UIDs",
+);
 const MANAGERS: Omission = omission(
     "managedFields",
     "managed fields",

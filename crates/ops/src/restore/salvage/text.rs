@@ -224,7 +224,7 @@ impl Summary {
                 .into();
         };
         if wal.applied == 0 && wal.not_applied == 0 && wal.first_not_applied.is_none() {
-            return "0 entries applied: no readable entry changes the data".into();
+            return "0 entries applied (no new write could be read from the WAL)".into();
         }
         let (applied, not_applied) = (group_digits(wal.applied), group_digits(wal.not_applied));
         let mut text = format!("readable entries: {applied} applied, {not_applied} not applied");

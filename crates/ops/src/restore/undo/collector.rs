@@ -139,7 +139,8 @@ impl Collector<'_> {
 }
 
 fn refusal(why: &str, first_choice: &str) -> Failure {
-    Failure::refused(format!("{why}. The garbage collector could delete the restored objects again"))
+    Failure::refused(format!("cannot make sure that the Kubernetes garbage collector keeps the \
+         restored objects\nCause: {why}"))
         .remedy(format!(
             "{first_choice}restart the controller manager (kube-controller-manager) on every control-plane node, and \
              then run the command again with --skip-gc-reset"))

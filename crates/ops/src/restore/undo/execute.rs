@@ -180,10 +180,10 @@ impl<'a> Undo<'a> {
             return Ok(());
         };
         Err(Failure::new(Code::Failed, unchecked).remedy(
-            "the Services already exist. Check their addresses:\n  - If the API server encrypts \
-             with a local key, run the command again with --encryption-config FILE.\n  - If it \
-             uses a KMS provider, check with `kubectl get services -A` that no two Services have \
-             the same IP address or node port.",
+            "check the Services for duplicate addresses. The Services already exist in the \
+             cluster:\n  - If the API server encrypts with a local key, run the command again \
+             with --encryption-config FILE.\n  - If it uses a KMS provider, check with `kubectl \
+             get services -A` that no two Services have the same IP address or node port.",
         ))
     }
 }

@@ -183,10 +183,10 @@ fn open_current(
             );
             if options.yes && !options.dry_run && (options.until.is_none() || options.whole_burst) {
                 return Err(Failure::refused(message).remedy(
-                    "choose one:\n  - To continue anyway, run the command without --yes, and \
-                     check the plan.\n  - To include the newest deletions, start continuous \
-                     backup (`rekindle agent`), and then run this command again. The agent reads \
-                     the missing revisions from etcd, unless etcd has compacted them.",
+                    "choose one:\n  - To continue anyway, run the command without --yes, check \
+                     the plan, and confirm it.\n  - To include the newest deletions, start \
+                     continuous backup (`rekindle agent`), and then run this command again. The \
+                     agent reads the missing revisions from etcd, unless etcd has compacted them.",
                 ));
             }
             context.warn(message);

@@ -217,9 +217,9 @@ impl<'a> Search<'a> {
         self.history.gaps.iter().for_each(|gap| message += &format!("; {}", format_gap(gap)));
         Err(Failure::new(Code::NotFound, message).remedy(
             "check your filters and times.\n  - Routine deletions, such as Pods and Jobs, are \
-             hidden. To find them, give their resource type or prefix.\n  - If continuous backup \
-             was not running, use `rekindle put-back` to copy the keys from a backup that is \
-             older than the deletion.",
+             hidden. To find them, add their resource type or --prefix to the command.\n  - If \
+             continuous backup was not running, use `rekindle put-back` to copy the keys from a \
+             backup that is older than the deletion.",
         ))
     }
 

@@ -43,7 +43,7 @@ fn describe_skip(reason: UndoSkip) -> &'static str {
             "keys with a lease are temporary, and a restored copy would never expire"
         }
         UndoSkip::Pod => "controllers start these pods again",
-        UndoSkip::Controller => "a controller will create each one again",
+        UndoSkip::Controller => "a controller will create a replacement",
     }
 }
 
@@ -189,16 +189,14 @@ impl Report<'_> {
             )
         };
         let lines: String = items.iter().map(line).collect();
-        let granting = match items.len().saturating_sub(OLDEST_SHOWN) {
-            0 => String::new(),
-            n => format!(", and of {n} of the later RBAC objects, ServiceAccounts and Secrets"),
-        };
         match total - items.len() {
             0 if total == 0 => lines,
             0 => format!("  deletion times:\n{lines}"),
             more => format!(
-                "  deletion times of the first {OLDEST_SHOWN} objects{granting}:\n{lines}    and \
-                 {} more (--dry-run -w json lists all of them)\n",
+                "  deletion times of {} of the {} objects:\n{lines}    and {} more (--dry-run -w \
+                 json lists all of them)\n",
+                items.len(),
+                group_digits(total),
                 group_digits(more)
             ),
         }
@@ -207,9 +205,9 @@ impl Report<'_> {
     fn step_lines(&self) -> String {
         let mut text = format!("Plan for {}:\n", self.target);
         if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
-            text += "  will first make sure that the garbage collector does not delete the restored \
-                 objects\n    this takes 10 to 40 s, and creates a temporary Lease in \
-                 kube-system\n";
+            text += "  will first make sure that the Kubernetes garbage collector does not delete \
+                 the restored objects\n    this takes 10 to 40 s, and creates a temporary Lease \
+                 in kube-system\n";
         }
         let with =
             |test: fn(&UndoAction) -> bool| self.selected().filter(move |it| test(&it.step.action));

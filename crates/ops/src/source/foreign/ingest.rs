@@ -125,8 +125,8 @@ impl Importer<'_> {
         if self.cluster.is_none() && self.archive.history_records()?.valid.iter().any(has_replaced)
         {
             return Err(Failure::refused(format!(
-                "cannot tell which cluster {} is from. It was taken after cluster {cluster} was \
-                 restored, and a restore can change the cluster ID",
+                "cannot tell which cluster {} is from. A restore before this snapshot may have \
+                 changed the cluster ID, which was {cluster}",
                 source.path.display()
             ))
             .remedy(

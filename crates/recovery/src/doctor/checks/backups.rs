@@ -205,8 +205,8 @@ fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
     let remedy = remedy![
         "to restore the lost writes, run ",
         if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest },
-        "\n  Cause: etcd was started with an empty or old data directory.\n  \
-         If that was intended, keep the current data instead: ",
+        "\n  Cause: etcd was started with an empty or old data directory.\n  If you started etcd \
+         with that data on purpose, keep it and back it up: ",
         Action::KeepData
     ];
     let point = format!("{place}@{}:{last}", end.timeline);
@@ -286,9 +286,9 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
     if let Some(why) = &archive.ambiguity {
         let message = format!("archive {place}: {why}");
         let remedy = remedy![
-            "when you restore, name one of the restore points above\n  - With `rekindle recover \
-             --unless-newer`, Rekindle uses that restore point only if no member has newer \
-             data\n  - To list all restore points, run ",
+            "when you restore, name one of the restore points above\n  - To use your restore \
+             point only if no member has newer data, add --unless-newer to `rekindle recover`\n  \
+             - To list all restore points, run ",
             Action::ArchiveList,
             "\n  - If several clusters run at the same time, give each its own archive"
         ];

@@ -227,8 +227,8 @@ impl Planner<'_> {
             let restore = advice!("choose one:\n  - To restore the backup, run ", restore);
             let remedy = remedy![
                 restore,
-                "\n  - To keep and back up the members' data, without the writes that exist only \
-                 in the backup, run ",
+                "\n  - To keep the members' data, and give up the writes that exist only in the \
+                 backup, run ",
                 Action::KeepData
             ];
             return Err(Objection::advising(Failure::refused(message), remedy).into());
@@ -277,8 +277,8 @@ impl Planner<'_> {
         let mut text = String::new();
         let is_rollback = matches!(draft.kind, Kind::Rollback) && self.survey.is_activated();
         if is_rollback && draft.losses.is_empty() {
-            text += "  the current data could not be compared with the old data, so all writes made \
-                 since the recovery may be lost\n";
+            text += "  all writes made since the recovery may be lost. The current data could not \
+                 be compared with the old data\n";
         }
         for loss in &draft.losses {
             let age = if is_rollback { " from before the recovery" } else { "" };
@@ -286,13 +286,12 @@ impl Planner<'_> {
             let place = self.copy_place(loss.copy);
             let _ = match loss.comparison.relation {
                 Relation::Forked { at } => {
-                    writeln!(text, "  {name} and {kept} have different writes after revision {at}")
+                    writeln!(text, "  after revision {at}, {name} differs from {kept}")
                 }
                 Relation::Unknown => {
                     writeln!(
                         text,
-                        "  {name} could not be compared with {kept}, and may have writes that are \
-                         not in {kept}"
+                        "  {name} may have writes that {kept} lacks. The two could not be compared"
                     )
                 }
                 _ => Ok(()),
@@ -309,7 +308,7 @@ impl Planner<'_> {
                 let revisions = count(saved, &self.copy_place(loss.kept));
                 let _ = writeln!(
                     text,
-                    "  {revisions} that {name} does not have will be kept{}",
+                    "  the cluster will keep {revisions}{}, which {name} lacks",
                     keys(saved)
                 );
             }
@@ -345,10 +344,10 @@ fn keys(surplus: &Surplus) -> String {
     match (counts.join(", "), top_kinds(kinds)) {
         (counts, _) if counts.is_empty() => counts,
         (counts, kinds) if kinds.is_empty() => {
-            format!(" (in total: {counts})")
+            format!(" (affected: {counts})")
         }
         (counts, kinds) => {
-            format!(" (in total: {counts}; Kubernetes objects created or deleted: {kinds})")
+            format!(" (affected: {counts}; Kubernetes objects created or deleted: {kinds})")
         }
     }
 }

@@ -169,9 +169,9 @@ impl Planner<'_> {
         }
         if let Some(evidence) = self.live_quorum()? {
             let remedy = Advice::from(
-                "find out why this host cannot reach the other members\n  \
-                 - If this host is cut off, repair the network\n  \
-                 - If only ssh fails, make their hosts reachable with ssh, or give their ssh addresses with --host",
+                "find out why this host cannot reach the other members\n  - If this host is cut \
+                 off, repair the network\n  - If the network works but ssh fails, make the other \
+                 members' hosts reachable with ssh, or give their ssh addresses with --host",
             );
             let failure = objection.failure.clone().append(&evidence);
             *objection = failure.remedy(remedy.describing([goal.with_named_hosts()])).into();

@@ -17,8 +17,8 @@ use std::fmt::Write;
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
 const IF_REJECTED: &str = ". If etcd exits during startup, the member will be replaced";
-const OWN_WRITES: &str = "Any writes that exist only on this member will not be copied to the \
-     cluster. They stay in its old data directory";
+const OWN_WRITES: &str = "Writes that only this member has will be missing from the cluster. They \
+     stay in the member's old data directory";
 
 /// The source label of a member's data. Hosts store it, so it must not change.
 pub(crate) fn member_source_label(name: &str) -> String {
@@ -363,8 +363,8 @@ impl Planner<'_> {
         for (at, host) in survey.hosts.iter().enumerate() {
             let _ = writeln!(
                 text,
-                "  {}: will {before}stop etcd ({}), move and keep its old data, {after}and start \
-                 etcd ({})",
+                "  {}: will {before}stop etcd ({}), move the old data to another directory, \
+                 {after}and start etcd with the restored data ({})",
                 host.name, host.stops, host.starts
             );
             text += &self.changed_lines(&self.restored_settings(), at, "    ");
@@ -406,7 +406,8 @@ impl Planner<'_> {
             let own = "  the data that is on these hosts now will not be used. It will be moved to \
                  another directory and kept\n";
             return format!(
-                "{}  the restored cluster is a copy. The original cluster will not be changed\n",
+                "{}  these hosts will run a separate copy of the backed-up cluster. No other host \
+                 will be changed\n",
                 if is_running || has_data { own } else { "" }
             );
         }
@@ -423,8 +424,8 @@ impl Planner<'_> {
              member has readable data left\n"
         } else if draft.losses.iter().all(is_older) {
             "  the members' data is older than the backup, and will be moved to another directory \
-             and kept\n  possible causes: the members missed writes, or etcd was started with an \
-             empty or old data directory\n"
+             and kept\n  the data may be older because the members missed writes, or because etcd \
+             was started with an empty or old data directory\n"
         } else {
             ""
         }
@@ -519,8 +520,8 @@ impl Planner<'_> {
             };
             let action = match host.was_running {
                 _ if self.stays_stopped(host) => {
-                    "has no old data to move back, so etcd will be stopped and must stay stopped. \
-                     After the rollback, run `rekindle replace` on this host"
+                    "has no old data to move back. etcd will be stopped: do not start it. After \
+                     the rollback, run `rekindle replace` on this member's host"
                         .to_owned()
                 }
                 None if host.is_prepared => {
@@ -528,8 +529,8 @@ impl Planner<'_> {
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(
-                    "will {first}move the old data back. etcd will stay stopped, because that \
-                     data is not from the cluster that the other members will run"
+                    "will {first}move the old data back. etcd will stay stopped, because this \
+                     data and the other members' data belong to different clusters"
                 ),
                 Some(true) => format!(
                     "will {first}move the old data back and start etcd with its earlier settings"
@@ -592,6 +593,7 @@ fn format_host_state(report: &HostReport) -> String {
             )
         }
         Some(data) => format!("data up to revision {}; {fault}", data.revision),
+        None if report.is_unreadable() => format!("unreadable data: {fault}"),
         None => fault,
     }
 }

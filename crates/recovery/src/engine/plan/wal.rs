@@ -141,7 +141,8 @@ impl UnappliedWal {
             None => Some(Rest {
                 entries,
                 reason:
-                    "the older Rekindle release on the member's host needs an etcd binary to apply a WAL"
+                    "the member's host has an older Rekindle release, which needs an etcd binary \
+                     to apply a WAL"
                         .to_owned(),
             }),
         };
@@ -162,7 +163,7 @@ impl UnappliedWal {
             (None, _) => format!("{subject} will be applied"),
             (Some(Rest { reason, .. }), Some(etcd)) => {
                 format!(
-                    "the etcd binary {} will apply the WAL to a copy of the data ({reason})",
+                    "the etcd binary {} will apply the WAL to a copy of the data, because {reason}",
                     etcd.display()
                 )
             }
@@ -171,7 +172,7 @@ impl UnappliedWal {
                  --allow-wal-loss to accept the loss"
             ),
             (Some(Rest { entries, reason }), None) => format!(
-                "of these, {} will be lost ({reason})\n    \
+                "of these, {} will be lost, because {reason}\n    \
                  - To apply the whole WAL, add --etcd FILE (an etcd binary)\n    \
                  - To accept the loss, add --allow-wal-loss",
                 count(entries, "entry")

@@ -337,7 +337,10 @@ impl<'a> Administrator<'a> {
         };
         let named = Vec::from_iter(model.select(|it| it.has_power).into_iter().filter(is_named));
         let has_hosts = line.iter().any(|it| it.starts_with("--host"));
-        if has_hosts && !named.is_empty() && failure.message.contains("will not stop its members") {
+        if has_hosts
+            && !named.is_empty()
+            && failure.message.contains("on hosts that are not part of this recovery")
+        {
             let more = named.iter().map(|at| format!("--host=h{at}"));
             return Some((*here, line.iter().cloned().chain(more).collect()));
         }

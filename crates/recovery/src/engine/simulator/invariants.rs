@@ -369,7 +369,7 @@ impl Model {
 
 /// Whether a plan says that it could not compare two copies.
 fn lacks_comparison(plan: &str) -> bool {
-    plan.contains("and may have writes that")
+    plan.contains("The two could not be compared")
         || plan.contains("all writes made since the recovery may")
 }
 

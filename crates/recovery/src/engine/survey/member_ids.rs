@@ -42,8 +42,9 @@ impl Survey {
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(
                 "after the recovery, set initial-cluster-state=existing in etcd's configuration \
-                 on {}. Otherwise, members that lose their data could start a new, empty cluster. \
-                 Rekindle cannot prevent this, because {reason}",
+                 on {}. Otherwise, members that lose their data could start a new, empty \
+                 cluster\n    Rekindle's automatic protection against this is not available, \
+                 because {reason}",
                 names.join(", ")
             )
         })

@@ -145,9 +145,9 @@ impl SurveyedHost {
 impl UnreachedHost {
     /// A line that names the member and the reason.
     pub(super) fn describe(&self) -> String {
-        let member = self.member.as_ref().map(|voter| format!(" of {}", voter.label()));
-        let member = member.unwrap_or_default();
-        format!("the host{member} could not be inspected ({})", self.failure.message)
+        let host = self.member.as_ref().map(|voter| format!("the host of {}", voter.label()));
+        let host = host.as_deref().unwrap_or("a host");
+        format!("{host} could not be inspected. Cause: {}", self.failure.message)
     }
 }
 

@@ -264,7 +264,7 @@ fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Obje
     let rule = if cluster.needs_all_voters {
         "Adding a member while a voting member is down needs etcd 3.5.30+ or 3.6.11+"
     } else {
-        "The larger cluster would have too few running members for a quorum"
+        "With one more member, too few members would be running for a quorum"
     };
     Failure::refused(format!(
         "cannot add a member: member {:x} ({}) is down too. {rule}",
@@ -353,8 +353,8 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
             return Err(failure
                 .remedy(advice!(
                     format!(
-                        "restore the old data as a new cluster. Replace OLD-DATA-DIR with a member's \
-                         *.fenced-{id} directory, and run "
+                        "restore the old data as a new cluster. In this command, OLD-DATA-DIR is \
+                         a member's old data directory (its name ends in .fenced-{id}): "
                     ),
                     recover.purpose("recover the cluster from its old data")
                 ))

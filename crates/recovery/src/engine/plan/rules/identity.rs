@@ -77,8 +77,8 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     {
         let rollback = planner.rollback_command(&goal.id);
         let failure = Failure::refused(format!(
-            "recovery {} was started with the backup {chosen}, and can resume only with that \
-             backup. This command does not name it",
+            "to resume recovery {}, the command must include the backup that the recovery started \
+             with: {chosen}",
             goal.id
         ));
         let statement = Statement::Backup(chosen.clone());

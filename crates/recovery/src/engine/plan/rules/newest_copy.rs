@@ -179,8 +179,11 @@ fn lacks_archived_writes(planner: Planner<'_>) -> Result<Option<Objection>, Stop
     let remedy = remedy![
         "choose one:\n  - To get the command that restores the backup, run ",
         Action::Doctor,
-        Advice::from("\n  - To continue without the backup's writes, add --accept-loss")
-            .describing([discard.purpose("continue without those writes")])
+        Advice::from(
+            "\n  - To continue without the writes that exist only in the backup, add \
+             --accept-loss"
+        )
+        .describing([discard.purpose("continue without those writes")])
     ];
     Ok(Some(Objection::advising(failure, remedy).unless(Statement::AcceptLoss)))
 }

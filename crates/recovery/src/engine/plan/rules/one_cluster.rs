@@ -136,7 +136,7 @@ fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
         return Ok(());
     }
     let failure = Failure::refused(format!(
-        "this recovery needs a host for every member, but no host was given for: {}",
+        "this recovery needs a host (--host) for every member. These members have none: {}",
         names.join(", ")
     ));
     Err(planner.without_hosts(failure, "add the hosts of these members", names).into())
@@ -158,8 +158,9 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let mut names: Vec<_> = absent.iter().map(|voter| voter.label()).collect();
         names.sort_unstable();
         let mut failure = Failure::refused(format!(
-            "two clusters could run at the same time: the old cluster can keep accepting writes. This recovery will \
-             not stop its members {}, and they are a quorum ({} of {})",
+            "two clusters could run at the same time: the old cluster can keep accepting writes. \
+             Its members {} may be running on hosts that are not part of this recovery, and they \
+             are a quorum ({} of {})",
             names.join(", "),
             absent.len(),
             voters.len()
@@ -167,23 +168,23 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
         let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
         if absent.iter().any(|voter| survey.hosts.iter().any(|host| host.has(voter))) {
             failure = failure.append(
-                "a member has moved to a new address. Its old machine does not answer, but may \
-                 still run etcd\nif the old machine is off, add --exclude-member with the \
-                 member's name. This excludes only the old machine: the member will be restored \
-                 at its new address",
+                "a member has moved to a new address. Its old host does not answer, but may still \
+                 run etcd\nif the old host is permanently switched off, add --exclude-member with \
+                 the member's name to skip that host. The member will still be restored at its \
+                 new address",
             );
         } else if absent.iter().any(|voter| survey.hosts.iter().any(|it| it.name == voter.name)) {
             let urls: Vec<_> = absent.iter().map(|voter| voter.peer_urls.join(",")).collect();
             failure = failure.append(&format!(
-                "the given hosts have the same member names, but other peer URLs. The old \
-                 cluster's members are at {}",
+                "the hosts of this recovery have the same member names as the old cluster, but \
+                 different peer URLs. The old cluster's members are at {}",
                 urls.join(", ")
             ));
         }
         if sets.iter().any(|other| ids(other) != ids(voters)) {
             failure = failure.append(
-                "the copies of the data list different members (their member IDs differ). Any of \
-                 these members may still be running",
+                "the data directories or backups have different member lists. A member from any \
+                 of these lists may still be running",
             );
         }
         if !goal.options.lost.excluded.is_empty()

@@ -67,10 +67,14 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         return Err(failure.remedy(remedy).into());
     }
     let without = goal.same_command().args(names.iter().map(|name| flag("exclude-member", name)));
+    let listed = names.join(", ");
+    let hosts = match names.len() {
+        1 => format!("the host of {listed} is"),
+        _ => format!("the hosts of {listed} are"),
+    };
     let remedy = advice!(
         failure.remedy.clone().unwrap_or_default(),
-        "\n  - Only if the host of every excluded member is permanently switched off, continue \
-         without those members: ",
+        format!("\n  - Only if {hosts} permanently switched off, continue without {listed}: "),
         without.purpose("recover without these members")
     );
     Err(Objection::from(failure.remedy(remedy)).unless(Statement::Exclude(names)).into())
@@ -137,8 +141,8 @@ fn without_coordinator(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> A
         return Advice::default();
     }
     let text = format!(
-        "\n  - The host of {} could not be inspected. Only if it is permanently switched \
-         off:\n    - Continue with ",
+        "\n  - The host of {} could not be inspected. You may leave it out only if it is \
+         permanently switched off:\n    - Continue with ",
         names.join(", ")
     );
     let backup = host.backup_of_fence.clone().map(Statement::Backup);
