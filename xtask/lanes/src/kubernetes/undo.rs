@@ -298,9 +298,12 @@ impl Scene<'_> {
         ensure!(refusal.contains("--include-terminating"), "{refusal}");
         print!("{}", self.rekindle(0, &format!("{undo} --include-terminating"))?);
         // A deletion that is still under way can remove these again, and Kubernetes then creates new ones.
-        let mut now = self.objects()?;
+        let now = self.objects()?;
         for name in ["serviceaccounts/shop/default", "configmaps/shop/kube-root-ca.crt"] {
-            before.extend(now.remove_entry(&format!("/registry/{name}")));
+            let key = format!("/registry/{name}");
+            if let Some((original, now)) = before.get_mut(&key).zip(now.get(&key)) {
+                original["metadata"] = now["metadata"].clone();
+            }
         }
         self.ensure_equals(&before)?;
         self.kubectl(r#"-n shop patch widget n1 --type=merge -p {"metadata":{"finalizers":null}}"#)
