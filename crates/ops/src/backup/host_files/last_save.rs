@@ -6,7 +6,7 @@ use crate::runtime::time::{format_time, now};
 use rekindle_archive::format::files::HostFilesBackup;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, ListedObject};
-use rekindle_config::static_pod::current_manifest_path;
+use rekindle_config::static_pod::{current_manifest_path, held_path};
 use rekindle_datadir::SnapshotDigest;
 use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, write_atomic};
@@ -14,12 +14,8 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 /// The manifests that administrators move away to stop the control plane.
-const CONTROL_PLANE: [&str; 4] = [
-    "manifests/etcd.yaml",
-    "manifests/kube-apiserver.yaml",
-    "manifests/kube-controller-manager.yaml",
-    "manifests/kube-scheduler.yaml",
-];
+const CONTROL_PLANE: [&str; 4] =
+    ["etcd.yaml", "kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
 
 /// The archive object that holds the files, whether new or reused.
 pub(super) struct SavedFiles {
@@ -42,8 +38,10 @@ struct Record {
 pub(super) struct LastSave<'a> {
     archive: &'a Archive,
     path: PathBuf,
-    /// The host's newest backup, if the record describes it.
-    known: Option<(String, Record)>,
+    /// The record of the last attempt. It is empty if the host has a later backup.
+    last: Record,
+    /// The backup that this attempt wrote, unless its upload failed.
+    object: Option<String>,
 }
 
 impl<'a> LastSave<'a> {
@@ -57,19 +55,18 @@ impl<'a> LastSave<'a> {
         let path = directory.join(format!("{}.files", archive.id()));
         let bytes = std::fs::read(&path).unwrap_or_default();
         let record: Record = serde_json::from_slice(&bytes).unwrap_or_default();
-        let known = previous
-            .filter(|it| {
-                record.host == host && archive.host_files_time(it) == Some(Moment(record.at))
-            })
-            .map(|it| (it.name.clone(), record));
-        Self { archive, path, known }
+        let saved_at = previous.and_then(|it| archive.host_files_time(it));
+        if record.host != host || saved_at.is_none_or(|at| at.0 > record.at) {
+            return Self { archive, path, last: Record::default(), object: None };
+        }
+        let object = previous.filter(|_| saved_at == Some(Moment(record.at)));
+        Self { archive, path, last: record, object: object.map(|it| it.name.clone()) }
     }
 
     /// A saved manifest that is gone. A new backup would also lack the files that it names, such as
     /// the encryption-at-rest keys, and restores use the newest backup.
     pub(super) fn missing_manifest(&self) -> Option<&PathBuf> {
-        let (_, record) = self.known.as_ref()?;
-        record
+        self.last
             .manifests
             .iter()
             .find(|it| matches!(current_manifest_path(it).try_exists(), Ok(false)))
@@ -79,17 +76,16 @@ impl<'a> LastSave<'a> {
     pub(super) fn save_if_changed(&self, files: &HostFilesBackup) -> Result<SavedFiles, Failure> {
         let mut digest = SnapshotDigest::new();
         digest.update(&files.encode());
-        let paths = files.entries.iter().map(|entry| PathBuf::from(&entry.path));
+        let paths = files.entries.iter().map(|entry| Path::new(&entry.path));
         let mut record = Record {
             digest: digest.of_all().to_string(),
             host: files.host.clone(),
             at: now().0,
             fingerprint: self.archive.fingerprint().to_string(),
-            manifests: paths
-                .filter(|it| CONTROL_PLANE.iter().any(|end| it.ends_with(end)))
-                .collect(),
+            manifests: paths.filter_map(control_plane_manifest).collect(),
         };
-        if let Some((name, known)) = &self.known
+        let known = &self.last;
+        if let Some(name) = &self.object
             && (&known.digest, &known.fingerprint) == (&record.digest, &record.fingerprint)
         {
             record.at = known.at;
@@ -111,4 +107,12 @@ impl<'a> LastSave<'a> {
         let bytes = serde_json::to_vec(record).map_err(|error| failure(error.into()))?;
         write_atomic(&self.path, bytes, 0o600, Durability::Cached).map_err(failure)
     }
+}
+
+/// Where the kubelet reads `file`, if it is a manifest of the control plane. A recovery may be
+/// holding it elsewhere.
+fn control_plane_manifest(file: &Path) -> Option<PathBuf> {
+    let name = CONTROL_PLANE.into_iter().find(|name| file.ends_with(name))?;
+    let manifest = file.parent()?.with_file_name("manifests").join(name);
+    (file == manifest || file == held_path(&manifest)).then_some(manifest)
 }

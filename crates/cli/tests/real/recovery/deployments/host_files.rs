@@ -132,11 +132,29 @@ fn a_control_plane_that_is_stopped_by_hand_keeps_its_complete_backup() {
     // A recovery holds a manifest where a restore of the files finds it.
     host.paste("cd /etc/kubernetes; mkdir rekindle-held; mv manifests/etcd.yaml rekindle-held");
     host.rekindle(0, &save);
+    host.paste("cd /etc/kubernetes; mv rekindle-held/etcd.yaml .");
+    host.rekindle(4, &save);
+    host.paste("cd /etc/kubernetes; mv etcd.yaml manifests");
 
     host.paste("rm /etc/kubernetes/manifests/kube-apiserver.yaml");
     host.rekindle(4, &save);
     host.rekindle(0, &["save-files", ARCHIVE, CONFIG, "--force"]);
     assert_eq!(json_of(&host, &save)["unchanged"], true);
+}
+
+#[test]
+fn a_moved_manifest_is_noticed_after_a_failed_upload() {
+    let host = control_plane(1);
+    host.rekindle(0, &INIT);
+    let save = ["save-files", ARCHIVE, CONFIG];
+    host.write("/var/lib/disk/audit-policy.yaml", "changed");
+    // A failed upload leaves the host's record, but no object.
+    let object = json_of(&host, &save)["file"].as_str().unwrap().to_owned();
+    host.paste(&format!("cd {ARCHIVE}; rm {object}"));
+    host.paste("cd /etc/kubernetes; mv manifests stopped");
+    host.rekindle(4, &save);
+    host.paste("cd /etc/kubernetes; mv stopped manifests");
+    assert_eq!(json_of(&host, &save)["unchanged"], false);
 }
 
 #[test]
