@@ -67,7 +67,7 @@ fn object_for_another_identity_is_not_corrupt() {
     }
     let reopened = Archive::open(saving.archive.store().clone()).unwrap();
     let second = reopened.with_identities(&[two]).unwrap();
-    check_refused(&second, &all_of("/no/such/key"), "needs generation 1");
+    check_refused(&second, &all_of("/no/such/key"), "encryption key generation 1");
 }
 
 #[test]

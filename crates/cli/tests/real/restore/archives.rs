@@ -320,7 +320,7 @@ fn points_of_an_archive_are_found_or_refused() {
     let bad = Path::new(object).with_file_name("later.base");
     std::fs::write(archive.join(bad), "rekindle").unwrap();
     let told = plan("latest", 3);
-    assert!(told.contains("1 archive object that cannot be read"), "{told}");
+    assert!(told.contains("cannot read 1 archive object"), "{told}");
     assert!(told.contains("later.base: unexpected end of data in the object header"), "{told}");
     plan(name, 0);
 

@@ -250,6 +250,6 @@ fn removed_recipient_reads_only_older_backups() {
     done(of(object, "other"));
     done(of("latest", "one"));
     let told = failed(4, of("latest", "other"));
-    assert!(told.contains("needs generation 2"), "{told}");
+    assert!(told.contains("encryption key generation 2"), "{told}");
     assert!(told.contains("was removed before this backup was written"), "{told}");
 }
