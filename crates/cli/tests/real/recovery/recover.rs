@@ -101,11 +101,11 @@ fn prefers_surviving_disk_to_older_backup() {
     // same plan.
     let planned = exits(0, scene.recover(&["--dry-run", &scene.path("archive")])).all();
     assert!(planned.contains("It will be stopped first"), "{planned}");
-    assert!(planned.contains("the cluster will keep 4 revisions on m1"), "{planned}");
+    assert!(planned.contains("4 revisions on m1 will be kept"), "{planned}");
     assert!(scene.hosts.host(1).runs());
     let text = exits(0, scene.recover(&[&scene.path("archive")])).all();
     assert!(text.contains("restored from the data of m1"), "{text}");
-    assert!(text.contains("the cluster will keep 4 revisions on m1"), "{text}");
+    assert!(text.contains("4 revisions on m1 will be kept"), "{text}");
     scene.has(9);
     // `--from=backup` overrides that choice.
     let text = exits(

@@ -308,7 +308,7 @@ impl Planner<'_> {
                 let revisions = count(saved, &self.copy_place(loss.kept));
                 let _ = writeln!(
                     text,
-                    "  the cluster will keep {revisions}{}, which {name} lacks",
+                    "  {revisions} will be kept{}. These writes are not in {name}",
                     keys(saved)
                 );
             }
