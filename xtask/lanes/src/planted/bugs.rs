@@ -135,7 +135,7 @@ pub const BUGS: &[Bug] = &[
         file: "crates/archive/src/log/merge.rs",
         right: "if !self.is_covered_without_merge(merge)? {",
         wrong: "if false {",
-        tests: &["--test", "archive", "--", "interleaved::"],
+        tests: LOG,
     },
     Bug {
         name: "a merge uses the local journal for segments that another host wrote",

@@ -261,6 +261,29 @@ fn records_erased_during_merge_stay_erased() {
     assert_eq!((again.segments, again.marked), (0, 0), "nothing of it is left");
 }
 
+/// A prune can delete the inputs while the host stalls between its upload and its last check.
+#[test]
+fn merged_segment_is_kept_if_its_inputs_are_gone() {
+    let (_directory, place, saving) = a_place();
+    let (mut following, mut merging) = (Following::into(saving), MergeScheduler::default());
+    for _ in 0..3 {
+        following.write(1);
+        let written = following.follow();
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
+    }
+    advance(600_000);
+    let merge = merging.next_due(now_is()).unwrap();
+    let inputs = segments(&following.saving.archive);
+    let delete_inputs = || {
+        inputs.iter().for_each(|name| std::fs::remove_file(place.join(name)).unwrap());
+        now()
+    };
+    following.writer.merger().merge(&merge, delete_inputs).unwrap();
+    let archive = &following.saving.archive;
+    let base = archive.list().unwrap().bases.remove(0);
+    assert_eq!(archive.log_after(&base).unwrap().last(), revision(following.end));
+}
+
 /// The inputs of a corrupt merged segment are the only intact copy.
 #[test]
 fn prune_keeps_inputs_of_corrupt_merge() {
