@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const READ_INTERVAL: Duration = Duration::from_millis(400);
 /// Time in which an etcd that restarts in a loop gets from its database to its fatal line.
 const RESTART_TIME: Duration = Duration::from_secs(2);
+/// Time for which etcd may still write to its database after its fatal line, on a slow host.
+const EXIT_TIME: Duration = Duration::from_secs(2);
 /// Time in which etcd must start on a full disk.
 const FULL_DISK_PATIENCE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
@@ -22,8 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(30);
 impl LocalMember {
     /// The end of etcd's last failed start, if etcd has logged a fatal line.
     pub(crate) fn last_exit(&self) -> Option<EtcdExit> {
-        let database = self.paths.data_dir.join("member/snap/db");
-        let exit = self.host.last_exit(database.metadata().and_then(|it| it.modified()).ok())?;
+        let database = self.paths.data_dir.join("member/snap/db").metadata().ok();
+        let changed = database.and_then(|file| {
+            let written = file.modified().ok().and_then(|at| at.checked_sub(EXIT_TIME));
+            written.max(file.created().ok())
+        });
+        let exit = self.host.last_exit(changed)?;
         (exit.is_followed || data_dir::is_running(&self.paths) != Ok(true)).then_some(exit)
     }
 

@@ -10,7 +10,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// With this timeout, a test ends only if the wait does.
 const FOR_EVER: &str = "--ready-timeout=15m";
@@ -110,6 +110,25 @@ fn needs_root_the_messages_of_3_6_are_known() {
 #[test]
 fn needs_root_the_messages_of_3_7_are_known() {
     check_messages(Version::V3_7, Some(Version::V3_6));
+}
+
+/// On a slow host, etcd commits once more between its fatal line and its exit.
+#[test]
+fn only_a_later_change_of_the_data_outdates_an_exit() {
+    let hosts = Hosts::start(Version::V3_6, Members(1), false);
+    let (host, log) = (hosts.host(0), tempfile::NamedTempFile::new().unwrap());
+    host.end();
+    edit(host, "--name", "--removed=1 --name");
+    let start = format!("{} >{} 2>&1", run_script(host).display(), log.path().display());
+    program(host.start.as_ref(), &start);
+    assert!(!Command::new(&host.start).status().unwrap().success());
+    let exited = log.path().metadata().unwrap().modified().unwrap();
+    let database = fs::File::open(host.data_dir.join("member/snap/db")).unwrap();
+    for (seconds, is_reported) in [(1, true), (60, false)] {
+        database.set_modified(exited + Duration::from_secs(seconds)).unwrap();
+        let report = doctor(&hosts, host);
+        assert_eq!(report.contains("not defined: -removed"), is_reported, "{seconds}: {report}");
+    }
 }
 
 #[test]
