@@ -310,8 +310,11 @@ fn revision_before_first_base_has_no_time() {
     let host = Host::new();
     host.archive(&[(1, 1, 40, &[])]);
     let told = host.restore(0, "archive@39", &["--dry-run"]);
-    assert!(told.contains("rolled back to revision 39 (exact time unknown, before "), "{told}");
+    assert!(told.contains("rolled back to revision 39 (some time before "), "{told}");
     assert!(told.contains("1 later revision; the newest revision"), "{told}");
+    // Scripts may match this text of version 0.2.
+    let status = host.run(0, &["status", "archive@39", "-w=json"]);
+    assert!(status.contains(" of some time before "), "{status}");
 }
 
 /// Hosts that are restored one after another must compute the same cluster ID, even if the first

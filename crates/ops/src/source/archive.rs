@@ -469,9 +469,10 @@ impl ArchivePoint {
     }
 
     /// Formats the restore point's time, with a qualifier if it is not exact.
+    /// The wording must not change, because `status -w json` includes it.
     pub(crate) fn describe_time(&self) -> String {
         let certainty = match (self.is_before_base_time, self.is_time_estimated) {
-            (true, _) => "exact time unknown, before ",
+            (true, _) => "some time before ",
             (false, true) => "about ",
             (false, false) => "",
         };
