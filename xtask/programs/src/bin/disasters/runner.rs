@@ -152,9 +152,10 @@ impl Series {
         let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
         let reported = text.lines().filter(|line| self.test.is_reported(line));
         let failure = text.lines().find_map(|line| line.strip_prefix(FAILURE_PREFIX));
+        let ended = format!("ended without a result ({status}; the time limit is {TIME_LIMIT} s)");
         println!(
             "seed {seed}: FAILED in {seconds} s: {}\n  choices: {}\n{}  log: {}\n  again: cargo xtask {test} --only {seed}",
-            failure.unwrap_or("the time limit was reached"),
+            failure.unwrap_or(&ended),
             self.test.choices(seed),
             reported.map(|line| format!("  {line}\n")).collect::<String>(),
             path.display(),
