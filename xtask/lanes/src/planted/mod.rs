@@ -23,7 +23,7 @@ Usage: cargo xtask planted [--disasters] [WORD...]
 
 Copies the files tracked by git to target/planted, plants one bug at a time there, and runs the
 tests that must detect it. Fails if any bug goes undetected. With WORDs, plants only the bugs whose
-name contains one of them. Takes a few minutes to start, then about half a minute per bug.
+name contains one of them. Takes a few minutes to start, then up to several minutes per bug.
 
 --disasters plants faults of the recovery procedures instead, and runs up to five seeds of the
 disaster test that can reach each. It requires root, and takes a few minutes per bug.",
