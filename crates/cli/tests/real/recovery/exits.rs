@@ -124,6 +124,15 @@ fn only_a_later_change_of_the_data_outdates_an_exit() {
     assert!(!Command::new(&host.start).status().unwrap().success());
     let exited = log.path().metadata().unwrap().modified().unwrap();
     let database = fs::File::open(host.data_dir.join("member/snap/db")).unwrap();
+    // A database that was created after the exit is new, whatever its modification time.
+    if let Ok(created) = database.metadata().unwrap().created() {
+        for file in [log.as_file(), &database] {
+            file.set_modified(created - Duration::from_secs(5)).unwrap();
+        }
+        let report = doctor(&hosts, host);
+        assert!(!report.contains("not defined: -removed"), "{report}");
+        log.as_file().set_modified(exited).unwrap();
+    }
     for (seconds, is_reported) in [(1, true), (60, false)] {
         database.set_modified(exited + Duration::from_secs(seconds)).unwrap();
         let report = doctor(&hosts, host);
