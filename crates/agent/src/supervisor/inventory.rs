@@ -120,8 +120,9 @@ fn change_counter(context: &ClusterContext, place: &str) -> u64 {
     })
 }
 
-/// On a standby, extends the restore points by the segments that the writer has added. `capture`
-/// usually reports them sooner, so this sends no request unless the archive is about to count as behind.
+/// Extends the restore points by the segments that another host has added. A writer needs this too:
+/// while its uploads fail, it does not notice a takeover. `capture` usually reports the segments
+/// sooner, so this sends no request unless the archive is about to count as behind.
 fn follow_log(
     context: &ClusterContext,
     archive: &rekindle_config::Archive,
@@ -131,7 +132,7 @@ fn follow_log(
     let is_due = |log: &&mut FollowedLog| log.checked_at.elapsed() >= max_lag / 6;
     let Some(log) = looked.log.as_mut().filter(is_due) else { return };
     let is_behind = context.with_state(|state| {
-        state.archives.get(place).filter(|archive| archive.status.stands_by)?;
+        state.listings.get(place).filter(|listing| listing.incomplete_since.is_none())?;
         let (newest, cluster) = state.newest_point(place).zip(state.latest_point())?;
         let lag = cluster.at.duration_since(newest.at);
         Some(newest.revision != cluster.revision && lag.unsigned_abs() >= max_lag - max_lag / 3)

@@ -4,13 +4,14 @@ use crate::agent::harness::{Guarding, Place};
 use crate::agent::told::listener;
 use crate::harness::{DEADLINE, done, exits, rekindle};
 use rekindle_testkit::etcd::{Cluster, Members};
-use rekindle_testkit::stores::S3Server;
+use rekindle_testkit::stores::{Bucket, S3Server};
 use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Instant;
 
 fn view(address: &str) -> Value {
@@ -73,6 +74,21 @@ fn start(config: &Path) -> (Guarding, String) {
     (agent, address)
 }
 
+fn in_bucket(bucket: &Bucket, words: &[&str]) -> Command {
+    let mut command = rekindle(words);
+    command.envs(bucket.variables.clone()).env("AWS_ENDPOINT_URL", &bucket.endpoint_url);
+    command
+}
+
+/// Starts an agent, and waits until it is the writer or a standby.
+fn start_in_bucket(bucket: &Bucket, config: &Path) -> (Guarding, String) {
+    let mut agent =
+        Guarding::run(in_bucket(bucket, &["agent", "--config", config.to_str().unwrap()]));
+    let address = agent.address();
+    agent.wait_for_any(&["saved base backup", "standing by"]);
+    (agent, address)
+}
+
 /// Writes a key, and waits until the agent has seen it in the archive.
 fn put_and_wait(cluster: &Cluster, address: &str, value: &str) {
     let reply: Value =
@@ -93,12 +109,7 @@ fn a_standby_reports_that_the_writer_and_the_storage_are_gone() {
     let (cluster, place, server) =
         (Cluster::start(Version::LATEST, Members(1)), Place::new(), S3Server::minio());
     let bucket = server.bucket("backup");
-    let command = |words: &[&str]| {
-        let mut command = rekindle(words);
-        command.envs(bucket.variables.clone()).env("AWS_ENDPOINT_URL", &bucket.endpoint_url);
-        command
-    };
-    done(command(&["archive", "init", "s3://backup/etcd", "--unencrypted"]));
+    done(in_bucket(&bucket, &["archive", "init", "s3://backup/etcd", "--unencrypted"]));
     // The standby's `capture` would look at the archive only after a minute.
     let fields = "  archives: [{url: 's3://backup/etcd'}]\n  capture: {flushInterval: FLUSH}\n";
     let (monitor, heartbeats) = listener();
@@ -106,10 +117,7 @@ fn a_standby_reports_that_the_writer_and_the_storage_are_gone() {
         format!("alerts: {{maxLag: 15s}}\nheartbeat: {{url: 'http://{monitor}/', interval: 1s}}\n");
     let start = |name, more: &str, flush| {
         let config = place.configure(name, &cluster, more, &fields.replace("FLUSH", flush));
-        let mut agent = Guarding::run(command(&["agent", "--config", config.to_str().unwrap()]));
-        let address = agent.address();
-        agent.wait_for_any(&["saved base backup", "standing by"]);
-        (agent, address)
+        start_in_bucket(&bucket, &config)
     };
     let (writer, _) = start("a", "", "1s");
     let (standby, address) = start("b", &more, "10s");
@@ -129,6 +137,37 @@ fn a_standby_reports_that_the_writer_and_the_storage_are_gone() {
         view["protection"]["state"] == "current" && alert(view, "ArchiveBehind").is_none()
     });
     standby.stop();
+}
+
+#[test]
+fn a_writer_whose_uploads_fail_counts_the_changes_that_its_successor_stores() {
+    let (cluster, place, server) =
+        (Cluster::start(Version::LATEST, Members(1)), Place::new(), S3Server::minio());
+    let bucket = server.bucket("backup");
+    done(in_bucket(&bucket, &["archive", "init", "s3://backup/etcd", "--unencrypted"]));
+    let fields = "  archives: [{url: 's3://backup/etcd'}]\n  capture: {flushInterval: 1s, baseBackupSchedule: '@yearly'}\n";
+    let start = |name| {
+        start_in_bucket(
+            &bucket,
+            &place.configure(name, &cluster, "alerts: {maxLag: 15s}\n", fields),
+        )
+    };
+    let (_writer, first) = start("a");
+    put_and_wait(&cluster, &first, "one");
+    let (_successor, second) = start("b");
+
+    // A segment's name starts with its writer's epoch.
+    server.proxy().reject(|request| {
+        let is_of_first = request.contains("/log/0/00000000000000000001-");
+        (request.starts_with("PUT") && is_of_first).then_some((503, "SlowDown"))
+    });
+    put_and_wait(&cluster, &second, "two");
+    // The takeover causes a listing, which can explain one change.
+    put_and_wait(&cluster, &first, "three");
+    put_and_wait(&cluster, &first, "four");
+    wait_until(&first, |view| {
+        view["protection"]["state"] == "current" && alert(view, "ArchiveBehind").is_none()
+    });
 }
 
 #[test]
