@@ -23,9 +23,29 @@ pub struct Receivers {
 /// What one agent has sent.
 #[derive(Default)]
 pub struct Inbox {
-    /// The titles of the chat messages, such as `Critical: Job failed (JobFailed) in cluster main`.
-    pub titles: Vec<String>,
+    pub messages: Vec<ChatMessage>,
     last_heartbeat: Option<Instant>,
+}
+
+pub struct ChatMessage {
+    /// For example, `Critical: Job failed (JobFailed) in cluster main`.
+    pub title: String,
+    /// The result of [`text_of`].
+    text: String,
+}
+
+impl ChatMessage {
+    /// Whether this message lists the alert of `other` among those with the same cause.
+    fn includes(&self, other: &Self) -> bool {
+        let name = between(&other.title, "(", ")").unwrap();
+        let subject = between(&other.text, "Subject: ", " | ").unwrap_or_default();
+        let label = format!("({})", format!("{name} {subject}").trim_end());
+        between(&self.text, "With the same cause: ", " | ").is_some_and(|it| it.contains(&label))
+    }
+}
+
+fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
+    text.split_once(start)?.1.split(end).next()
 }
 
 impl Receivers {
@@ -42,8 +62,9 @@ impl Receivers {
                 let message: Value = serde_json::from_str(body).unwrap();
                 let title = message["text"].as_str().unwrap();
                 event(format!("m{host} wrote in the chat: {title}"));
-                log(format!("    {}", text_of(&message)));
-                inbox.titles.push(title.to_owned());
+                let text = text_of(&message);
+                log(format!("    {text}"));
+                inbox.messages.push(ChatMessage { title: title.to_owned(), text });
             }
             (200, "ok".to_owned())
         });
@@ -78,30 +99,34 @@ fn text_of(message: &Value) -> String {
 pub struct ChatCount {
     pub alerts: usize,
     pub resolutions: usize,
-    /// Alerts that no later message resolves.
+    /// Alerts that no later message resolves, and that no later open message includes.
     pub open: usize,
 }
 
 impl ChatCount {
-    pub fn of<'a>(titles: impl Iterator<Item = &'a String>) -> Self {
+    pub fn of<'a>(messages: impl Iterator<Item = &'a ChatMessage>) -> Self {
         let mut count = Self::default();
         let mut open = Vec::new();
-        for title in titles {
-            let (state, alert) = title.split_once(": ").unwrap();
+        for message in messages {
+            let (state, alert) = message.title.split_once(": ").unwrap();
             if state != "Resolved" {
                 count.alerts += 1;
-                open.push(alert);
+                open.push((alert, message));
                 continue;
             }
             count.resolutions += 1;
-            if open.contains(&alert) {
+            if open.iter().any(|(other, _)| *other == alert) {
                 // One resolution ends an alert that was sent again with a higher severity.
-                open.retain(|other| *other != alert);
+                open.retain(|(other, _)| *other != alert);
             } else {
                 // The title of a cause may have changed since its message.
                 open.pop();
             }
         }
-        Self { open: open.len(), ..count }
+        for (index, (_, message)) in open.iter().enumerate() {
+            let is_included = open[index + 1..].iter().any(|(_, later)| later.includes(message));
+            count.open += usize::from(!is_included);
+        }
+        count
     }
 }

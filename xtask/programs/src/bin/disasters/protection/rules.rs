@@ -3,7 +3,7 @@
 use super::choices::HOSTS;
 use super::faults::Incident;
 use super::oracle::{Oracle, Shortfall};
-use super::receivers::{ChatCount, EXPECTED_WARNING, Receivers};
+use super::receivers::{ChatCount, ChatMessage, EXPECTED_WARNING, Receivers};
 use super::status::Status;
 use super::{MAX_LAG, Rule, VERIFY_INTERVAL, Violation, event};
 use crate::world::{WAIT_TIMEOUT, World};
@@ -88,7 +88,7 @@ impl<'a> Observer<'a> {
                 let evidence = format!("m{host} has not resolved a message: {count:?}");
                 return Err(Rule::GreenAtFirst.broken(evidence));
             }
-            self.receivers.inbox(host).titles.clear();
+            self.receivers.inbox(host).messages.clear();
         }
         Ok(round.writers()[0])
     }
@@ -153,8 +153,9 @@ impl<'a> Observer<'a> {
 
     fn chat_count(&self, host: usize) -> ChatCount {
         let inbox = self.receivers.inbox(host);
-        let counts = |title: &&String| self.accepts_warning || !title.contains(EXPECTED_WARNING);
-        ChatCount::of(inbox.titles.iter().filter(counts))
+        let counts =
+            |it: &&ChatMessage| self.accepts_warning || !it.title.contains(EXPECTED_WARNING);
+        ChatCount::of(inbox.messages.iter().filter(counts))
     }
 
     /// Waits until `is_reached` has held in every round for `duration`, and returns the last round.
