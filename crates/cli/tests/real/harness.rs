@@ -101,13 +101,15 @@ impl Printed {
     }
 }
 
-/// Runs a command, and asserts that it exits with `code` and prints no secret.
+/// Runs a command, and asserts that it exits with `code` and prints no secret. The line breaks of
+/// its own messages must not be escaped.
 #[track_caller]
 pub fn exits(code: i32, invocation: impl Invocation) -> Printed {
     let (command, output) = invocation.execute();
     let told = told(&output);
     assert_eq!(output.status.code(), Some(code), "{command}\n{told}");
     assert!(!CANARIES.iter().any(|canary| told.contains(canary)), "a secret was shown:\n{told}");
+    assert!(!told.contains(r"\x0a  "), "a message has an escaped line break:\n{told}");
     transcribe(
         &command,
         &String::from_utf8_lossy(&output.stdout),

@@ -2,11 +2,11 @@
 
 use super::Examination;
 use super::checks::check_host_files;
+use super::report::note;
 use crate::health::FindingKind;
 use rekindle_ops::backup::host_files::{check_configured, gap_advice};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::options::ReadKeyOptions;
-use rekindle_os::text::escape_controls;
 use rekindle_protocol::protection::CheckResult;
 
 impl Examination {
@@ -37,10 +37,8 @@ impl Examination {
                 }
                 Err(failure) => vec![failure.message],
             };
-            for why in reasons {
-                let why = escape_controls(&why);
-                self.notes.push(format!("the host files in {place} were not fully checked: {why}"));
-            }
+            let consequence = format!("the host files in {place} were not fully checked");
+            self.notes.extend(reasons.iter().map(|why| note(&consequence, why)));
         }
     }
 }

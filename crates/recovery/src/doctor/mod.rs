@@ -245,8 +245,7 @@ fn not_checked_note(failure: &Failure) -> String {
 
 fn failure_note(consequence: &str, failure: &Failure) -> String {
     let remedy = failure.remedy.as_ref().map(|remedy| format!("\n   what to do: {remedy}"));
-    let (why, remedy) = (escape_controls(&failure.message), remedy.unwrap_or_default());
-    format!("{consequence}: {why}{remedy}")
+    report::note(consequence, &failure.message) + &remedy.unwrap_or_default()
 }
 
 impl Examination {
@@ -317,9 +316,8 @@ impl Examination {
             let preview = |client| RealWorld::preview_replacement(context, local, client, observed);
             let replacement = client.map(preview).unwrap_or_default();
             if let (Replacement::Unknown(why), Some(_)) = (&replacement, observed.revision()) {
-                let why = escape_controls(why);
                 self.notes
-                    .push(format!("this host's data was not compared with the cluster: {why}"));
+                    .push(report::note("this host's data was not compared with the cluster", why));
             }
             local_member::check_host(local, observed, etcd, replacement)
         };

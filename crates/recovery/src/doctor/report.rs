@@ -6,7 +6,7 @@ use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::report::{Field, Report, Tone};
 use rekindle_os::advice::Advice;
-use rekindle_os::text::escape_controls;
+use rekindle_os::text::{escape_controls, join_lines};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::Finding;
 use rekindle_protocol::protection::Protection;
@@ -103,5 +103,19 @@ impl Diagnosis {
         // The commands are complete, so they must not inherit this command's flags.
         let remedy = Advice::from(step.to_string()).describing(step.suggestions().cloned());
         Err(Failure::new(Code::Degraded, &self.verdict).remedy(remedy))
+    }
+}
+
+/// A note on one line about a check that an error prevented.
+pub(super) fn note(consequence: &str, error: &str) -> String {
+    format!("{consequence}: {}", escape_controls(&join_lines(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_note_joins_the_lines_of_an_error_and_escapes_other_controls() {
+        let note = super::note("not checked", "two errors:\n  one\n  two\x1b");
+        assert_eq!(note, r"not checked: two errors: one; two\x1b");
     }
 }

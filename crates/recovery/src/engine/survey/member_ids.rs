@@ -43,7 +43,7 @@ impl Survey {
             format!(
                 "after the recovery, set initial-cluster-state=existing in etcd's configuration \
                  on {}. Otherwise, members that lose their data could start a new, empty \
-                 cluster\n    Rekindle's automatic protection against this is not available, \
+                 cluster. Rekindle's automatic protection against this is not available, \
                  because {reason}",
                 names.join(", ")
             )
