@@ -239,7 +239,17 @@ impl Advisor<'_> {
     fn recover(&self) -> ShellCommand {
         self.connected("recover --all-members")
             .inputs(self.member_flags())
-            .inputs(host_flags(self.context, &self.peers()))
+            .inputs(self.needed_host_flags())
+    }
+
+    /// The `--host` flags that `recover` needs. A separated member does not list the others.
+    fn needed_host_flags(&self) -> Vec<Argument> {
+        if self.observed.separated_members.is_empty() {
+            return host_flags(self.context, &self.peers());
+        }
+        let all = [self.peers(), self.observed.separated_members.clone()].concat();
+        let own_urls = self.local.map_or(&[][..], |local| &local.peer_urls);
+        flags::hosts_from(own_urls, &all).into_iter().map(|it| value_flag("host", it)).collect()
     }
 
     /// [`Self::recover`] with the known backup. `recover` itself finds a configured archive.

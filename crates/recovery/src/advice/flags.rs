@@ -164,7 +164,11 @@ pub(crate) type PeerList = Vec<(String, Vec<String>)>;
 /// The `--host` value of each member's host.
 pub(super) fn member_hosts(context: &Context, peers: &PeerList) -> Vec<Argument> {
     let local = context.cluster().and_then(|cluster| cluster.member.as_ref());
-    let own_urls = local.map_or(&[][..], |local| &local.peer_urls);
+    hosts_from(local.map_or(&[][..], |local| &local.peer_urls), peers)
+}
+
+/// [`member_hosts`] for a command that runs on the host with the peer URLs `own_urls`.
+pub(super) fn hosts_from(own_urls: &[String], peers: &PeerList) -> Vec<Argument> {
     let members = peers.iter().map(|(name, urls)| {
         let is_local = share_url(own_urls, urls);
         MemberHost { name, urls, is_local }

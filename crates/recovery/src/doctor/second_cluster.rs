@@ -7,12 +7,12 @@ use crate::health::{
     Finding, FindingKind, ObservedCluster, ObservedMember, Split, inconsistency_remedy,
 };
 use crate::member::{LocalMember, known_peers};
-use crate::plan::members::share_url;
+use crate::plan::members::{is_quorum, share_url};
 use crate::remedy::{Action, Host};
-use rekindle_client::{Client, MemberList, Timeouts, members_at_peer_url};
+use rekindle_client::{Client, MemberList, Role, Timeouts, members_at_peer_url};
 use rekindle_ops::access::discovery::cached_members;
 use rekindle_ops::runtime::context::Context;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reports a second cluster. `archived` has the peer URLs of the members in some base backups.
-/// If the observed cluster is the separated member, also sets its `separated_peers`.
+/// If the observed cluster is the separated member, also records the other side in it.
 pub(super) async fn check_second_cluster(
     context: &Context,
     client: &Client,
@@ -37,7 +37,11 @@ pub(super) async fn check_second_cluster(
     let mut known = archived;
     known.extend(cached_members(context).remembered_list(client).as_ref().map(peer_urls));
     known.extend(local.into_iter().flat_map(known_peers::recorded_lists));
-    let mut lists = lists_at_peer_urls(known, local, observed).await;
+    // A list without a present member may be that of another cluster.
+    let own_urls = own_peer_urls(observed);
+    known.retain(|urls| share_url(urls, &own_urls));
+    let urls = known.into_iter().flatten().chain(own_urls.clone()).collect();
+    let mut lists = Vec::from_iter(lists_at_peer_urls(urls, local, observed).await.into_values());
     let servers = local.map(|local| known_peers::apiserver_endpoints(context, local));
     lists.extend(lists_of_apiserver(client, servers.unwrap_or_default(), observed).await);
     let (side, list) =
@@ -66,14 +70,24 @@ pub(super) async fn check_second_cluster(
         }
         Side::Observed => {
             let own = listed(observed).next()?.label();
-            let own_urls = own_peer_urls(observed);
             let others = list.members.iter().filter(|it| !share_url(&it.peer_urls, &own_urls));
-            observed.separated_peers = others.flat_map(|it| list.own_urls(it)).cloned().collect();
-            (
-                format!(
-                    "the cluster is split: {own} {cause}. The other side of the split has \
-                 {members}"
-                ),
+            observed.separated_peers =
+                others.clone().flat_map(|it| list.own_urls(it)).cloned().collect();
+            let message = format!(
+                "the cluster is split: {own} {cause}. The other side of the split has {members}"
+            );
+            let remedy = if lacks_quorum(list, local, observed).await {
+                observed.separated_members =
+                    others.map(|it| (it.name.clone(), it.peer_urls.clone())).collect();
+                remedy![
+                    &*format!(
+                        "keep clients away from {own}. It cannot be replaced, because the other \
+                         members that respond are too few for a quorum. Run "
+                    ),
+                    Action::RecoverNewest,
+                    ". This command inspects both sides, shows its plan, and asks for confirmation"
+                ]
+            } else {
                 remedy![
                     &*format!(
                         "stop etcd on {own} now, so that clients cannot write to it. Then \
@@ -83,8 +97,9 @@ pub(super) async fn check_second_cluster(
                          host of {own}: "
                     ),
                     Action::ReplaceSeparated.on(Host::Each)
-                ],
-            )
+                ]
+            };
+            (message, remedy)
         }
     };
     Some(Finding::new(FindingKind::Split, message, remedy))
@@ -114,16 +129,28 @@ fn separated_side(observed: &ObservedCluster, list: &MemberList) -> Option<Side>
     }
 }
 
-/// The member lists at the peer URLs of members that do not serve the observed cluster. Each item
-/// of `known` counts only if it has a present member too.
-async fn lists_at_peer_urls(
-    mut known: Vec<Vec<String>>,
+/// Whether the voters of `list` that respond are too few for a quorum. If no member responds, this
+/// host may only lack access to the peer ports.
+async fn lacks_quorum(
+    list: &MemberList,
     local: Option<&LocalMember>,
     observed: &ObservedCluster,
-) -> Vec<MemberList> {
-    let own = own_peer_urls(observed);
-    known.retain(|urls| share_url(urls, &own));
-    let urls: BTreeSet<_> = known.into_iter().flatten().chain(own).collect();
+) -> bool {
+    let mut answers =
+        lists_at_peer_urls(BTreeSet::from_iter(peer_urls(list)), local, observed).await;
+    answers.retain(|_, it| it.header.cluster_id == list.header.cluster_id && it.members.len() > 1);
+    let voters = list.members.iter().filter(|member| member.role == Role::Voter);
+    let responding =
+        voters.clone().filter(|voter| voter.peer_urls.iter().any(|url| answers.contains_key(url)));
+    !answers.is_empty() && !is_quorum(responding.count(), voters.count())
+}
+
+/// The member list at each of the peer `urls` that does not serve the observed cluster.
+async fn lists_at_peer_urls(
+    urls: BTreeSet<String>,
+    local: Option<&LocalMember>,
+    observed: &ObservedCluster,
+) -> BTreeMap<String, MemberList> {
     let mut requests = JoinSet::new();
     for url in urls {
         let url = [url];
@@ -135,7 +162,7 @@ async fn lists_at_peer_urls(
             let timeouts =
                 Timeouts { dial: PROBE_TIMEOUT, command: PROBE_TIMEOUT, ..Timeouts::default() };
             let list = members_at_peer_url(&url[0], identity, &timeouts).await?;
-            share_url(&peer_urls(&list), &url).then_some(list)
+            share_url(&peer_urls(&list), &url).then(|| (url[0].clone(), list))
         });
     }
     requests.join_all().await.into_iter().flatten().collect()

@@ -31,6 +31,8 @@ pub(crate) struct ObservedCluster {
     pub hash_source: Option<HashSource>,
     /// Endpoints of remembered members that serve as a cluster apart from the listed members.
     pub separated_peers: Vec<String>,
+    /// The names and peer URLs of those members, if they have no quorum.
+    pub separated_members: Vec<(String, Vec<String>)>,
     /// A sentence that names the members and their revisions, if they are proven to have diverged.
     pub divergence: Option<String>,
     /// The IDs of the members that stopped answering before they could be compared with the others.
@@ -380,6 +382,7 @@ async fn observe_at(
         at,
         hash_source,
         separated_peers,
+        separated_members: Vec::new(),
         divergence,
         uncompared: uncompared.into_iter().collect(),
         split,

@@ -130,6 +130,33 @@ fn needs_sshd_the_command_from_doctor_recovers_after_the_first_member_restarted_
     check_cluster(&nodes, &["/base"]);
 }
 
+/// The last member has no quorum, so the first one cannot be replaced.
+#[test]
+fn needs_sshd_the_command_from_doctor_ends_a_split_whose_other_side_has_no_quorum() {
+    for (has_backup, is_second_lost) in [(true, true), (false, true), (false, false)] {
+        let nodes = cluster(Bootstrap::Joined);
+        let [first, second, last] = &nodes;
+        if has_backup {
+            init(first);
+        } else {
+            first.etcdctl("put /base 1");
+            done(first.shell("cp -a /var/lib/etcd /var/lib/etcd.old"));
+        }
+        last.etcdctl("put /newest 1");
+        first.lose_disk();
+        if is_second_lost {
+            second.lose_disk()
+        } else {
+            second.kill_etcd()
+        }
+        first.end_back_off();
+        first.wait_until_healthy();
+
+        follow_doctor(first);
+        check_cluster(&nodes, &["/base", "/newest"]);
+    }
+}
+
 /// A restore would lose the key that no backup has.
 #[test]
 fn needs_sshd_one_lost_member_is_replaced_from_another_host() {
