@@ -40,13 +40,15 @@ impl Trial {
         ))?;
         self.until_condition("Capturing", "True", "")?;
         let (before, _) = self.until_status("a snapshot", |status| !files(status).is_empty())?;
-        ensure!(self.mounts_etc()?, "the earlier release does not mount /etc");
+        ensure!(self.agent_image()? == EARLIER, "the agents do not run the earlier release");
         println!("earlier       continuous backup runs, and {} is saved", files(&before)[0]);
 
         println!("upgraded      {}", self.is_installed()?);
-        self.interrupt.until("the agents no longer mount /etc", WITHIN, || {
-            Ok((!self.mounts_etc()?).then_some(()))
+        self.interrupt.until("the agents have the new image", WITHIN, || {
+            Ok((self.agent_image()? != EARLIER).then_some(()))
         })?;
+        // The agents of 0.1 mount it.
+        ensure!(!self.mounts_etc()?, "the upgraded agents mount /etc");
         self.kubectl(&["rollout", "status", AGENTS, "--timeout=120s"])?;
         let file = self.next_snapshot()?;
         let is_listed = |status: &Value| files(status).contains(&Value::from(&*file));
@@ -59,10 +61,13 @@ impl Trial {
         let archive = format!("{BACKUPS}/archive-etcd");
         output_of(&mut self.rekindle(&["archive", "verify", &archive]))
             .context("verifying the archive")?;
-        println!(
-            "narrowed      without /etc, the schedule saved {file}; the earlier records remain"
-        );
+        println!("continued     the schedule saved {file}; the earlier records remain");
         Ok(())
+    }
+
+    fn agent_image(&self) -> Result<Value> {
+        Ok(self.json(&["get", AGENTS])?["spec"]["template"]["spec"]["containers"][0]["image"]
+            .take())
     }
 
     fn mounts_etc(&self) -> Result<bool> {
