@@ -145,9 +145,9 @@ fn needs_sshd_the_command_from_doctor_ends_a_split_whose_other_side_has_no_quoru
         last.etcdctl("put /newest 1");
         first.lose_disk();
         if is_second_lost {
-            second.lose_disk()
+            second.lose_disk();
         } else {
-            second.kill_etcd()
+            second.kill_etcd();
         }
         first.end_back_off();
         first.wait_until_healthy();
