@@ -298,4 +298,18 @@ pub const BUGS: &[Bug] = &[
         wrong: "followed.chunk_by(|_, _| true)",
         tests: LOG,
     },
+    Bug {
+        name: "a host that cannot be asked counts as gone",
+        file: "crates/recovery/src/engine/survey/mod.rs",
+        right: "map_or(are_named_gone, is_accounted_for)",
+        wrong: "map_or(are_named_gone, |member| is_accounted_for(member) || member.id > 0)",
+        tests: &["--test", "real", "a_host_that_cannot_be_asked_does_not_count_as_lost"],
+    },
+    Bug {
+        name: "the archive is exported for released hosts, and not for current ones",
+        file: "crates/recovery/src/engine/survey/mod.rs",
+        right: "!host.host.is_local() && host.features.frames)",
+        wrong: "!host.host.is_local() && !host.features.frames)",
+        tests: &["--test", "real", "unreadable_archive_fails_before_etcd_is_stopped"],
+    },
 ];

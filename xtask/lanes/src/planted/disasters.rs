@@ -14,13 +14,6 @@ pub const BUGS: &[Bug] = &[
         tests: &["--with=GoesBack"],
     },
     Bug {
-        name: "a host that cannot be asked counts as gone",
-        file: "crates/recovery/src/engine/survey/mod.rs",
-        right: "map_or(are_named_gone, is_accounted_for)",
-        wrong: "map_or(are_named_gone, |member| is_accounted_for(member) || member.id > 0)",
-        tests: &["--with=CutOff", "--with=Lost", "--without=LeftToAgents", "--without=GoesBack"],
-    },
-    Bug {
         name: "members at new addresses are only started",
         file: "crates/recovery/src/engine/real/transport.rs",
         right: "report.has_moved = addresses::has_moved(&report);",
@@ -33,13 +26,6 @@ pub const BUGS: &[Bug] = &[
         right: "Ok(alarms) if alarms.is_empty() => {",
         wrong: "Ok(alarms) if alarms.len() < 9 => {",
         tests: &["--with=NoSpace", "--with=m1=Intact m2=Intact", "--with=m0=Lost"],
-    },
-    Bug {
-        name: "every host reads the archive itself",
-        file: "crates/recovery/src/engine/survey/mod.rs",
-        right: "!host.host.is_local() && host.features.frames)",
-        wrong: "!host.host.is_local() && !host.features.frames)",
-        tests: &["--with=Kubelet", "--with=m0=Lost m1=Lost m2=Lost", "--with=agents=One"],
     },
     Bug {
         name: "a host without the configuration cannot take part",

@@ -102,10 +102,15 @@ impl Series {
             for _ in 0..self.at_once {
                 threads.spawn(|| {
                     for seed in std::iter::from_fn(&next) {
-                        let has_failed = !self.run_seed(rekindle, seed)
-                            && self.control.iter().all(|control| self.run_seed(control, seed));
-                        let counter = if has_failed { &failed } else { &passed };
-                        counter.fetch_add(1, Ordering::SeqCst);
+                        if self.run_seed(rekindle, seed) {
+                            passed.fetch_add(1, Ordering::SeqCst);
+                        } else if self.control.iter().all(|control| self.run_seed(control, seed)) {
+                            failed.fetch_add(1, Ordering::SeqCst);
+                        } else {
+                            println!(
+                                "seed {seed}: not counted, because it also FAILS with the control"
+                            );
+                        }
                     }
                 });
             }
