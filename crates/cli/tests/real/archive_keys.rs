@@ -99,11 +99,12 @@ fn identities_come_from_the_environment() {
     assert!(plan.contains("Key change plan") && !warned.contains(ONE_RECIPIENT), "{plan}");
     let (_, told) = desk.run(4, &["archive", "rekey", "a", "--add", &other], &both);
     assert!(told.contains("--yes"), "{told}");
-    desk.run(0, &add, &both);
+    let (added, _) = desk.run(0, &add, &both);
+    assert!(added.contains("the same key (generation 1)"), "{added}");
     // The added identity can now decrypt the archive too.
     let remove = ["archive", "rekey", "a", "--remove", &one, "--yes", "--identity", "other.txt"];
     let (told, warned) = desk.run(0, &remove, &[]);
-    assert!(told.contains("can still decrypt"), "{told}");
+    assert!(told.contains("can still decrypt") && told.contains("a new key"), "{told}");
     assert!(warned.contains(ONE_RECIPIENT), "{warned}");
     fs::set_permissions(desk.path("one.txt"), fs::Permissions::from_mode(0o644)).unwrap();
     let (_, told) = desk.run(4, &add, &[("REKINDLE_IDENTITY", "one.txt")]);

@@ -216,14 +216,12 @@ fn next_steps(context: &Context, archive: &Archive, has_followed: bool) -> Strin
 fn result_text(archive: &Archive, plan: &RekeyPlan, next: Option<String>) -> String {
     let place = archive.store().location();
     let fingerprint = archive.fingerprint();
+    let encrypts = match plan.new_generation {
+        Some(_) => "now encrypts new backups with a new key",
+        None => "still encrypts new backups with the same key",
+    };
     let mut rows = vec![
-        (
-            "encryption",
-            format!(
-                "archive {place} now encrypts new backups with a new key (generation {})",
-                archive.generation()
-            ),
-        ),
+        ("encryption", format!("archive {place} {encrypts} (generation {})", archive.generation())),
         ("protection", protection_text(archive, &plan.recipients)),
         ("fingerprint", fingerprint.to_string()),
     ];
