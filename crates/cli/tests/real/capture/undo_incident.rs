@@ -110,7 +110,9 @@ fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
     assert_eq!(plan["planned"], 2);
     assert!(done(scene.undo(&["route/web", "-n=shop", "--dry-run"])).contains("create  1 route\n"));
 
-    let result = done(scene.undo(&["-n=shop", "--yes"]));
+    let printed = exits(0, scene.undo(&["-n=shop", "--yes"]));
+    assert!(!printed.stderr.contains("Not selected"), "printed twice: {}", printed.stderr);
+    let result = printed.stdout;
     let lines: Vec<_> = result.lines().collect();
     assert!(
         lines[0].contains("were NOT restored")

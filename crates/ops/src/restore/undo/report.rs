@@ -263,6 +263,11 @@ impl<'a> Report<'a> {
         self.options.format == PutBackFormat::Json
     }
 
+    /// Whether the text of the result follows the plan without a question in between.
+    pub(super) fn prints_result_at_once(&self) -> bool {
+        self.options.yes && !self.options.dry_run && !self.prints_json() && self.planned() > 0
+    }
+
     pub(super) fn show_plan(&self) -> Result<(), Failure> {
         if self.options.dry_run && !self.prints_json() {
             return self.context.print(&self.plan_text());

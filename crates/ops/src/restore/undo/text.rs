@@ -277,7 +277,8 @@ impl Report<'_> {
         ] {
             text.extend((count > 0).then(|| format!("  {} {label}\n", group_digits(count))));
         }
-        if let Some(command) = self.command_for_rest().map(|it| self.context.shorten(&it)) {
+        let rest = self.command_for_rest().filter(|_| is_result || !self.prints_result_at_once());
+        if let Some(command) = rest.map(|it| self.context.shorten(&it)) {
             let outside = || self.with_share(Share::Outside);
             let kinds = count_kinds(outside()).into_iter();
             let kinds: Vec<_> = kinds
