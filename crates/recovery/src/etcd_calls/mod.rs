@@ -10,7 +10,7 @@ pub(crate) use crate::health::Proof;
 use crate::health::observe;
 pub(crate) use history::{Write, relation_to_cluster};
 use rekindle_archive::position::Relation;
-use rekindle_client::Client;
+use rekindle_client::{Client, EtcdFault};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::error::Failure;
 use serde::{Deserialize, Serialize};
@@ -104,7 +104,18 @@ pub(crate) fn call(
         }
         Query::Hash(revision) => {
             let member = client.members().first().ok_or_else(|| Failure::usage("no endpoint"))?;
-            let found = calls.wait(member.hash_kv_at_head(*revision))?;
+            let hash = async { Ok::<_, Failure>(member.hash_kv_at_head(*revision).await) };
+            let found = calls.wait(hash)?.map_err(|error| match error.etcd_fault() {
+                Some(EtcdFault::Compacted) => Failure {
+                    message: format!(
+                        "the HashKV check was skipped, because clients have already written, and \
+                         etcd cannot hash the compacted revision {revision}. This is not a sign \
+                         of corruption"
+                    ),
+                    ..Failure::from(error)
+                },
+                _ => Failure::from(error),
+            })?;
             Reply::Hash {
                 cluster: found.header.cluster_id,
                 member: found.header.member_id,

@@ -2,7 +2,8 @@
 
 use crate::harness::{done, exits, told};
 use crate::recovery::scene::Scene;
-use rekindle_testkit::etcd::Host;
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Host, Hosts, Members};
 use std::fs;
 use std::os::unix::fs::FileExt;
 
@@ -107,6 +108,23 @@ fn reports_member_whose_hash_cannot_be_verified() {
     assert!(text.contains("0 of 1 members report this HashKV"), "{text}");
     assert!(text.contains("different revisions (0 and 3)"), "{text}");
     scene.has(5);
+}
+
+/// Old releases of etcd hash their compact revision only until the next write.
+#[test]
+fn explains_a_hash_that_an_early_write_prevents() {
+    let scene = Scene::of(Hosts::start(Version::V3_4, Members(1), true), None);
+    scene.fill(0, 5);
+    scene.save();
+    let (host, etcdctl) = (scene.hosts.host(0), Version::LATEST.binary("etcdctl"));
+    let put = format!("{} --endpoints={} put early 1", etcdctl.display(), scene.hosts.endpoints());
+    let start = scene.script("start", &format!("{}\nuntil {put}; do sleep 0.05; done", host.start));
+    let config = scene.path("m0.yaml");
+    fs::write(&config, fs::read_to_string(&config).unwrap().replace(&host.start, &start)).unwrap();
+
+    let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
+    let text = done(scene.recover(&words).args(["--bump-revision=1000", "--mark-compacted"]));
+    assert!(text.contains("0 of 1 members") && text.contains("not a sign of corruption"), "{text}");
 }
 
 /// A supervisor restarts etcd after each of the first two stop commands.
