@@ -11,7 +11,7 @@ use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Report, Tone};
 use crate::runtime::text::{self, group_digits};
 use crate::runtime::time::{format_time, now};
-use crate::source::point::parse_source;
+use crate::source::point::{names_latest, parse_source};
 use crate::source::resolve_point;
 use clap::ValueEnum;
 use rekindle_archive::points::{Catalog, ResolvedPoint, Selector};
@@ -161,7 +161,7 @@ pub(super) fn open_with_point(
     let text = &store.location(Some(text))?;
     match parse_source(context, text, store)? {
         // `Latest` is only the parser's default here, not the user's choice.
-        Some((archive, point)) if point == Selector::default() && !text.ends_with("@latest") => {
+        Some((archive, point)) if point == Selector::default() && !names_latest(text) => {
             Ok((archive, None))
         }
         Some((archive, point)) => Ok((archive, Some(point))),

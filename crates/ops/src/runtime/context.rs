@@ -6,6 +6,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::ui::{Progress, Ui};
 use rekindle_archive::Store;
 use rekindle_archive::format::Fingerprint;
+use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_config::{Archive, Cluster, Config};
 use rekindle_os::command::ShellCommand;
@@ -26,6 +27,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Clone)]
 pub struct Context {
     ui: Arc<dyn Ui>,
+    /// See [`Context::started_at`].
+    started_at: Moment,
     selection: Option<Arc<Selection>>,
     /// The files in which this host's agent may have its configuration.
     host_configs: Arc<[PathBuf]>,
@@ -105,6 +108,7 @@ impl Context {
     pub fn new(ui: Arc<dyn Ui>) -> Self {
         Self {
             ui,
+            started_at: rekindle_archive::now(),
             selection: None,
             host_configs: Arc::default(),
             inherited_flags: None,
@@ -117,6 +121,12 @@ impl Context {
             logged: None,
             work_files: None,
         }
+    }
+
+    /// The start of the command. A restore point such as `@10m` counts from it, so that it means the
+    /// same each time the backup is opened.
+    pub(crate) fn started_at(&self) -> Moment {
+        self.started_at
     }
 
     /// Sets the files in which this host's agent may have its configuration, in order of precedence.
@@ -322,7 +332,8 @@ impl Context {
     }
 
     /// A context that logs each message only once, for work that opens a backup several times.
-    pub(crate) fn without_repeats(&self) -> Self {
+    #[must_use]
+    pub fn without_repeats(&self) -> Self {
         Self { logged: Some(Arc::default()), ..self.clone() }
     }
 

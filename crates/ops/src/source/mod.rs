@@ -7,7 +7,7 @@ use crate::runtime::context::{Context, OpenedSource};
 use crate::runtime::error::{Failure, FailureKind, suggest};
 use crate::runtime::options::{PointOptions, ReadKeyOptions, StorageOptions};
 use crate::runtime::text::count;
-use crate::runtime::time::{format_time, now};
+use crate::runtime::time::format_time;
 use crate::runtime::ui::STANDARD_STREAM;
 use alternatives::{remedy_before_corruption, suggest_intact_point};
 use bundle::{ExtractedDatabase, Strictness, Unpacker};
@@ -136,8 +136,8 @@ pub struct SourceOptions<'a> {
 
 impl SourceOptions<'_> {
     /// The restore point that the options select, if any.
-    fn selected_point(&self) -> Result<Option<Selector>, Failure> {
-        self.point.map_or(Ok(None), |point| selector_from_options(point, now()))
+    fn selected_point(&self, context: &Context) -> Result<Option<Selector>, Failure> {
+        self.point.map_or(Ok(None), |point| selector_from_options(point, context.started_at()))
     }
 }
 
@@ -181,13 +181,13 @@ impl Source {
         if text == STANDARD_STREAM {
             refuse_wal_dir()?;
             let path = Path::new(STDIN_PATH);
-            refuse_archive_flags(path, options)?;
+            refuse_archive_flags(context, path, options)?;
             let unpacker = Unpacker { context, path, entry: None, options, strictness };
             return Self::from_unpacked(path, unpacker.unpack_pipe(context.binary_input()?)?);
         }
         if let Some((archive, point)) = parse_source(context, text, options.store)? {
             refuse_wal_dir()?;
-            let point = merge_point(text, point, options)?;
+            let point = merge_point(context, text, point, options)?;
             let opened =
                 ArchivePoint::open(context, archive, options.keys, &point, options.auth_policy);
             // A command may have two sources, so name the one that is ambiguous.
@@ -209,7 +209,7 @@ impl Source {
             refuse_wal_dir()?;
             return Self::from_brctl(context, path, &objects, options);
         }
-        refuse_archive_flags(path, options)?;
+        refuse_archive_flags(context, path, options)?;
         let unpacker = Unpacker { context, path, entry, options, strictness };
         match (&location, wal_dir) {
             (_, None) => Self::from_location(&unpacker, &location),
@@ -289,7 +289,7 @@ impl Source {
         objects: &BrctlBackups,
         options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
-        let point = options.selected_point()?.unwrap_or_default();
+        let point = options.selected_point(context)?.unwrap_or_default();
         let TemporaryArchive { archive, directory, lacks_hash } =
             import_for_restore(context, objects, &point, options.spool)?;
         let base = ArchivePoint::open(
@@ -636,13 +636,13 @@ impl Source {
 
 /// Combines the restore point in `argument` with the one that the options select.
 fn merge_point(
+    context: &Context,
     argument: &str,
     point: Selector,
     options: &SourceOptions<'_>,
 ) -> Result<Selector, Failure> {
-    let Some(selected) = options.selected_point()? else { return Ok(point) };
-    let names_latest = ["@latest", ":latest"].iter().any(|latest| argument.ends_with(latest));
-    if names_latest || point.at != Position::Latest {
+    let Some(selected) = options.selected_point(context)? else { return Ok(point) };
+    if point::names_latest(argument) || point.at != Position::Latest {
         let message = format!("the restore point is specified twice: in {argument} and by a flag");
         return Err(Failure::usage(message).remedy("remove either the @POINT suffix or the flag"));
     }
@@ -657,8 +657,12 @@ fn wal_dir_error() -> Failure {
 }
 
 /// Rejects the flags that apply only to an archive, for a source that is not one.
-fn refuse_archive_flags(path: &Path, options: &SourceOptions<'_>) -> Result<(), Failure> {
-    if options.selected_point()?.is_some() {
+fn refuse_archive_flags(
+    context: &Context,
+    path: &Path,
+    options: &SourceOptions<'_>,
+) -> Result<(), Failure> {
+    if options.selected_point(context)?.is_some() {
         let message =
             format!("cannot select a restore point in {}: it is not an archive", path.display());
         return Err(Failure::usage(message)

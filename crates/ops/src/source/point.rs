@@ -6,7 +6,7 @@ use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::{MomentOptions, PointOptions, StorageOptions};
 use crate::runtime::text::group_digits;
-use crate::runtime::time::{assumed_zone, format_time, is_time_of_day, now, parse_in};
+use crate::runtime::time::{assumed_zone, format_time, is_time_of_day, parse_in};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use rekindle_archive::Archive;
@@ -82,8 +82,17 @@ fn parse_selector_in(text: &str, now: &Zoned) -> Result<Selector, Failure> {
     }
 }
 
+/// Whether `argument` ends with the restore point `latest`, as in `ARCHIVE@latest`.
+pub fn names_latest(argument: &str) -> bool {
+    argument.rsplit_once(['@', ':']).is_some_and(|(_, point)| is_latest(point))
+}
+
+fn is_latest(point: &str) -> bool {
+    point.trim().eq_ignore_ascii_case("latest")
+}
+
 fn parse_position(text: &str, now: &Zoned) -> Result<Position, Failure> {
-    if text.trim().eq_ignore_ascii_case("latest") {
+    if is_latest(text) {
         return Ok(Position::Latest);
     }
     // Accept revisions with commas, as they are printed.
@@ -246,10 +255,10 @@ fn select_in(context: &Context, archive: &Archive, point: &str) -> Result<Select
     {
         return narrow(
             Selector::in_cluster(cluster, Position::Latest),
-            parse_selector(rest, now())?,
+            parse_selector(rest, context.started_at())?,
         );
     }
-    match parse_selector(point, now()) {
+    match parse_selector(point, context.started_at()) {
         Err(_) if looks_like_name(point) => {
             crate::source::point_names::select(context, archive, point)
         }
@@ -260,6 +269,12 @@ fn select_in(context: &Context, archive: &Archive, point: &str) -> Result<Select
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_latest_in_any_spelling() {
+        assert!(["/a@latest", "/a@Latest ", "s3://b@1f:LATEST"].into_iter().all(names_latest));
+        assert!(!["s3://latest", "latest", "/a@latest-1"].into_iter().any(names_latest));
+    }
 
     #[test]
     fn parses_and_formats_scopes() {

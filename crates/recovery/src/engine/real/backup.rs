@@ -13,7 +13,7 @@ use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::PointOptions;
 use rekindle_ops::runtime::time::{format_time, now};
-use rekindle_ops::source::point::{parse_source, selector_from_options};
+use rekindle_ops::source::point::{names_latest, parse_source, selector_from_options};
 use rekindle_ops::source::{
     AppliedState, ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
 };
@@ -40,8 +40,8 @@ pub(super) fn selects_point(context: &Context, options: &RecoverOptions) -> Resu
 /// Whether the user named a restore point, which may be the latest.
 pub(super) fn names_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
     let source = options.source.as_ref().filter(|source| !source.exists());
-    let names_latest = source.is_some_and(|source| source.to_string_lossy().ends_with("@latest"));
-    Ok(names_latest || options.point.moment.latest || selects_point(context, options)?)
+    let is_latest = source.is_some_and(|source| names_latest(&source.to_string_lossy()));
+    Ok(is_latest || options.point.moment.latest || selects_point(context, options)?)
 }
 
 /// The options that restore the same point of the archive at `location` on every host.
