@@ -48,6 +48,19 @@ impl Membership {
         Self { given: given(client), cluster, members, answered }
     }
 
+    /// The members of `list`, for a `client` that may be unable to list them itself.
+    pub fn of_list(client: &Client, list: &MemberList) -> Self {
+        let remember = |member: &MemberInfo| RememberedMember {
+            id: member.id,
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+            client_urls: member.client_urls.clone(),
+            votes: member.role == Role::Voter,
+        };
+        let members = list.members.iter().map(remember).collect();
+        Self::new(client, list.header.cluster_id, members, BTreeMap::new())
+    }
+
     /// The remembered list, if it was obtained through the endpoints that this client was given.
     pub fn remembered_list(&self, client: &Client) -> Option<MemberList> {
         let info = |member: &RememberedMember| MemberInfo {

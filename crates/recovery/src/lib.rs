@@ -13,6 +13,7 @@ mod remedy;
 
 pub(crate) mod acceptance;
 pub(crate) mod advice;
+pub(crate) mod archived;
 pub mod auto_recovery;
 pub mod check;
 pub(crate) mod deployment;

@@ -1,15 +1,14 @@
 //! Compares the running members with the newest timelines of the configured archives.
 
+use crate::archived::Histories;
 use crate::etcd_calls::{Write, relation_to_cluster};
 use crate::health::{Finding, ObservedCluster, ObservedMember, observe};
 use crate::remedy::Action;
-use rekindle_archive::points::{Catalog, HistoryEnd, Position, Selector};
+use rekindle_archive::points::{HistoryEnd, Position, Selector};
 use rekindle_archive::position::Relation;
-use rekindle_archive::{Archive, BaseEntry, BaseRecords, read_base};
+use rekindle_archive::{Archive, BaseEntry, BaseRecords};
 use rekindle_client::{Client, EtcdFault, Keys, Member, Range};
-use rekindle_etcd::{Backend, KeyValue, RecordKey, Records};
-use rekindle_ops::access::archive::open_configured;
-use rekindle_ops::access::key_files::unlock;
+use rekindle_etcd::{KeyValue, RecordKey, Records};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
@@ -19,8 +18,6 @@ use rekindle_protocol::exit::Code;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Number of timelines that are read from each archive. The newest may be of an emptied cluster.
-const TIMELINES_MAX: usize = 3;
 /// Number of keys of each timeline that the members are asked for.
 const SAMPLE_KEYS_MAX: usize = 200;
 
@@ -57,34 +54,7 @@ impl RunningCluster<'_> {
     }
 }
 
-/// The newest base backup of each recent timeline. Archives that cannot be read are skipped.
-pub(super) struct Histories(Vec<(Archive, BaseEntry)>);
-
 impl Histories {
-    pub(super) fn read(context: &Context, keys: &ReadKeyOptions) -> Self {
-        let read = |configured| {
-            let archive = open_configured(configured).ok()?;
-            let archive =
-                if archive.is_encrypted() { unlock(context, archive, keys).ok()? } else { archive };
-            let (catalog, mut seen) = (Catalog::read(&archive).ok()?, BTreeSet::new());
-            let newest = catalog.bases().iter().rev().filter(|base| seen.insert(base.timeline()));
-            let newest = newest.take(TIMELINES_MAX).map(|base| (archive.clone(), base.clone()));
-            Some(newest.collect::<Vec<_>>())
-        };
-        let archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
-        Self(archives.filter_map(read).flatten().collect())
-    }
-
-    /// The peer URLs of the members in each base backup.
-    pub(super) fn peer_urls(&self) -> Vec<Vec<String>> {
-        let read = |(archive, entry): &(Archive, BaseEntry)| {
-            let frame = read_base(archive, entry).ok()?.frame;
-            let members = Backend::open(&frame).ok()?.facts().ok()?.members;
-            Some(members.into_iter().flat_map(|member| member.peer_urls).collect())
-        };
-        self.0.iter().filter_map(read).collect()
-    }
-
     /// The oldest keys of each timeline.
     pub(super) fn sample_keys(&self, context: &Context, keys: &ReadKeyOptions) -> KeySample {
         let read = |(archive, entry): &(Archive, BaseEntry)| {

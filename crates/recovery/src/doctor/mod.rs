@@ -12,6 +12,7 @@ mod second_cluster;
 mod stopped_member;
 
 use crate::advice::{Advisor, Topic, UnknownIdentity, is_available_snapshot};
+use crate::archived::Histories;
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::engine::{RealWorld, Replacement, with_other_members};
 use crate::etcd_calls::ClusterView;
@@ -23,7 +24,7 @@ use crate::remedy::Action;
 use crate::runbook::default_procedure_values;
 use checks::{Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude};
 use clap::Args;
-use histories::{Histories, RunningCluster};
+use histories::RunningCluster;
 use jiff::Timestamp;
 use rekindle_archive::Store;
 use rekindle_client::Client;
@@ -130,7 +131,7 @@ pub fn diagnose(
         && observed.is_unreachable()
         && !data_dir::is_running(&local.paths).unwrap_or(false)
     {
-        let search = with_other_members(context, local, given.disconnected());
+        let search = with_other_members(context, local, given.disconnected(), &[]);
         if let Ok(found) = calls.wait(async { Ok::<_, Failure>(search.await) })? {
             (examination, observed) = examine(Ok(&found))?;
             client = Ok(found);

@@ -5,20 +5,22 @@
 
 use crate::health::{
     Finding, FindingKind, ObservedCluster, ObservedMember, Split, inconsistency_remedy,
+    observe_with,
 };
 use crate::member::{LocalMember, known_peers};
-use crate::plan::members::{is_quorum, share_url};
+use crate::plan::members::share_url;
 use crate::remedy::{Action, Host};
-use rekindle_client::{Client, MemberList, Role, Timeouts, members_at_peer_url};
-use rekindle_ops::access::discovery::cached_members;
+use rekindle_client::{Client, MemberList, Membership, Timeouts, members_at_peer_url};
 use rekindle_ops::runtime::context::Context;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Timeout of one request to a possible member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the status of all members on the other side of a split.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Reports a second cluster. `archived` has the peer URLs of the members in some base backups.
 /// If the observed cluster is the separated member, also records the other side in it.
@@ -35,13 +37,13 @@ pub(super) async fn check_second_cluster(
         return None;
     }
     let mut known = archived;
-    known.extend(cached_members(context).remembered_list(client).as_ref().map(peer_urls));
-    known.extend(local.into_iter().flat_map(known_peers::recorded_lists));
+    known.extend(known_peers::earlier_lists(context, client, local));
+    known.extend(local.into_iter().flat_map(known_peers::present_lists));
     // A list without a present member may be that of another cluster.
     let own_urls = own_peer_urls(observed);
     known.retain(|urls| share_url(urls, &own_urls));
     let urls = known.into_iter().flatten().chain(own_urls.clone()).collect();
-    let mut lists = Vec::from_iter(lists_at_peer_urls(urls, local, observed).await.into_values());
+    let mut lists = lists_at_peer_urls(urls, local, observed).await;
     let servers = local.map(|local| known_peers::apiserver_endpoints(context, local));
     lists.extend(lists_of_apiserver(client, servers.unwrap_or_default(), observed).await);
     let (side, list) =
@@ -76,13 +78,13 @@ pub(super) async fn check_second_cluster(
             let message = format!(
                 "the cluster is split: {own} {cause}. The other side of the split has {members}"
             );
-            let remedy = if lacks_quorum(list, local, observed).await {
+            let remedy = if lacks_quorum(client, list, observed).await {
                 observed.separated_members =
                     others.map(|it| (it.name.clone(), it.peer_urls.clone())).collect();
                 remedy![
                     &*format!(
                         "keep clients away from {own}. It cannot be replaced, because the other \
-                         members that respond are too few for a quorum. Run "
+                         members have no quorum. Run "
                     ),
                     Action::RecoverNewest,
                     ". This command inspects both sides, shows its plan, and asks for confirmation"
@@ -129,28 +131,30 @@ fn separated_side(observed: &ObservedCluster, list: &MemberList) -> Option<Side>
     }
 }
 
-/// Whether the voters of `list` that respond are too few for a quorum. If no member responds, this
-/// host may only lack access to the peer ports.
-async fn lacks_quorum(
-    list: &MemberList,
-    local: Option<&LocalMember>,
-    observed: &ObservedCluster,
-) -> bool {
-    let mut answers =
-        lists_at_peer_urls(BTreeSet::from_iter(peer_urls(list)), local, observed).await;
-    answers.retain(|_, it| it.header.cluster_id == list.header.cluster_id && it.members.len() > 1);
-    let voters = list.members.iter().filter(|member| member.role == Role::Voter);
-    let responding =
-        voters.clone().filter(|voter| voter.peer_urls.iter().any(|url| answers.contains_key(url)));
-    !answers.is_empty() && !is_quorum(responding.count(), voters.count())
+/// Whether the members of `list` are proven to have no quorum without the `separated` cluster.
+async fn lacks_quorum(client: &Client, list: &MemberList, separated: &ObservedCluster) -> bool {
+    let Some(others) = client_for(client, separated.separated_peers.clone()) else { return false };
+    let membership = Membership::of_list(&others, list);
+    let observed = observe_with(&others, &membership, OBSERVE_TIMEOUT, None).await;
+    observed.lacks_quorum_without(&own_peer_urls(separated))
 }
 
-/// The member list at each of the peer `urls` that does not serve the observed cluster.
+/// A client for `endpoints`, with the settings of `client`. `None` if no endpoint can be used.
+fn client_for(client: &Client, mut endpoints: Vec<String>) -> Option<Client> {
+    // Credentials that are meant for TLS must not reach a plain connection.
+    if client.given().any(|member| member.endpoint().is_tls()) {
+        endpoints.retain(|url| url.starts_with("https://"));
+    }
+    let all = client.with_more(&endpoints).ok()?;
+    all.only(|endpoint| share_url(&[endpoint.to_string()], &endpoints)).ok()
+}
+
+/// The member lists at the peer `urls` that do not serve the observed cluster.
 async fn lists_at_peer_urls(
     urls: BTreeSet<String>,
     local: Option<&LocalMember>,
     observed: &ObservedCluster,
-) -> BTreeMap<String, MemberList> {
+) -> Vec<MemberList> {
     let mut requests = JoinSet::new();
     for url in urls {
         let url = [url];
@@ -162,7 +166,7 @@ async fn lists_at_peer_urls(
             let timeouts =
                 Timeouts { dial: PROBE_TIMEOUT, command: PROBE_TIMEOUT, ..Timeouts::default() };
             let list = members_at_peer_url(&url[0], identity, &timeouts).await?;
-            share_url(&peer_urls(&list), &url).then(|| (url[0].clone(), list))
+            share_url(&peer_urls(&list), &url).then_some(list)
         });
     }
     requests.join_all().await.into_iter().flatten().collect()
@@ -171,20 +175,13 @@ async fn lists_at_peer_urls(
 /// The member lists at kube-apiserver's `endpoints`, if one of them has a present member.
 async fn lists_of_apiserver(
     client: &Client,
-    mut endpoints: Vec<String>,
+    endpoints: Vec<String>,
     observed: &ObservedCluster,
 ) -> Vec<MemberList> {
-    // Credentials that are meant for TLS must not reach a plain connection.
-    if client.given().any(|member| member.endpoint().is_tls()) {
-        endpoints.retain(|url| url.starts_with("https://"));
-    }
-    let Ok(all) = client.with_more(&endpoints) else { return Vec::new() };
     let mut requests = JoinSet::new();
-    for member in all.members() {
-        if share_url(&[member.endpoint().to_string()], &endpoints) {
-            let member = member.clone();
-            requests.spawn(timeout(PROBE_TIMEOUT, async move { member.known_members().await }));
-        }
+    for member in client_for(client, endpoints).iter().flat_map(Client::members) {
+        let member = member.clone();
+        requests.spawn(timeout(PROBE_TIMEOUT, async move { member.known_members().await }));
     }
     let lists = requests.join_all().await.into_iter().flatten().flatten();
     let lists: Vec<_> = lists.filter(|list| !list.is_from_proxy()).collect();

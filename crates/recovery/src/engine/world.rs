@@ -152,6 +152,8 @@ pub(crate) trait World: Sync {
     fn is_listening(&self, peer_urls: &[String]) -> bool;
     /// The peers that this host's data names, even if it is too damaged for a report.
     fn recorded_peers(&self) -> Vec<String>;
+    /// The lists of peer URLs that this host has kept outside its present data.
+    fn earlier_peer_lists(&self) -> Vec<Vec<String>>;
 
     /// Asks etcd at `endpoints`, or else at the known ones. With `via`, that host asks.
     fn query(

@@ -68,6 +68,17 @@ impl ObservedCluster {
             .find(|it| matches!(it, Proof::NoLeader | Proof::Starting))
     }
 
+    /// Whether proofs rule out a quorum of the listed voters. The member with the peer URLs `departed`
+    /// has left them, although it may answer with its old IDs.
+    pub(crate) fn lacks_quorum_without(&self, departed: &[String]) -> bool {
+        let voters = self.members.iter().filter(|member| member.is_voter && member.is_listed());
+        let possible = voters.clone().filter(|member| {
+            !share_url(&member.peer_urls, departed) && self.proof(member).is_none()
+        });
+        let size = voters.count();
+        size > 0 && !is_quorum(possible.count(), size)
+    }
+
     /// A sentence that names the voters which do not answer, if none serves and they may have a quorum.
     pub(crate) fn describe_silence(&self) -> Option<String> {
         let voters = self.members.iter().filter(|member| member.is_voter);
@@ -221,6 +232,17 @@ mod tests {
         let mut observed = cluster("c");
         observed.members[0].probes[0].endpoint = "http://127.0.0.1:2379".to_owned();
         assert_eq!(observed.proof(&observed.members[0]), None);
+    }
+
+    #[test]
+    fn only_proofs_rule_out_a_quorum_of_the_remaining_members() {
+        let departed = ["http://m1:2380".to_owned()];
+        for signs in ["+-0", "+?0", "+-l", "+?", "+00??"] {
+            assert!(cluster(signs).lacks_quorum_without(&departed), "{signs}");
+        }
+        for signs in ["+++", "+?+", "+?l", "+??", "+-???", ""] {
+            assert!(!cluster(signs).lacks_quorum_without(&departed), "{signs}");
+        }
     }
 
     #[test]

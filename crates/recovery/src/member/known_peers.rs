@@ -2,18 +2,35 @@
 
 use super::{LocalMember, data_dir, recorded_peers};
 use crate::host::{ServiceManager, current_manifest_path};
+use rekindle_client::Client;
+use rekindle_ops::access::discovery::cached_members;
 use rekindle_ops::local_etcd::manifest::KUBEADM_PATH;
 use rekindle_ops::local_etcd::{self, Selector};
 use rekindle_ops::runtime::context::Context;
 use std::path::{Path, PathBuf};
 
-/// The peer URLs of present and former members: one list from etcd's settings, and one from each of
-/// the [`data_directories`].
-pub(crate) fn recorded_lists(local: &LocalMember) -> Vec<Vec<String>> {
-    let directories = data_directories(local);
-    let recorded = directories.iter().map(|(data, wal)| recorded_peers::read(data, wal));
-    std::iter::once([local.initial_peers(), local.peer_urls.clone()].concat())
-        .chain(recorded)
+/// The peer URLs of present and former members: one list from etcd's settings, and one from its data.
+pub(crate) fn present_lists(local: &LocalMember) -> [Vec<String>; 2] {
+    [
+        [local.initial_peers(), local.peer_urls.clone()].concat(),
+        recorded_peers::read(&local.paths.data_dir, &data_dir::wal_directory(&local.paths)),
+    ]
+}
+
+/// The lists of peer URLs that outlast the member's data: that of the agent's last health check, and one
+/// from each data directory that was moved aside.
+pub(crate) fn earlier_lists(
+    context: &Context,
+    client: &Client,
+    local: Option<&LocalMember>,
+) -> Vec<Vec<String>> {
+    let remembered = cached_members(context).remembered_list(client);
+    let remembered =
+        remembered.map(|list| list.members.into_iter().flat_map(|it| it.peer_urls).collect());
+    let aside = local.into_iter().flat_map(data_directories).skip(1);
+    remembered
+        .into_iter()
+        .chain(aside.map(|(data, wal)| recorded_peers::read(&data, &wal)))
         .collect()
 }
 

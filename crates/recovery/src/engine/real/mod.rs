@@ -28,7 +28,7 @@ use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::join::{Joiner, new_replacement_id};
 use crate::member::restore_source::storage_for_restore;
 use crate::member::{
-    Depth, HostReport, HostStep, InspectOptions, LocalMember, data_dir, inspect_host,
+    Depth, HostReport, HostStep, InspectOptions, LocalMember, data_dir, inspect_host, known_peers,
     recorded_peers, wal_replay,
 };
 use crate::remedy::Remedy;
@@ -60,6 +60,9 @@ use transport::Transport;
 /// The hosts, the cluster and the archives, as this host reaches them.
 pub(crate) struct RealWorld {
     context: Context,
+    /// The context in which backups are opened, often several times. In it, an archive tells this host's
+    /// cluster from a copy on other hosts.
+    backup_context: Context,
     id: String,
     options: RecoverOptions,
     /// This host's member, if it has one.
@@ -84,12 +87,6 @@ pub(crate) struct RealWorld {
 impl RealWorld {
     fn transport(&self, host: &Host) -> Arc<Transport> {
         Arc::clone(&self.transports.lock()[host.connection])
-    }
-
-    /// The context in which an archive tells this host's cluster from a copy on other hosts.
-    fn backup_context(&self) -> Context {
-        let own = self.local.iter().filter(|_| !self.options.copy);
-        self.context.with_peer_urls(own.flat_map(|local| local.peer_urls.clone()))
     }
 
     fn own_member(&self) -> Result<&LocalMember, Failure> {
@@ -263,6 +260,11 @@ impl World for RealWorld {
         self.local.as_ref().map(read).unwrap_or_default()
     }
 
+    fn earlier_peer_lists(&self) -> Vec<Vec<String>> {
+        let client = Arc::clone(&self.client.lock());
+        known_peers::earlier_lists(&self.context, &client, self.local.as_ref())
+    }
+
     fn query(
         &self,
         via: Option<&Host>,
@@ -307,7 +309,7 @@ impl World for RealWorld {
     ) -> Result<Backup, Failure> {
         let options = RecoverOptions { point: point.clone(), ..self.options.clone() };
         Backup::open(
-            &self.backup_context().with_evidence(members.iter().cloned()),
+            &self.backup_context.with_evidence(members.iter().cloned()),
             &options,
             location.to_owned(),
         )
@@ -338,9 +340,9 @@ impl World for RealWorld {
 
     fn check_archive(&self, restore: &RestoreOptions, is_exported: bool) -> Result<(), Failure> {
         if is_exported {
-            check_transfer(&self.backup_context(), restore)
+            check_transfer(&self.backup_context, restore)
         } else {
-            check_source(&self.backup_context(), restore)
+            check_source(&self.backup_context, restore)
         }
     }
 

@@ -22,11 +22,13 @@ use tokio::time::timeout;
 /// Timeout of one request to a possible member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Adds the verified endpoints of the other members to `given`.
+/// Adds the verified endpoints of the other members to `given`. `more_peers` has peer URLs to try
+/// besides those that this host has recorded.
 pub(crate) async fn with_other_members(
     context: &Context,
     local: &LocalMember,
     given: Client,
+    more_peers: &[String],
 ) -> Result<Client, Failure> {
     let unreachable = match given.known_members().await {
         Ok(list) => return Ok(given.discover(&list, PROBE_TIMEOUT).await),
@@ -40,7 +42,8 @@ pub(crate) async fn with_other_members(
         cluster: wals.filter_map(|wal| data_dir::wal_metadata(wal)).next().map(|it| it.cluster.0),
         is_resumed: fence_at(&RealDisk, &local.paths)?.is_some(),
     };
-    let mut found = search.run(local.initial_peers(), apiserver_endpoints(context, local)).await;
+    let peers = [&local.initial_peers(), more_peers].concat();
+    let mut found = search.run(peers, apiserver_endpoints(context, local)).await;
     for (data, wal) in &directories {
         // Reading the data takes longer, so it comes last.
         if found.is_empty() {

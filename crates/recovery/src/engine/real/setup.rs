@@ -4,11 +4,13 @@ use super::backup::{names_point, selects_point};
 use super::routes::{LocalSettings, Routes, forwarded_etcd};
 use super::{RealWorld, with_other_members};
 use crate::advice::flags::{etcdctl, flag, local_access};
+use crate::archived::Histories;
 use crate::auto_recovery;
 use crate::engine::{self, Goal, HostOptions, Intent, RecoverOptions, RecoveryReport, Replacement};
 use crate::etcd_calls::ClusterView;
 use crate::health::ObservedCluster;
 use crate::member::{HostStep, LocalMember, data_dir};
+use crate::plan::members::share_url;
 use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::single_cluster_client;
@@ -28,8 +30,11 @@ impl RealWorld {
         local: Option<LocalMember>,
         client: Client,
     ) -> Result<Self, Failure> {
+        let own = local.iter().filter(|_| !goal.options.copy);
+        let own_urls = own.flat_map(|local| local.peer_urls.clone());
         Ok(Self {
             context: context.clone(),
+            backup_context: context.with_peer_urls(own_urls).without_repeats(),
             id: goal.id.clone(),
             options: goal.options.clone(),
             local,
@@ -74,7 +79,7 @@ impl RealWorld {
         let knows_only_itself = client.members().len() == 1;
         let is_stopped = |local: &&LocalMember| !data_dir::is_running(&local.paths).unwrap_or(true);
         if let Some(local) = local.as_ref().filter(|_| knows_only_itself).filter(is_stopped) {
-            let search = with_other_members(context, local, client.disconnected());
+            let search = with_other_members(context, local, client.disconnected(), &[]);
             let found = context.calls()?.wait(async { Ok::<_, Failure>(search.await) })?;
             client = found.unwrap_or(client).disconnected();
         }
@@ -121,7 +126,18 @@ impl RealWorld {
         client = calls.wait(single_cluster_client(context, client))?;
         client = calls.wait(without_proxies(context, client, "replace"))?;
         if given.endpoints.is_none() {
-            client = calls.wait(with_other_members(context, &local, client))?;
+            let search = |peers: &[String]| {
+                calls.wait(with_other_members(context, &local, client.disconnected(), peers))
+            };
+            client = match search(&[]) {
+                // The storage may be slow or unreachable, so the archives come last.
+                Err(failure) if failure.code == Code::Transient => {
+                    let mut lists = Histories::read(context, &goal.options.keys).peer_urls();
+                    lists.retain(|urls| share_url(urls, &local.peer_urls));
+                    if lists.is_empty() { Err(failure) } else { search(&lists.concat()) }
+                }
+                found => found,
+            }?;
         }
         let endpoints: Vec<_> =
             client.members().iter().map(|member| member.endpoint().to_string()).collect();

@@ -430,6 +430,10 @@ impl World for SimulatedWorld<'_> {
         Vec::new()
     }
 
+    fn earlier_peer_lists(&self) -> Vec<Vec<String>> {
+        Vec::new()
+    }
+
     fn query(
         &self,
         via: Option<&Host>,

@@ -177,16 +177,20 @@ impl Survey {
         only: &Voter,
     ) -> Result<(), Failure> {
         let Some(at) = self.hosts.iter().position(|host| host.has(only)) else { return Ok(()) };
+        if self.first_cluster.is_restored || self.is_activated() {
+            return Ok(());
+        }
         let of_backup = backup.iter().flat_map(|it| &it.voters).flat_map(|at| &at.voters.likely);
-        let of_settings = self.reports().flat_map(|it| &it.initial_peers).cloned().map(voter_at);
+        let of_settings = self.reports().flat_map(|it| &it.initial_peers).cloned();
+        let earlier = world.earlier_peer_lists().into_iter().filter(|urls| only.has_any_url(urls));
         let mut peers = Vec::<Voter>::new();
-        for peer in of_backup.cloned().chain(of_settings) {
+        for peer in of_backup.cloned().chain(of_settings.chain(earlier.flatten()).map(voter_at)) {
             if !peers.iter().any(|it| it.has_any_url(&peer.peer_urls)) {
                 peers.push(peer);
             }
         }
         peers.retain(|peer| !goal.is_excluded(peer) && !self.hosts.iter().any(|it| it.has(peer)));
-        if peers.is_empty() || self.first_cluster.is_restored || self.is_activated() {
+        if peers.is_empty() {
             return Ok(());
         }
         let look = look_step(goal, true);

@@ -1,6 +1,7 @@
 //! Recovery of three hosts through a real sshd, after `init` on only one of them. Requires root.
 
 mod node;
+mod split;
 
 use crate::harness::{Logged, done, exits, told};
 use node::{Bootstrap, GREETING, Node, cluster};
@@ -43,9 +44,9 @@ fn start_agent(node: &Node) -> Logged {
     agent
 }
 
-/// Runs the only command in the verdict of `doctor` on a terminal, and confirms its plan.
+/// The report of `doctor`, and the only command in its verdict.
 #[track_caller]
-fn follow_doctor(node: &Node) {
+fn ask_doctor(node: &Node) -> (String, String) {
     let report = node.shell("rekindle doctor").output().unwrap();
     assert!(!report.status.success(), "{}", told(&report));
     let report = String::from_utf8(report.stdout).unwrap();
@@ -53,8 +54,15 @@ fn follow_doctor(node: &Node) {
     let pieces = verdict.split('`');
     let commands: Vec<_> = pieces.filter(|piece| piece.starts_with("rekindle ")).collect();
     let [command] = commands[..] else { panic!("expected one command:\n{report}") };
+    (report.clone(), command.to_owned())
+}
+
+/// Runs the command from `doctor` on a terminal, and confirms its plan.
+#[track_caller]
+fn follow_doctor(node: &Node) {
+    let (report, command) = ask_doctor(node);
     let mut terminal = node.shell("exec script --quiet --return --command \"$0\" /dev/null");
-    terminal.arg(command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    terminal.arg(&command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = terminal.spawn().unwrap();
     child.stdin.take().unwrap().write_all(b"yes\nyes\n").unwrap();
     let output = child.wait_with_output().unwrap();
@@ -130,30 +138,36 @@ fn needs_sshd_the_command_from_doctor_recovers_after_the_first_member_restarted_
     check_cluster(&nodes, &["/base"]);
 }
 
-/// The last member has no quorum, so the first one cannot be replaced.
+/// The first manifest lists no other member, and no agent has recorded them.
 #[test]
-fn needs_sshd_the_command_from_doctor_ends_a_split_whose_other_side_has_no_quorum() {
-    for (has_backup, is_second_lost) in [(true, true), (false, true), (false, false)] {
-        let nodes = cluster(Bootstrap::Joined);
-        let [first, second, last] = &nodes;
-        if has_backup {
-            init(first);
-        } else {
-            first.etcdctl("put /base 1");
-            done(first.shell("cp -a /var/lib/etcd /var/lib/etcd.old"));
-        }
-        last.etcdctl("put /newest 1");
-        first.lose_disk();
-        if is_second_lost {
-            second.lose_disk();
-        } else {
-            second.kill_etcd();
-        }
-        first.end_back_off();
-        first.wait_until_healthy();
+fn needs_sshd_replace_finds_the_other_members_in_the_archive() {
+    let nodes = cluster(Bootstrap::Joined);
+    let [first, others @ ..] = &nodes;
+    init(first);
+    first.etcdctl("put /unsaved 1");
+    first.lose_disk();
+    others.iter().for_each(Node::wait_until_healthy);
 
-        follow_doctor(first);
-        check_cluster(&nodes, &["/base", "/newest"]);
+    done(first.shell("rekindle replace --yes"));
+    check_cluster(&nodes, &["/base", "/unsaved"]);
+}
+
+/// `recover` opens the archive again when it has found the other hosts.
+#[test]
+fn needs_sshd_a_restore_point_means_the_same_throughout_a_recovery() {
+    let nodes = cluster(Bootstrap::Joined);
+    init(&nodes[0]);
+    let plan = |point: &str| {
+        let recover = "rekindle recover --all-members --allow-healthy-cluster --dry-run";
+        exits(0, nodes[0].shell(&format!("{recover} {point}"))).all()
+    };
+    for point in ["@now", &format!("{ARCHIVE} --config /etc/rekindle/config.yaml --to-time now")] {
+        let printed = plan(point);
+        assert_eq!(printed.matches(": selected revision ").count(), 1, "{printed}");
+    }
+    for point in ["@latest", "@Latest"] {
+        let printed = plan(point);
+        assert!(printed.contains("will be restored from the backup"), "{printed}");
     }
 }
 

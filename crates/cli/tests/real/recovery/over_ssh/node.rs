@@ -130,6 +130,11 @@ impl Node {
         self.wait_for(&etcdctl("endpoint health"));
     }
 
+    #[track_caller]
+    pub fn wait_until_without_leader(&self) {
+        self.wait_for(&etcdctl("endpoint status | grep -q 'no leader'"));
+    }
+
     /// Kills etcd and deletes its data. The kubelet backs off, as after repeated crashes.
     pub fn lose_disk(&self) {
         self.kill_etcd();

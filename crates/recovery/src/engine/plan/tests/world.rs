@@ -127,6 +127,10 @@ impl World for ScenarioWorld<'_> {
         Vec::new()
     }
 
+    fn earlier_peer_lists(&self) -> Vec<Vec<String>> {
+        Vec::new()
+    }
+
     fn query(&self, _: Option<&Host>, at: &[String], query: Query) -> Result<Reply, Failure> {
         self.facts.answer(at, &query)
     }
