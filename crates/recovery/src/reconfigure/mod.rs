@@ -1,5 +1,6 @@
 //! `rekindle reconfigure`: decides before each start how this host's etcd must start.
 
+mod join;
 mod rendezvous;
 #[cfg(test)]
 mod tests;
@@ -12,13 +13,13 @@ use crate::host::env_var_name;
 use crate::member::restore_source::{exact_point, storage_for_restore};
 use crate::member::steps::create_missing_dir;
 use crate::member::{LocalMember, MemberOptions, data_dir, evidence};
-use crate::plan::members::share_url;
 use crate::plan::reconfigure::ListedMember;
 use crate::plan::reconfigure::{
     ArchiveState, ClusterAnswer, LocalData, NoteState, StartDecision, decide_start,
 };
 use crate::remedy::{Action, Remedy};
 use clap::Args;
+use join::{join_settings, listed_peer_urls, wait_for_turn};
 use rekindle_archive::position::Relation;
 use rekindle_client::Client;
 use rekindle_config::parse_duration;
@@ -26,7 +27,6 @@ use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::InitialCluster;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
-use rekindle_ops::restore::data_dir::peer_urls::is_same_peer;
 use rekindle_ops::restore::data_dir::{
     RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, restore,
 };
@@ -44,6 +44,8 @@ use std::time::Duration;
 /// The remedy if the environment file is not writable.
 const RUN_AS_ROOT: &str =
     "in a unit with User=, write `ExecStartPre=+` before the command, so that it runs as root";
+/// Pause between two queries while this member waits for its turn to join.
+const QUERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The inputs of [`reconfigure`].
 #[derive(Clone, Debug, Args)]
@@ -245,7 +247,8 @@ fn inspect_data_dir(local: &LocalMember) -> Result<LocalData, Failure> {
     }))
 }
 
-/// Queries the cluster, and compares this host's data with it.
+/// Queries the cluster, and compares this host's data with it. A host without data first waits for
+/// its turn to join.
 fn compare_with_cluster(
     context: &Context,
     options: &ReconfigureOptions,
@@ -256,6 +259,12 @@ fn compare_with_cluster(
     let calls = context.calls()?;
     let client = connect(context, &options.connect)?.client;
     let mut answer = query_cluster(&calls, &client, options)?;
+    if *local_data == LocalData::Empty {
+        return wait_for_turn(context, local, options.answer_within, answer, || {
+            calls.sleep(QUERY_INTERVAL)?;
+            query_cluster(&calls, &client, options)
+        });
+    }
     let LocalData::Member { cluster: own_cluster, revision: Some(own), .. } = *local_data else {
         return Ok(answer);
     };
@@ -406,37 +415,6 @@ fn restore_member(
     };
     let note_state = NoteState::Restored { revision: point.revision, cluster };
     Ok(rendezvous.publish_note(&point.archive, &local.name, note_state)?)
-}
-
-/// This member's peer URLs as the cluster lists them, which may be by name instead of by address.
-fn listed_peer_urls(own_urls: &[String], answer: &ClusterAnswer) -> Vec<String> {
-    let ClusterAnswer::Serving { members, .. } = answer else { return own_urls.to_vec() };
-    if members.iter().any(|member| share_url(&member.peer_urls, own_urls)) {
-        return own_urls.to_vec();
-    }
-    let listed = members.iter().flat_map(|member| &member.peer_urls);
-    listed.filter(|url| own_urls.iter().any(|own| is_same_peer(own, url))).cloned().collect()
-}
-
-fn join_settings(
-    local: &LocalMember,
-    own_urls: &[String],
-    answer: &ClusterAnswer,
-) -> Vec<(&'static str, String)> {
-    let ClusterAnswer::Serving { members, .. } = answer else { return Vec::new() };
-    let pairs = members.iter().flat_map(|it| {
-        let own = share_url(&it.peer_urls, own_urls);
-        let name = match (own, &*it.name) {
-            (true, _) => local.name.clone(),
-            (false, "") => format!("m{:x}", it.id),
-            (false, name) => name.to_owned(),
-        };
-        it.peer_urls.iter().map(move |url| format!("{name}={url}"))
-    });
-    vec![
-        ("initial-cluster", pairs.collect::<Vec<_>>().join(",")),
-        ("initial-cluster-state", "existing".to_owned()),
-    ]
 }
 
 fn write_environment(

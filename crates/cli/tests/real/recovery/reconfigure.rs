@@ -7,7 +7,8 @@ use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Certificates, Host, Hosts, Members};
 use rekindle_testkit::poll_again;
 use std::fs;
-use std::process::{Command, Output};
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 struct Scene {
@@ -21,7 +22,10 @@ impl Scene {
     }
 
     fn with(certificates: Option<Certificates>) -> Self {
-        let hosts = Hosts::start_with(Version::LATEST, Members(3), false, certificates);
+        Self::of(Hosts::start_with(Version::LATEST, Members(3), false, certificates))
+    }
+
+    fn of(hosts: Hosts) -> Self {
         let scene = Self { hosts, directory: tempfile::tempdir().unwrap() };
         done(rekindle(["archive", "init", &scene.archive(), "--unencrypted"]));
         scene
@@ -44,14 +48,18 @@ impl Scene {
     }
 
     fn reconfigure_by(&self, words: &[&str], host: &Host, more: &[&str]) -> Output {
-        let mut command = rekindle(words);
         // etcd checks a password with bcrypt, which is slow on a busy machine.
         let logs_in = more.iter().any(|word| word.starts_with("--user"));
-        command.arg(if logs_in { "--peer-timeout=10s" } else { "--peer-timeout=1s" });
+        self.command(words, host, if logs_in { "10s" } else { "1s" }).args(more).output().unwrap()
+    }
+
+    fn command(&self, words: &[&str], host: &Host, peer_timeout: &str) -> Command {
+        let mut command = rekindle(words);
+        command.arg(format!("--peer-timeout={peer_timeout}"));
         command.args(member(&self.hosts, host));
         command.arg(format!("--initial-cluster={}", self.initial_cluster()));
         command.arg(format!("--env-file={}", self.environment()));
-        command.args(more).output().unwrap()
+        command
     }
 
     /// Runs `reconfigure`, expects the decision `word`, and starts etcd as a unit would.
@@ -59,11 +67,15 @@ impl Scene {
     fn start(&self, host: &Host, word: &str) -> String {
         let output = self.reconfigure(host, &[]);
         assert!(told(&output).contains(&format!("{}: {word}", host.name)), "{}", told(&output));
-        let script = format!("set -a; . {}; exec {}", self.environment(), host.start);
-        let started = Command::new("/bin/sh").args(["-c", &script]).status().unwrap();
-        assert!(started.success());
+        self.start_etcd(host);
         let printed = String::from_utf8(output.stdout).unwrap();
         printed.trim().rsplit(' ').next().unwrap_or_default().to_owned()
+    }
+
+    #[track_caller]
+    fn start_etcd(&self, host: &Host) {
+        let script = format!("set -a; . {}; exec {}", self.environment(), host.start);
+        assert!(Command::new("/bin/sh").args(["-c", &script]).status().unwrap().success());
     }
 
     fn save(&self) {
@@ -187,6 +199,30 @@ fn only_new_members_bootstrap_or_join() {
     hosts.iter().for_each(Host::lose);
     fs::rename(scene.archive(), hidden).unwrap();
     scene.is_refused(hosts.host(0), 5, "cannot read an archive");
+}
+
+/// Two members of etcd 3.4 that join at the same time wait for each other forever.
+#[test]
+fn members_join_one_at_a_time() {
+    let scene = Scene::of(Hosts::start(Version::V3_4, Members(5), false));
+    let hosts = &scene.hosts;
+    hosts.iter().for_each(Host::lose);
+    hosts.iter().take(3).for_each(|host| host.begin_as(&scene.initial_cluster(), "new"));
+    hosts.wait_until_serving(&["m0", "m1", "m2"]);
+    let (first, second) = (hosts.host(3), hosts.host(4));
+    let reconfigure = |host, timeout| scene.command(&["reconfigure"], host, timeout);
+    // A host that stays off only delays the next one.
+    assert!(done(reconfigure(second, "3s")).contains("m4: join"));
+
+    let mut waiting = reconfigure(second, "1m").stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("for m3 to start")));
+    assert!(done(reconfigure(first, "1m")).contains("m3: join"));
+    assert_eq!(waiting.try_wait().unwrap(), None);
+    scene.start_etcd(first);
+    assert!(waiting.wait().unwrap().success());
+    scene.start_etcd(second);
+    hosts.wait_until_they_serve();
 }
 
 /// Two of three members restarted empty, so the third has the only copy of the data.
