@@ -36,7 +36,7 @@ pub fn get() -> Result<Programs> {
     let needed: &[_] = if etcd.is_some() { &[C_COMPILER] } else { &[C_COMPILER, GO_FOR_ETCD] };
     prerequisites::check("quickstart", needed)?;
     let built = if etcd.is_some() { "rekindle" } else { "rekindle and etcd" };
-    println!("Building {built}. The first build takes about 10 minutes on 2 cores.");
+    println!("Building {built}. The first build takes 10 to 20 minutes on 2 cores.");
     thread::scope(|threads| {
         let etcd = threads.spawn(|| etcd.map_or_else(build_etcd, Ok));
         let rekindle = checkout::build_workspace("rekindle")?;
