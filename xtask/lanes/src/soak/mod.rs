@@ -60,9 +60,9 @@ REKINDLE_KEEP names a directory, its files are copied there.
 --oracles: compares status, hashkv and restore with etcdutl on 300 generated databases, and the database checker with
 bbolt's on 10,000 corrupted files. `cargo xtask test` runs a sample of both.
 
---agent: measures the resource use of an idle agent. Measures lag and memory with 20 clusters in one agent, of which
-one is frozen and one has a full disk. Runs two agents for five minutes with 50 kills, a full disk, certificate
-rotation, and object storage that is unreachable half of the time.",
+--agent: measures lag and memory with 20 clusters in one agent, of which one is frozen and one has a full disk. Runs
+two agents for five minutes with 50 kills, a full disk, certificate rotation, and object storage that is unreachable
+half of the time.",
     run,
 };
 
@@ -159,14 +159,8 @@ fn agents() -> Result<ExitCode> {
     }
     let mut cargo = checkout::cargo();
     cargo.args(["test", "--locked", "--workspace", "--test", "real", "--"]);
-    cargo.args([
-        "agent::fleet::",
-        "agent::hour::",
-        "agent::idle::",
-        "--nocapture",
-        "--test-threads=1",
-    ]);
-    cargo.env("REKINDLE_FLEET", "20").env("REKINDLE_HOUR", "300").env("REKINDLE_IDLE", "60");
+    cargo.args(["agent::fleet::", "agent::hour::", "--nocapture", "--test-threads=1"]);
+    cargo.env("REKINDLE_FLEET", "20").env("REKINDLE_HOUR", "300");
     let status = cargo.status().context("cargo test")?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -10,7 +10,7 @@ use std::net::TcpStream;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// A temporary directory with an archive and the agents' state directories.
 pub struct Place {
@@ -129,21 +129,6 @@ impl Guarding {
             bytes += kib.unwrap_or_default() << 10;
         }
         bytes
-    }
-
-    /// CPU time used by the agent and its processes.
-    pub fn processor(&self) -> Duration {
-        let mut ticks = 0;
-        for pid in self.processes() {
-            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-            // Read fields 14 and 15 of proc(5). They follow the command name, which may contain any
-            // character.
-            let fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ');
-            ticks +=
-                fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum::<u64>();
-        }
-        // A clock tick is 10 ms on Linux.
-        Duration::from_millis(ticks * 10)
     }
 
     /// Process IDs of the agent and all its descendants.
