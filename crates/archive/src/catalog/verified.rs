@@ -258,15 +258,18 @@ impl Archive {
         let (files, before) = self.read_verified()?;
         let mut history = before.clone();
         amend(&mut history);
+        // Never add the result of a backup that was pruned since it was read, not even briefly.
+        // Another host would take the backup for lost, and copy the result into its own file.
+        history
+            .points
+            .retain(|name, _| existing.contains(name) || before.points.contains_key(name));
         if history == before {
             return Ok(());
         }
         let written = self.write_verified(files, history.clone())?;
         // Drop the backups that were pruned concurrently, so that they are not reported as lost.
         let left = self.base_names()?;
-        let was_there =
-            |name: &String| existing.contains(name) || !before.points.contains_key(name);
-        let is_gone = |name: &String| was_there(name) && !left.contains(name);
+        let is_gone = |name: &String| existing.contains(name) && !left.contains(name);
         if !history.points.keys().any(is_gone) {
             return Ok(());
         }

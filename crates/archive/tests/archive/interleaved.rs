@@ -289,6 +289,32 @@ fn check_lost_later(round: &Round, written: &PublishedBase) {
     assert!(others.into_iter().all(|point| !lost(point.level)), "{verdict:?}");
 }
 
+/// A prune deletes base backups after two verifications have read them. While the verifications
+/// store their results, and afterwards, none of these backups counts as lost.
+#[test]
+fn verifications_end_after_prune() {
+    let given = Given::new(3);
+    every_order("two verifications after a prune", 50, |seed| {
+        let round = Round::new(&given, seed, 3, Pace::default());
+        let found = verdict(&round.after(), round.now()).unwrap();
+        assert_eq!(round.prune(&round.after(), 1, GRACE_PERIOD_MS).unwrap().bases, 2);
+        let save = |actor: usize| {
+            round.act(actor, || round.archive(actor)?.save_verdict(&found, round.now())).unwrap();
+        };
+        let lost = std::thread::scope(|scope| {
+            scope.spawn(|| save(1));
+            scope.spawn(|| save(2));
+            round.act(0, || {
+                let archive = round.archive(0).unwrap();
+                (0..3).flat_map(|_| archive.known_lost_bases()).collect::<Vec<_>>()
+            })
+        });
+        assert_eq!(round.after().known_lost_bases(), []);
+        assert_eq!(lost, []);
+        assert_eq!(round.after().verified().unwrap().len(), 1);
+    });
+}
+
 /// A save during an erasure may reintroduce the records. A second erasure removes them, and every
 /// base backup is complete at all times.
 #[test]
