@@ -157,7 +157,9 @@ fn none_eligible_error(client: &Client, candidates: &[Candidate]) -> NoMemberErr
     let why = client.members().iter().zip(candidates).map(|(member, candidate)| {
         let why = match &candidate.status {
             Err(error) => error.clone(),
-            Ok(_) => "the member has an active CORRUPT alarm".to_owned(),
+            Ok(_) => "the member has an active CORRUPT alarm. To copy its data for a comparison, \
+                      use `etcdctl snapshot save`"
+                .to_owned(),
         };
         (member.endpoint().clone(), why)
     });

@@ -55,11 +55,7 @@ impl Advisor<'_> {
                 let update = self.etcdctl().args(["member", "update"]).input(id);
                 update.input(value_flag("peer-urls", self.peer_urls()))
             }
-            Action::SaveMember => {
-                let endpoint = member.and_then(|member| Some(&*member.best_probe()?.endpoint));
-                let endpoint = value_flag("endpoints", known_or(endpoint, input::MEMBER_URL));
-                self.rekindle("save", Some(endpoint)).arg("--allow-no-quorum").arg(snapshot)
-            }
+            Action::SaveMember => self.save_member(member).arg(snapshot),
             Action::SaveSplit => self.save_side(0),
             Action::DiffSplit => Self::diff_sides(),
 
@@ -220,6 +216,21 @@ impl Advisor<'_> {
 
     fn etcdctl(&self) -> ShellCommand {
         flags::etcdctl(self.serving_endpoints(), &self.access())
+    }
+
+    /// The command that saves a snapshot of `member`, without the file name.
+    fn save_member(&self, member: Option<&ObservedMember>) -> ShellCommand {
+        let endpoint = member.and_then(|member| Some(&*member.best_probe()?.endpoint));
+        let id = member.and_then(|member| member.id);
+        // `save` refuses a member that a CORRUPT alarm names, so that its data is never a backup.
+        if let Some(endpoint) = endpoint
+            && id.is_some_and(|id| self.observed.is_named_corrupt(id))
+        {
+            let etcdctl = flags::etcdctl(Some(flag("endpoints", endpoint)), &self.access());
+            return etcdctl.args(["snapshot", "save"]);
+        }
+        let endpoint = value_flag("endpoints", known_or(endpoint, input::MEMBER_URL));
+        self.rekindle("save", Some(endpoint)).arg("--allow-no-quorum")
     }
 
     fn replace(&self) -> ShellCommand {

@@ -30,11 +30,14 @@ impl ObservedCluster {
         self.alarms().iter().any(|alarm| alarm.kind == "CORRUPT")
     }
 
+    pub(crate) fn is_named_corrupt(&self, id: u64) -> bool {
+        self.alarms().contains(&Alarm { member: Some(id), kind: "CORRUPT" })
+    }
+
     /// The members that CORRUPT alarms name, if they are fewer than half of the voters. Otherwise
     /// none, because etcd may have compared the others with a corrupt leader.
     pub(crate) fn corrupt_minority(&self) -> Vec<u64> {
-        let alarms = self.alarms();
-        let is_named = |id: &u64| alarms.contains(&Alarm { member: Some(*id), kind: "CORRUPT" });
+        let is_named = |id: &u64| self.is_named_corrupt(*id);
         let listed = self.members.iter().filter(|member| member.is_listed());
         let named: Vec<_> =
             listed.clone().filter_map(|member| member.id).filter(is_named).collect();

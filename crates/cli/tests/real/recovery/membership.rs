@@ -2,10 +2,12 @@
 
 use crate::harness::{done, exits, rekindle};
 use crate::recovery::all_members::{make_unreachable, recover};
+use crate::recovery::harness::pasted;
 use crate::recovery::scene::Scene;
 use rekindle_client::{Alarm, AlarmKind, Client, Config};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
+use serde_json::Value;
 use std::fs;
 use std::process::Command;
 
@@ -37,6 +39,26 @@ fn replaces_the_running_member_that_a_corrupt_alarm_names() {
     assert!(text.contains("because etcd has raised the CORRUPT alarm"), "{text}");
     assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
     scene.has(5);
+}
+
+/// An alarm for one of two members leaves no majority, so `doctor` advises a comparison. Its example
+/// saves the member that the alarm names, which `rekindle save` refuses.
+#[test]
+fn printed_command_saves_the_member_that_an_alarm_names() {
+    for version in Version::ALL {
+        let scene = Scene::of(Hosts::start(version, Members(2), false), None);
+        scene.fill(0, 5);
+        raise_corrupt_alarm(&scene, 1);
+        let doctor = rekindle(["doctor", "-w=json", "--config", &scene.path("m0.yaml")]);
+        let report: Value = serde_json::from_str(&exits(10, doctor).stdout).unwrap();
+        let mut findings = report["findings"].as_array().unwrap().iter();
+        let alarm = findings.find(|finding| finding["name"] == "Corrupt").unwrap();
+        let line = alarm["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
+        let scratch = tempfile::tempdir().unwrap();
+        done(pasted(line, scratch.path()));
+        let saved = scratch.path().join(format!("member-{}.db", scene.hosts.member_id(1)));
+        done(rekindle(["status", saved.to_str().unwrap()]));
+    }
 }
 
 /// etcd names the member that differs from the leader, even if the leader's data is the wrong one.
