@@ -101,7 +101,7 @@ fn put_and_wait(cluster: &Cluster, address: &str, value: &str) {
 fn check_restore(place: &Place, value: &str) {
     let archive = place.path("archive");
     assert!(done(["get", &archive, "k"]).contains(value));
-    done(["drill", &archive]);
+    done(["drill", &archive, "--spool", &place.path("drill-spool")]);
 }
 
 #[test]
