@@ -5,6 +5,7 @@ use crate::agent::chat::{Chat, assert_in_manual, page};
 use crate::agent::dashboard::{install_programs, member_setting, shell};
 use crate::agent::harness::{Guarding, Place};
 use crate::harness::{DEADLINE, done, failed};
+use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use rekindle_testkit::{Version, poll_again};
 use rustix::process::Signal;
@@ -156,15 +157,19 @@ fn rejected_credentials() {
     let place = Place::new();
     install_programs(&place);
     hosts.enable_users();
-    fs::write(place.path("password"), "right").unwrap();
+    // A health check that finds the file empty raises another alert.
+    let set_password = |password| {
+        write_atomic(place.path("password").as_ref(), password, 0o600, Durability::Cached).unwrap();
+    };
+    set_password("right");
     let fields = format!("{BACKUPS}  user: root\n  password: 'file:HERE/password'\n");
     let mut agent = Agent::start(&place, hosts.host(0), &fields);
     agent.process.wait_for("saved base backup");
-    fs::write(place.path("password"), "wrong").unwrap();
+    set_password("wrong");
     let check = agent.advises("Critical: Agent is rejected by etcd");
     assert!(done(shell(&place, &check)).contains("FAILED  etcd"));
     agent.wait_for_alert("JobOverdue");
-    fs::write(place.path("password"), "right").unwrap();
+    set_password("right");
     agent.resolves("Agent is rejected by etcd");
 }
 
