@@ -219,20 +219,22 @@ fn count_possible_tests(
 fn count_tests(mut cargo: Command, shown: Shown) -> Result<Count> {
     let mut child =
         cargo.stdout(Stdio::piped()).spawn().with_context(|| checkout::missing(&cargo))?;
-    let (mut count, mut held) = (Count::default(), String::new());
+    let (mut count, mut output, mut printed) = (Count::default(), String::new(), 0);
     if let Some(stdout) = child.stdout.take() {
         for line in BufReader::new(stdout).lines() {
             let line = line.context("cannot read the test output")?;
             let result = libtest::parse(&line);
             count = [count].into_iter().chain(result.clone()).sum();
-            held.extend([&line, "\n"]);
+            output.extend([&line, "\n"]);
             // Show the harness's "has been running for" warning at once, because the test may hang.
             if shown == Shown::ByLine || result.is_some() || line.contains("has been running for") {
-                print!("{}", std::mem::take(&mut held));
+                print!("{}", output.split_at(printed).1);
+                printed = output.len();
             }
         }
     }
-    print!("{held}");
+    print!("{}", output.split_at(printed).1);
+    count.panics = libtest::panics(&output);
     let status = child.wait()?;
     if !status.success() && count.failed == 0 {
         // Compilation failed, or a test binary crashed before it reported its results.

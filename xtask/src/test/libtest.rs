@@ -1,6 +1,10 @@
-//! Parses the test lists and result counts that Rust's test harness prints.
+//! Parses the test lists, result counts and panics that Rust's test harness prints.
 
 use std::iter::Sum;
+
+/// Limits of the excerpt of one panic.
+const PANIC_LINES_MAX: usize = 6;
+const PANIC_LINE_CHARS_MAX: usize = 300;
 
 /// Tests that passed, failed or were skipped.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -8,6 +12,8 @@ pub struct Count {
     pub passed: u64,
     pub failed: u64,
     pub skipped: Vec<Skipped>,
+    /// The result of [`panics`].
+    pub panics: String,
 }
 
 /// A test that this machine cannot run.
@@ -19,7 +25,7 @@ pub struct Skipped {
 
 impl Count {
     pub fn new(passed: u64, failed: u64) -> Self {
-        Self { passed, failed, skipped: Vec::new() }
+        Self { passed, failed, ..Self::default() }
     }
 }
 
@@ -29,6 +35,7 @@ impl Sum for Count {
             passed: a.passed + b.passed,
             failed: a.failed + b.failed,
             skipped: [a.skipped, b.skipped].concat(),
+            panics: a.panics + &b.panics,
         })
     }
 }
@@ -45,6 +52,27 @@ pub fn parse(line: &str) -> Option<Count> {
         }
     }
     Some(count)
+}
+
+/// The location and the first lines of each panic. The harness prints only those of failed tests.
+pub fn panics(output: &str) -> String {
+    let is_start = |line: &str| line.starts_with("thread '") && line.contains(" panicked at ");
+    let is_end = |line: &str| {
+        line.is_empty() || line == "stack backtrace:" || line.starts_with("note: run with ")
+    };
+    let (mut text, mut lines_left) = (String::new(), 0);
+    for line in output.lines() {
+        if is_start(line) {
+            lines_left = PANIC_LINES_MAX;
+        } else if is_end(line) {
+            lines_left = 0;
+        }
+        if lines_left > 0 {
+            lines_left -= 1;
+            text.extend(line.chars().take(PANIC_LINE_CHARS_MAX).chain(['\n']));
+        }
+    }
+    text
 }
 
 /// The names of the tests in the output of `--list`.
@@ -73,5 +101,14 @@ mod tests {
         );
         assert_eq!(parse("running 3 tests"), None);
         assert_eq!(parse("test result_is_kept ... ok"), None);
+    }
+
+    #[test]
+    fn a_panic_is_cut_at_its_backtrace_or_at_the_limits() {
+        let (a, b) = ("thread 'a' (7) panicked at a.rs:1:2:", "thread 'b' panicked at b.rs:3:4:");
+        let long = format!("{}\n", "é".repeat(400)).repeat(9);
+        let output = format!("---- a stdout ----\n{a}\nwhy\nstack backtrace:\n  0: f\n{b}\n{long}");
+        let cut = format!("{}\n", "é".repeat(300)).repeat(5);
+        assert_eq!(panics(&output), format!("{a}\nwhy\n{b}\n{cut}"));
     }
 }

@@ -116,7 +116,7 @@ impl Report {
         if let Some(reason) = &self.skipped {
             return format!("skipped: {}", reason.lines().next().unwrap_or_default());
         }
-        let Count { passed, failed, skipped } = &self.count;
+        let Count { passed, failed, skipped, .. } = &self.count;
         let counts = [(*passed, "passed"), (*failed, "failed"), (skipped.len() as u64, "skipped")];
         let counts = counts.iter().filter(|(count, _)| *count > 0);
         let parts: Vec<_> = counts.map(|(count, outcome)| format!("{count} {outcome}")).collect();
@@ -143,7 +143,8 @@ fn summary(reports: &[Report]) -> String {
     for Skipped { test, reason } in &total.skipped {
         text += &format!("  {test} ({})\n", reason.lines().next().unwrap_or_default());
     }
-    text + &format!("{} passed, {} failed", total.passed, total.failed)
+    // A CI system may keep only the end of the log.
+    text + &total.panics + &format!("{} passed, {} failed", total.passed, total.failed)
 }
 
 #[cfg(test)]
@@ -166,14 +167,18 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_ends_in_the_totals() {
+    fn a_summary_ends_in_the_panics_and_the_totals() {
+        let mut real = a_report("real", 3, 1, 100);
+        real.count.panics = "thread 'a' panicked at a.rs:1:2:\nwhy\n".to_owned();
         check_summary(
-            &[a_report("fmt", 0, 0, 1), a_report("unit", 40, 0, 7), a_report("real", 3, 1, 100)],
+            &[a_report("fmt", 0, 0, 1), a_report("unit", 40, 0, 7), real],
             "
 lane         took   budget  result
 fmt         1.0 s    100 s  ok
 unit        7.0 s    100 s  40 passed
 real      100.0 s    100 s  3 passed, 1 failed
+thread 'a' panicked at a.rs:1:2:
+why
 43 passed, 1 failed",
         );
     }
