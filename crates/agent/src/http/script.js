@@ -36,11 +36,17 @@ function told(slider) {
   return at;
 }
 
+// Updates that wait for the release of the mouse button, by the ID of their part.
+const postponed = new Map();
+
 function put(id, html) {
+  postponed.delete(id);
   const part = document.getElementById(id);
   const held = document.activeElement;
   // Do not replace a part while the user is editing a field in it.
   if (!part || (part.contains(held) && held.matches('input, select'))) return;
+  // The browser drops a click if its target is replaced while the button is down.
+  if (part.matches(':active')) return void postponed.set(id, html);
   const open = [...part.querySelectorAll('details')].map((it) => it.open);
   const place = part.contains(held) ? [...part.querySelectorAll('a, button, summary, code')].indexOf(held) : -1;
   part.innerHTML = html;
@@ -80,13 +86,19 @@ function listen() {
   };
 }
 
+let visits = 0;
+
 // Loads another view of the same page, keeping the scroll position and focus.
 async function visit(url, keep) {
-  const answer = await fetch(url).catch(() => null);
-  if (!answer?.ok) return void (location.href = url);
-  const page = new DOMParser().parseFromString(await answer.text(), 'text/html');
+  const number = ++visits;
+  const html = await fetch(url).then((answer) => answer.ok && answer.text()).catch(() => null);
+  // Answers can arrive in any order. Show only the view that the user selected last.
+  if (number !== visits) return;
+  if (!html) return void (location.href = url);
+  const page = new DOMParser().parseFromString(html, 'text/html');
   const focused = document.activeElement?.id;
   document.getElementById('main').replaceWith(page.getElementById('main'));
+  postponed.clear();
   document.body.dataset.live = page.body.dataset.live;
   if (keep) history.pushState(null, '', url);
   ready(document);
@@ -138,6 +150,7 @@ if (Math.abs(ahead) < 5000) ahead = 0;
 ready(document);
 listen();
 setInterval(() => {
+  for (const [id, html] of [...postponed]) put(id, html);
   ages();
   if (source && Date.now() - heard > 15000) connected(false);
 }, 1000);

@@ -268,6 +268,41 @@ const CONTROLS: [Control; 14] = [
     ("sign out", "", "header form button", ENTER, ("h1", "Sign in")),
 ];
 
+/// Selects the newest restore point and then a deletion, and delivers the answers in reverse order.
+/// The page and its address must show the deletion.
+fn ignores_late_answer(browser: &Browser) -> Result<()> {
+    let shown = browser.wait_for(
+        "const original = fetch;
+        let deliver;
+        window.fetch = (url) => new Promise((resolve) => (deliver = () => resolve(original(url))));
+        const late = visit(location.pathname, true);
+        window.fetch = original;
+        const deletion = document.querySelector('.deletions a').href;
+        visit(deletion, true).then(deliver).then(() => late).then(() => {
+            done([document.querySelector('.moment h2').textContent, location.href === deletion]);
+        });",
+    )?;
+    let heading = shown[0].as_str().unwrap_or_default();
+    if !heading.contains("Restore to revision") || shown[1] != true {
+        bail!("a late answer replaced the selection; the page shows \"{heading}\"");
+    }
+    Ok(())
+}
+
+/// Delivers a live update of the timeline while the mouse button is down on it. Neither the update
+/// nor the click may be lost.
+fn keeps_click(browser: &Browser, interrupt: &Interrupt) -> Result<()> {
+    browser.run(
+        "source.close();
+        const html = document.getElementById('line').innerHTML + '<p id=update>updated</p>';
+        addEventListener('mousedown', () => put('line', html));",
+    )?;
+    browser.click("#line h1")?;
+    shows(browser, interrupt, "#update", "updated")?;
+    browser.click("[aria-label^=Time] a:nth-of-type(6)")?;
+    shows(browser, interrupt, "[aria-label^=Time] [aria-current]", "7 days")
+}
+
 /// Operates each control with the keyboard and, if possible, with the mouse. Returns the failures.
 fn use_controls(browser: &Browser, url: &str, interrupt: &Interrupt) -> Result<Vec<String>> {
     let cluster = format!("{url}/clusters/cluster-001");
@@ -279,10 +314,18 @@ fn use_controls(browser: &Browser, url: &str, interrupt: &Interrupt) -> Result<V
     browser.open(&format!("{cluster}/points"))?;
     browser.run("document.getElementById('slider').focus()")?;
     browser.press(&LEFT.repeat(50))?;
+    // Each key loads a view. Wait for the last one, because it takes the focus from a link.
+    interrupt.until("the slider's last time in the address", SHOWS_WITHIN, || {
+        let script = "return new URLSearchParams(location.search).get('at') === document.getElementById('at').value";
+        Ok((browser.run(script)? == true).then_some(()))
+    })?;
     check("select a time with the slider", shows(browser, interrupt, ".moment h2", "Restore to"));
     browser.run("document.querySelector('.deletions a').focus()")?;
     browser.press(ENTER)?;
     check("select a deletion", shows(browser, interrupt, ".moment h2", "Restore to revision"));
+    check("select a deletion while another view loads", ignores_late_answer(browser));
+    browser.open(&format!("{cluster}/points"))?;
+    check("click during a live update", keeps_click(browser, interrupt));
     browser.open(&format!("{cluster}/records"))?;
     browser.run("document.getElementById('outcome').focus()")?;
     browser.press(&format!("f{TAB}{TAB}{TAB}"))?;
