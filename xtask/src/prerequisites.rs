@@ -39,7 +39,7 @@ pub const GO: Prerequisite = Prerequisite {
 
 /// Fetches Azurite.
 pub const NPM: Prerequisite =
-    Prerequisite::new("npm", "install Node.js 20 or newer, with npm (https://nodejs.org)");
+    Prerequisite::new("npm", "install Node.js 20.19 or newer, with npm (https://nodejs.org)");
 
 impl Prerequisite {
     /// A program of which any version works.
@@ -136,7 +136,7 @@ mod tests {
             "missing tools for `cargo xtask test`:
   go was not found: install Go 1.26 or newer (https://go.dev/dl)
   echo 1.9 is too old: upgrade it
-  npm was not found: install Node.js 20 or newer, with npm (https://nodejs.org)
+  npm was not found: install Node.js 20.19 or newer, with npm (https://nodejs.org)
   echo does not report its version: upgrade it"
         );
     }

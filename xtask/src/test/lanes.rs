@@ -73,7 +73,10 @@ fn clippy(_: &[String]) -> Result<Count> {
     must_succeed(cargo)?;
     let mut vet = tools::go("vet", "oracle");
     vet.arg(".");
-    must_succeed(vet)
+    must_succeed(vet)?;
+    let mut oxlint = Command::new(tools::folder("oxlint")?.join("oxlint"));
+    oxlint.args(["--deny-warnings", "crates"]).current_dir(checkout::root());
+    must_succeed(oxlint)
 }
 
 fn shell(_: &[String]) -> Result<Count> {

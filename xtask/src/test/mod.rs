@@ -27,7 +27,7 @@ Usage: cargo xtask test [--lane NAME]... [FILTER...]
 Lanes, in this order. A lane that exceeds its time budget prints a warning:
   setup  1200 s  get the real servers (`cargo xtask tools`), fetch and compile
   fmt      20 s  rustfmt and gofmt
-  clippy  240 s  clippy with warnings as errors, on the fuzz targets too; go vet
+  clippy  240 s  clippy with warnings as errors, on the fuzz targets too; go vet; oxlint
   shell    20 s  shellcheck; skipped if it cannot be installed
   unit    260 s  tests of libraries, binaries and tests/*.rs; includes tidy
   doc      40 s  examples in documentation

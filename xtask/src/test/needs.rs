@@ -15,8 +15,8 @@ const GIT: Prerequisite = Prerequisite::new("git", "install Git (Debian package:
 const GOFMT: Prerequisite = Prerequisite::new("gofmt", "add the bin directory of Go to PATH");
 const IP: Prerequisite = Prerequisite::new("/usr/sbin/ip", "install the package iproute2");
 const NODE: Prerequisite = Prerequisite {
-    oldest: Some(("--version", (20, 0))),
-    ..Prerequisite::new("node", "install Node.js 20 or newer (https://nodejs.org)")
+    oldest: Some(("--version", (20, 19))),
+    ..Prerequisite::new("node", "install Node.js 20.19 or newer (https://nodejs.org)")
 };
 const OPENSSL: Prerequisite = Prerequisite::new("openssl", "install the package openssl");
 const SCRIPT: Prerequisite =
@@ -35,7 +35,7 @@ pub fn programs(lane: &str) -> Result<Vec<Prerequisite>> {
             needed
         }
         "fmt" => vec![GO, GOFMT],
-        "clippy" => vec![C_COMPILER, GO],
+        "clippy" => vec![C_COMPILER, GO, NODE],
         "unit" => vec![C_COMPILER, GIT, OPENSSL],
         "doc" | "seeds" => vec![C_COMPILER],
         "real" => vec![C_COMPILER, NODE, OPENSSL, SCRIPT, UNSHARE],

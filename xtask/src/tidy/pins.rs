@@ -70,7 +70,7 @@ fn check_pip(project: &Project, version: Option<&String>) -> Option<Finding> {
 }
 
 /// The tools that are installed with npm.
-const NPM: [&str; 2] = ["azurite", "axe-core"];
+const NPM: [&str; 3] = ["azurite", "axe-core", "oxlint"];
 
 fn npm(name: &str, file: &str) -> String {
     format!("tools/npm/{name}/{file}")

@@ -96,6 +96,7 @@ const RECIPES: &[Recipe] = &[
         for_tests: true,
         source: Source::Npm(NPM_BIN),
     },
+    Recipe { name: "oxlint", binaries: &["oxlint"], for_tests: true, source: Source::Npm(NPM_BIN) },
     Recipe {
         name: "helm",
         binaries: &["helm"],

@@ -40,13 +40,13 @@ function told(slider) {
 const postponed = new Map();
 
 function put(id, html) {
-  postponed.delete(id);
   const part = document.getElementById(id);
+  // The browser drops a click if its target is replaced while the button is down.
+  if (part?.matches(':active')) return void postponed.set(id, html);
+  postponed.delete(id);
   const held = document.activeElement;
   // Do not replace a part while the user is editing a field in it.
   if (!part || (part.contains(held) && held.matches('input, select'))) return;
-  // The browser drops a click if its target is replaced while the button is down.
-  if (part.matches(':active')) return void postponed.set(id, html);
   const open = [...part.querySelectorAll('details')].map((it) => it.open);
   const place = part.contains(held) ? [...part.querySelectorAll('a, button, summary, code')].indexOf(held) : -1;
   part.innerHTML = html;
@@ -150,7 +150,7 @@ if (Math.abs(ahead) < 5000) ahead = 0;
 ready(document);
 listen();
 setInterval(() => {
-  for (const [id, html] of [...postponed]) put(id, html);
+  for (const [id, html] of postponed) put(id, html);
   ages();
   if (source && Date.now() - heard > 15000) connected(false);
 }, 1000);
