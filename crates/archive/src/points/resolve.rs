@@ -115,7 +115,14 @@ fn resolve_narrowed(
     let history = standing.history_with(point.timeline());
     let source = restored.map(|(_, source)| standing.history_with(source.timeline));
     // Records settle no choice in favour of a history that they do not explain, or by wrong dates.
-    let is_unexplained = history.is_some_and(|it| standing.is_unexplained(it))
+    let is_doubted = match history.filter(|it| standing.is_unexplained(it)) {
+        Some(history) => {
+            let interruptions = standing.interruptions_of(history, selector.at);
+            !is_inferred_without(whole, &interruptions, selector, &point, now)?
+        }
+        None => false,
+    };
+    let is_unexplained = is_doubted
         || source.is_some_and(|source| source != history)
         || standing.has_wrong_dates(selector.at);
     if is_unexplained {
@@ -148,6 +155,23 @@ fn resolve_narrowed(
         }
     }
     Ok(Resolution { outcome: Outcome::Point(point), notes })
+}
+
+/// Whether the backups suggest `point` once some rolled-back timelines are left out. These seem to
+/// run beside the cluster that the rollback resumed.
+fn is_inferred_without(
+    whole: &Catalog<'_>,
+    rolled_back: &[TimelineId],
+    selector: &Selector,
+    point: &ResolvedPoint,
+    now: Moment,
+) -> Result<bool, Error> {
+    if rolled_back.is_empty() {
+        return Ok(false);
+    }
+    let remaining = whole.of_histories(|timeline| !rolled_back.contains(&timeline));
+    let inferred = infer(&remaining, whole.listing(), selector, now)?.outcome;
+    Ok(matches!(inferred, Outcome::Point(it) if it.entry == point.entry))
 }
 
 /// The restore point that the backups of the catalogue `whole` suggest, if its `part` has it.

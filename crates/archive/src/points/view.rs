@@ -77,6 +77,20 @@ impl Standing {
         history.span.last_seen < time && self.records.iter().any(replaces)
     }
 
+    /// The timelines of the restores that interrupted a restored cluster, and that were rolled back
+    /// before a position.
+    pub(super) fn interruptions_of(&self, history: &Candidate, at: Position) -> Vec<TimelineId> {
+        let rollbacks = self.records.iter().filter(|it| it.event == HistoryEvent::Rollback);
+        let has_interrupted = |other: &&Candidate| {
+            history.is_restored
+                && history.span.first_seen < other.span.first_seen
+                && other.span.last_seen < history.span.last_seen.min(time_of(at))
+                && self.is_aside(other)
+                && rollbacks.clone().any(|record| record.gives_up(other))
+        };
+        self.histories.iter().filter(has_interrupted).flat_map(|it| it.timelines.clone()).collect()
+    }
+
     /// Whether a history started over, and a position is before that or after the next restore.
     fn is_start_of_other_time(&self, history: &Candidate, at: Position) -> bool {
         let ClusterSpan { first_seen, last_seen, .. } = history.span;

@@ -443,3 +443,36 @@ fn latest_and_times_select_the_true_history() {
     }
     assert!(improved > 0 || seeds.count() == 1, "the records have never mattered");
 }
+
+/// A restore with etcdutl leaves no record. A later recovery and its rollback must not put that
+/// cluster in doubt.
+#[test]
+fn a_rollback_returns_to_a_cluster_that_was_restored_without_a_record() {
+    let mut selected = 0;
+    for seed in 0..30 {
+        let archive = Archive::init_unencrypted(Store::memory().unwrap(), START).unwrap();
+        let records = || archive.store().list(RECORDS).unwrap().into_iter().map(|it| it.name);
+        let mut world = World::new(&archive, seed);
+        world.restore();
+        world.run();
+        let earlier: Vec<_> = records().collect();
+        world.restore();
+        world.run();
+        for name in records().filter(|name| !earlier.contains(name)) {
+            archive.store().remove(&name).unwrap();
+        }
+        let answers = |world: &World<'_>| {
+            let latest = world.latest.as_ref().unwrap();
+            [Position::Latest, Position::Time(latest.time)]
+                .map(|at| world.answer(&at.into(), latest, &[]))
+        };
+        let before = answers(&world);
+        world.restore();
+        if before == [Answer::Right; 2] && !world.undo.is_empty() {
+            world.roll_back();
+            assert_eq!(answers(&world), before, "seed {seed}\n{}", world.story.join("\n"));
+            selected += 1;
+        }
+    }
+    assert!(selected >= 10, "only {selected} seeds reached the rollback");
+}
