@@ -9,11 +9,12 @@ use rekindle_recovery::member::framing::HEARTBEAT;
 use rekindle_recovery::member::{HostReport, MemberIdentity, StagedSummary};
 use serde_json::Value;
 
-const COMMAND_LINES: [&str; 4] = [
+const COMMAND_LINES: [&str; 5] = [
     include_str!("../tests/golden/474910f/command-line.txt"),
     include_str!("../tests/golden/9f43257c/command-line.txt"),
     include_str!("../tests/golden/ba051965/command-line.txt"),
     include_str!("../tests/golden/17d1e281/command-line.txt"),
+    include_str!("../tests/golden/e9d252d6/command-line.txt"),
 ];
 const HOST_REPLIES: [&str; 4] = [
     include_str!("../tests/golden/474910f/host-answers.json"),
@@ -21,9 +22,10 @@ const HOST_REPLIES: [&str; 4] = [
     include_str!("../tests/golden/ba051965/host-answers.json"),
     include_str!("../tests/golden/17d1e281/host-answers.json"),
 ];
-const HOST_CALLS: [&str; 2] = [
+const HOST_CALLS: [&str; 3] = [
     include_str!("../tests/golden/ba051965/host-calls.json"),
     include_str!("../tests/golden/17d1e281/host-calls.json"),
+    include_str!("../tests/golden/e9d252d6/host-calls.json"),
 ];
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.

@@ -9,8 +9,11 @@ use super::messages::{
     Registration, Suspicion, Vote,
 };
 use crate::etcd_calls::{Reply, Request};
+use crate::host::Readiness;
+use crate::member::HostReport;
 use crate::member::built::Stopped;
 use crate::member::framing::copy_frames;
+use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::plan::auto_recovery::{Decision, PlanSource};
 use rekindle_archive::{Store, verify_statement};
 use rekindle_config::Config;
@@ -136,9 +139,9 @@ fn released_frames_yield_an_intact_snapshot() {
     }
 }
 
-#[test]
-fn released_etcd_calls_and_fence_replies_are_read_without_loss() {
-    let calls = fs::read(Path::new(GOLDEN).join("17d1e281/host-calls.json")).unwrap();
+/// The steps whose recorded requests and replies this version reads and writes alike.
+fn steps_read_without_loss(release: &str) -> BTreeSet<String> {
+    let calls = fs::read(Path::new(GOLDEN).join(release).join("host-calls.json")).unwrap();
     let mut steps = BTreeSet::new();
     for call in serde_json::from_slice::<Vec<Value>>(&calls).unwrap() {
         if call["reply"].is_null() {
@@ -146,17 +149,32 @@ fn released_etcd_calls_and_fence_replies_are_read_without_loss() {
         }
         let step = call["step"].as_str().unwrap();
         let reply = call["reply"].to_string();
-        match step {
-            "etcd" => {
-                let argv = call["argv"].as_array().unwrap();
-                let request = argv.iter().find_map(|arg| arg.as_str()?.strip_prefix("--request="));
-                assert!(is_written_again::<Request>(request.unwrap().as_bytes()), "{call}");
-                assert!(is_written_again::<Reply>(reply.as_bytes()), "{call}");
+        let reply = reply.as_bytes();
+        let request = || {
+            let mut argv = call["argv"].as_array().unwrap().iter();
+            argv.find_map(|arg| arg.as_str()?.strip_prefix("--request=")).unwrap().as_bytes()
+        };
+        let is_intact = match step {
+            "etcd" => is_written_again::<Request>(request()) && is_written_again::<Reply>(reply),
+            "history" => {
+                is_written_again::<HistoryRequest>(request())
+                    && is_written_again::<HistoryReply>(reply)
             }
-            "fence" => assert!(is_written_again::<Stopped>(reply.as_bytes()), "{call}"),
+            "look" => is_written_again::<HostReport>(reply),
+            "fence" => is_written_again::<Stopped>(reply),
+            "readyz" => is_written_again::<Readiness>(reply),
             _ => continue,
-        }
+        };
+        assert!(is_intact, "{call}");
         steps.insert(step.to_owned());
     }
-    assert!(steps.iter().eq(["etcd", "fence"]), "{steps:?}");
+    steps
+}
+
+#[test]
+fn released_calls_between_hosts_are_read_without_loss() {
+    let steps = steps_read_without_loss("17d1e281");
+    assert!(steps.iter().eq(["etcd", "fence", "look"]), "{steps:?}");
+    let steps = steps_read_without_loss("e9d252d6");
+    assert!(steps.iter().eq(["etcd", "fence", "history", "look", "readyz"]), "{steps:?}");
 }

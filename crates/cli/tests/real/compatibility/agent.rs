@@ -2,9 +2,10 @@
 
 use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_schema, elements, fields};
+use crate::compatibility::sessions::differences_of_text;
 use crate::harness::{Background, DEADLINE};
 use rekindle_testkit::certs::{Ca, Leaf};
-use rekindle_testkit::etcd::Cluster;
+use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{HeldPort, Version, poll_again};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -158,6 +159,30 @@ fn released_routes_and_metrics_are_served(release: Release) {
     let [recorded, current] = [release.text("openapi.json"), agent.get("/api/openapi.json")]
         .map(|text| operations(&serde_json::from_str(&text).unwrap()));
     assert_eq!(golden::lost(&recorded, &current), [""; 0]);
+}
+
+#[test]
+fn the_api_keeps_its_verdicts() {
+    let release = Release::FIFTH;
+    let (scratch, closed) = (Scratch::new(release), HeldPort::new());
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    cluster.etcdctl(["put", "/app/0", "live"]);
+    for archive in ["fresh", "empty"] {
+        scratch.expect(0, &["archive", "init", archive, "--unencrypted"]);
+    }
+    let config = release
+        .text("verdicts.yaml")
+        .replace("{closed}", &format!("http://127.0.0.1:{}", closed.number()))
+        .replace("{dir}", scratch.root())
+        .replace("{endpoint}", cluster.member(0).client_url());
+    let agent = Agent::start(&scratch, &config, "");
+    for recorded in release.list("verdicts.json") {
+        let path = recorded["path"].as_str().unwrap();
+        agent.wait_until(|| {
+            let found = differences_of_text(&recorded, &agent.get(path));
+            (!found.is_empty()).then(|| format!("{path}: {found:#?}"))
+        });
+    }
 }
 
 fn released_alerts_keep_their_names(release: Release) {

@@ -47,6 +47,12 @@ impl Release {
         month: "from=2025-06-01T00:00:00Z&to=2025-07-01T00:00:00Z",
         exchanges: 6,
     };
+    pub const FIFTH: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/e9d252d6"),
+        recorded_at: "17575",
+        month: "from=2025-09-01T00:00:00Z&to=2025-10-01T00:00:00Z",
+        exchanges: 0,
+    };
 
     pub fn text(self, name: &str) -> String {
         fs::read_to_string(Path::new(self.directory).join(name)).unwrap()
@@ -57,30 +63,30 @@ impl Release {
     }
 }
 
-/// Turns functions that take a [`Release`] into a test for each release.
+/// Turns functions that take a [`Release`] into a test for each release, or for those in brackets.
 macro_rules! for_each_release {
-    ($($test:ident),+ $(,)?) => {$(
-        mod $test {
+    ($($test:ident),+ $(,)?) => {
+        for_each_release!(
+            [
+                commit_474910f: FIRST,
+                commit_9f43257c: SECOND,
+                commit_ba051965: THIRD,
+                commit_17d1e281: FOURTH,
+                commit_e9d252d6: FIFTH
+            ],
+            $($test),+
+        );
+    };
+    ([$($name:ident: $release:ident),+], $test:ident) => {
+        mod $test {$(
             #[test]
-            fn commit_474910f() {
-                super::$test($crate::compatibility::golden::Release::FIRST);
+            fn $name() {
+                super::$test($crate::compatibility::golden::Release::$release);
             }
-
-            #[test]
-            fn commit_9f43257c() {
-                super::$test($crate::compatibility::golden::Release::SECOND);
-            }
-
-            #[test]
-            fn commit_ba051965() {
-                super::$test($crate::compatibility::golden::Release::THIRD);
-            }
-
-            #[test]
-            fn commit_17d1e281() {
-                super::$test($crate::compatibility::golden::Release::FOURTH);
-            }
-        }
+        )+}
+    };
+    ($releases:tt, $($test:ident),+) => {$(
+        for_each_release!($releases, $test);
     )+};
 }
 pub(crate) use for_each_release;

@@ -1,4 +1,4 @@
-//! Hosts on which a released version was recovering a cluster, or has restored one.
+//! Hosts on which a released version was recovering or rebuilding a cluster, or has restored one.
 
 use crate::compatibility::golden::{Release, Scratch};
 use crate::compatibility::schema::{elements, fields};
@@ -15,7 +15,17 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 /// The first process of the namespaces. It also reaps an etcd that has exited.
-const BOOT: &str = "ip link set lo up; echo ready; sleep infinity & wait";
+const BOOT: &str = "ip link set lo up; hostname node-1; echo ready; sleep infinity & wait";
+/// Gives the host its own system directories, with the recorded files in `root`, because a rebuild writes there.
+const REPLACE_SYSTEM_DIRECTORIES: &str = "
+    mount -t tmpfs tmpfs /usr/local/bin
+    for name in etcd rekindle; do
+        touch /usr/local/bin/$name; mount --bind bin/$name /usr/local/bin/$name
+    done
+    for directory in /etc /var/lib; do
+        mount -t tmpfs tmpfs $directory
+        [ ! -e root$directory ] || cp -r root$directory/. $directory
+    done";
 /// The programs that the recorded configuration and the recorded recovery name.
 const SCRIPTS: [(&str, &str); 3] = [
     ("ssh", "exec sh -c \"$2\""),
@@ -43,8 +53,9 @@ struct RecordedHost {
 }
 
 impl RecordedHost {
-    fn new(state: &str) -> Self {
-        let scratch = Scratch::of(Release::FOURTH, &format!("hosts/{state}"));
+    fn new(release: Release, case: &Value) -> Self {
+        let state = case["host"].as_str().unwrap();
+        let scratch = Scratch::of(release, &format!("hosts/{state}"));
         let bin = scratch.path("bin");
         fs::create_dir(&bin).unwrap();
         symlink(BINARY, bin.join("rekindle")).unwrap();
@@ -55,7 +66,7 @@ impl RecordedHost {
             program(&bin.join(name), text);
         }
         let mut unshare = Command::new("unshare");
-        unshare.args(["--map-root-user", "--net", "--pid", "--fork", "--mount-proc"]);
+        unshare.args(["--map-root-user", "--net", "--uts", "--pid", "--fork", "--mount-proc"]);
         unshare.args(["--kill-child=KILL", "sh", "-ec", BOOT]).env("PATH", search_path(&scratch));
         let mut owner = Background(unshare.stdout(Stdio::piped()).spawn().unwrap());
         let mut line = String::new();
@@ -70,10 +81,18 @@ impl RecordedHost {
         let mut command = Command::new("nsenter");
         command.clean_env().env("PATH", search_path(&self.scratch)).env("HOME", home);
         command.env("REKINDLE_LOCAL_ETCD", "none").stdin(Stdio::null());
-        command.args(["--user", "--preserve-credentials", "--net", "--mount"]);
+        command.args(["--user", "--preserve-credentials", "--net", "--uts", "--mount"]);
         command.arg(format!("--target={owner}")).arg(format!("--wd={home}"));
         command.arg(format!("--pid=/proc/{owner}/ns/pid_for_children")).arg(name);
         command
+    }
+
+    /// Turns this host into one that a rebuild can use.
+    fn install_system(&self) {
+        program(&self.scratch.path("bin/systemctl"), include_str!("systemctl.sh"));
+        let mut command = self.command("sh");
+        command.args(["-ec", REPLACE_SYSTEM_DIRECTORIES]);
+        done(command);
     }
 
     fn start_etcd(&self) {
@@ -95,12 +114,17 @@ fn search_path(scratch: &Scratch) -> String {
 }
 
 /// Runs the steps of a case on a new copy of its host.
-fn replay(case: &Value) -> RecordedHost {
-    let state = case["host"].as_str().unwrap();
-    let host = RecordedHost::new(state);
+fn replay(release: Release, case: &Value) -> RecordedHost {
+    let host = RecordedHost::new(release, case);
     if case["isRunning"] == true {
         host.start_etcd();
     }
+    run_steps(&host, case);
+    host
+}
+
+fn run_steps(host: &RecordedHost, case: &Value) {
+    let state = &case["host"];
     for step in elements(&case["steps"]) {
         let line = step["run"].as_str().unwrap();
         let mut command = host.command("rekindle");
@@ -112,27 +136,30 @@ fn replay(case: &Value) -> RecordedHost {
         let found = differences_of_output(step, Path::new(host.scratch.root()), &output);
         assert!(found.is_empty(), "{state}: {line}: {found:#?}\n{}", told(&output));
     }
-    host
 }
 
 #[test]
 fn a_released_recovery_is_resumed_by_its_id() {
-    for case in Release::FOURTH.list("sessions/resume.json") {
-        replay(&case);
+    for release in [Release::FOURTH, Release::FIFTH] {
+        for case in release.list("sessions/resume.json") {
+            replay(release, &case);
+        }
     }
 }
 
 #[test]
 fn a_released_recovery_is_rolled_back_by_its_id() {
-    for case in Release::FOURTH.list("sessions/rollback.json") {
-        replay(&case);
+    for release in [Release::FOURTH, Release::FIFTH] {
+        for case in release.list("sessions/rollback.json") {
+            replay(release, &case);
+        }
     }
 }
 
 #[test]
 fn a_released_restore_note_becomes_a_history_record() {
     let case = &Release::FOURTH.list("sessions/restore-note.json")[0];
-    let host = replay(case);
+    let host = replay(Release::FOURTH, case);
     let records = files(&host.scratch.path("archive/records/_history"));
     let [record] = &records[..] else { panic!("{records:?}") };
     let record: Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
@@ -143,5 +170,14 @@ fn a_released_restore_note_becomes_a_history_record() {
 
 #[test]
 fn a_database_that_a_released_coordinator_built_is_served() {
-    replay(&Release::FOURTH.list("sessions/built.json")[0]);
+    replay(Release::FOURTH, &Release::FOURTH.list("sessions/built.json")[0]);
+}
+
+#[test]
+fn a_rebuild_keeps_its_json_and_continues_from_a_released_record() {
+    for case in Release::FIFTH.list("sessions/rebuild.json") {
+        let host = RecordedHost::new(Release::FIFTH, &case);
+        host.install_system();
+        run_steps(&host, &case);
+    }
 }

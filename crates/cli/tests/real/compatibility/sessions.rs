@@ -3,6 +3,7 @@
 use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_shape, elements, fields};
 use crate::harness::{BINARY, Background, DEADLINE};
+use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{HeldPort, Version};
 use serde_json::Value;
@@ -76,7 +77,12 @@ pub fn differences_of_output(step: &Value, directory: &Path, output: &Output) ->
         let stderr = String::from_utf8_lossy(&output.stderr);
         return vec![format!("{}, not {}: {stderr}", output.status, step["exit"])];
     }
-    let mut found = lost_fields(step, &stdout);
+    differences_of_text(step, &stdout)
+}
+
+/// How a command's output, or the body of a response, differs from the recording.
+pub fn differences_of_text(step: &Value, stdout: &str) -> Vec<String> {
+    let mut found = lost_fields(step, stdout);
     if step["stdout"].as_str().is_some_and(|recorded| recorded != stdout) {
         found.push(format!("printed {stdout:?}, not {}", step["stdout"]));
     }
@@ -86,7 +92,7 @@ pub fn differences_of_output(step: &Value, directory: &Path, output: &Output) ->
     for (name, recorded) in fields(&step["values"]) {
         // A name is a top-level field or a JSON pointer.
         let pointer = format!("/{}", name.trim_start_matches('/'));
-        let document: Value = serde_json::from_str(&stdout).unwrap();
+        let document: Value = serde_json::from_str(stdout).unwrap();
         let current = document.pointer(&pointer).unwrap_or(&Value::Null);
         if current != recorded {
             found.push(format!("{name} is {current}, not {recorded}"));
@@ -183,6 +189,7 @@ fn the_jobs_of_an_etcd_restore_keep_their_messages() {
 fn released_names_select_and_keep_their_restore_points() {
     replay_on_a_cluster(Release::THIRD, "names");
     replay_on_a_cluster(Release::FOURTH, "names");
+    replay_on_a_cluster(Release::FIFTH, "names");
 }
 
 #[test]
@@ -201,6 +208,7 @@ fn failures_and_suggestions_keep_their_json() {
 fn a_host_runs_the_framed_steps_of_a_released_coordinator() {
     replay(Release::THIRD, "on-host", None);
     replay(Release::FOURTH, "on-host", None);
+    replay(Release::FIFTH, "on-host", None);
 }
 
 #[test]
@@ -211,6 +219,24 @@ fn a_host_calls_etcd_for_a_released_coordinator() {
 #[test]
 fn released_history_records_decide_the_same_restore_points() {
     replay(Release::FOURTH, "histories", None);
+}
+
+/// The `loss` in the only file with verification results of the archive `lost`.
+fn stored_loss(data: &Path) -> Value {
+    let results = files(&data.join("lost/verified"));
+    let [results] = &results[..] else { panic!("{results:?}") };
+    serde_json::from_slice::<Value>(&std::fs::read(results).unwrap()).unwrap()["loss"].take()
+}
+
+/// Released agents read the results of a later verification too, so the loss keeps its fields.
+#[test]
+fn a_released_loss_is_reported_and_kept() {
+    let scratch = replay(Release::FIFTH, "loss", None);
+    let recorded = stored_loss(&Path::new(Release::FIFTH.directory).join("data"));
+    let current = stored_loss(Path::new(scratch.root()));
+    for (name, value) in fields(&recorded) {
+        assert_eq!(current.get(name), Some(value), "{name}");
+    }
 }
 
 /// Most of these need a cloud provider or a pod to show an effect, so this only checks that the binary still knows the names.

@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 /// The releases with recorded webhook payloads.
-const RELEASES: [Release; 3] = [Release::SECOND, Release::THIRD, Release::FOURTH];
+const RELEASES: [Release; 4] = [Release::SECOND, Release::THIRD, Release::FOURTH, Release::FIFTH];
 /// The routing key in the recorded `agent.yaml`.
 const ROUTING_KEY: &str = "golden-routing-key";
 /// The fields whose values receivers act on. All other text is prose or a time.
