@@ -61,9 +61,10 @@ pub use keys::{
     RekeyRequest, Signer, SigningKey, SnapshotEncryptor, decrypt_stream, verify_statement,
 };
 pub use log::{
-    Backlog, Change, Claim, ClaimHandle, IDLE_HEARTBEAT_INTERVAL, Journal, JournalEntry,
-    JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob, MergeScheduler, Merger,
-    PendingSegment, SegmentBuilder, SourceMember, WatchedPeriod, WriterActivity, WrittenSegment,
+    ArchiveLink, Backlog, Change, Claim, ClaimHandle, IDLE_HEARTBEAT_INTERVAL, Journal,
+    JournalContents, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob,
+    MergeScheduler, Merger, PendingSegment, SegmentBuilder, SourceMember, WatchedPeriod,
+    WriterActivity, WriterLink, WrittenSegment,
 };
 pub use names::{Epoch, is_archive_folder};
 pub use plan::entry::BaseEntry;

@@ -10,7 +10,9 @@ mod machine;
 pub mod snapshot;
 mod status;
 
-pub use driver::api::{ArchiveOpener, Capture, CaptureOutcome, CaptureSignals, Error};
+pub use driver::api::{
+    ArchiveOpener, ArchiveUnlocker, Capture, CaptureOutcome, CaptureSignals, Error,
+};
 pub use driver::{archive_journals, recent_journals};
 pub use machine::Machine;
 pub use machine::continuity::Tail;

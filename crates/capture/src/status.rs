@@ -132,6 +132,16 @@ pub enum CaptureEvent {
         /// Last revision of the old timeline.
         until: Revision,
     },
+    /// An old journal may have changes that an archive lacks, but is not known to continue any of
+    /// its timelines.
+    BacklogKept {
+        /// Index of the archive.
+        archive: usize,
+        /// The journal's directory.
+        directory: std::path::PathBuf,
+        /// Last revision of the journal.
+        until: Revision,
+    },
     /// Shutdown has started. Received changes are written first.
     Stopping,
     /// A periodic progress report.

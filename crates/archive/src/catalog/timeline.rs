@@ -15,6 +15,9 @@ use std::collections::BTreeSet;
 /// The text is part of the format.
 pub(crate) const UNCONFIRMED_REASON: &str =
     "cannot confirm that the cluster's history continues from the change log in the archive";
+/// The `reason` of a timeline whose cluster is known to have left the parent.
+pub(crate) const RESTORED_REASON: &str =
+    "the cluster was restored: its data differs from the archive";
 /// The text that release 474910f wrote instead of [`UNCONFIRMED_REASON`], also after a rollback.
 const FIRST_UNCONFIRMED_REASON: &str =
     "nothing shows that the cluster has what was followed before";
@@ -60,7 +63,7 @@ pub(crate) struct TimelineOrigin {
 }
 
 impl TimelineOrigin {
-    fn id(self, cluster: ClusterId) -> TimelineId {
+    pub(crate) fn id(self, cluster: ClusterId) -> TimelineId {
         let parent = self.parent.map_or([0; 16], |parent| parent.0);
         let parts =
             [&cluster.0.to_le_bytes()[..], &parent, &self.fork_revision.get().to_le_bytes()];

@@ -1,77 +1,81 @@
-//! Writes the changes that only a journal has to the change log, without a cluster or a capture.
+//! Writes the changes that only a journal has to an archive, without a cluster or a capture.
 //!
-//! The journal is read without its lock and is not changed, so a capture may be running. A writer's
-//! claim is taken over at once, which loses nothing: the writer notices after its next segment.
+//! The changes extend the timeline whose end they continue. If the journal has returned from the
+//! past and left its timeline, they start another one.
+//!
+//! The journal is not changed, so a capture may be running. A writer's claim is taken over at once,
+//! which loses nothing: the writer notices after its next segment.
 
-use super::journal::{Journal, JournalView, WatchedPeriod};
-use super::journal_entry::JournalEntry;
-use super::writer::LogEnd;
-use crate::catalog::{Archive, object};
+use super::branch::{Branch, Comparison};
+use super::continuation::SIMULTANEOUS_MS;
+use super::{ArchiveLink, JournalContents, JournalEntry, JournalView, LogEnd, WatchedPeriod};
+use crate::catalog::{Archive, Listing, object};
 use crate::error::Error;
+use crate::format::TimelineId;
 use crate::format::header::Moment;
-use crate::read::read_base;
-use rekindle_etcd::{KeyValue, Revision};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use rekindle_etcd::{ClusterId, Revision};
+use std::cmp::Reverse;
 
-/// The maximum number of key versions that are compared with the archive.
-const MAX_RECORDS_COMPARED: usize = 100;
+/// The number of a cluster's newest timelines that a journal is compared with, besides those that
+/// its link names.
+const TIMELINES_COMPARED: usize = 4;
 
-/// The revisions that a journal has beyond the end of its cluster's timeline in an archive.
+/// The revisions that a journal has and an archive lacks.
 #[derive(Debug)]
 pub struct Backlog {
-    end: LogEnd,
+    timeline: TimelineId,
+    /// The timeline's last revision.
+    archived: Revision,
     /// The contiguous entries that are known to continue the timeline.
     deliverable: Vec<JournalEntry>,
+    /// The start of the timeline, if it does not exist yet.
+    branch: Option<Branch>,
 }
 
 impl Backlog {
-    /// Compares the journal in `directory` with an archive. `None` if the archive lacks nothing, or
-    /// if the journal has expired or belongs to another history.
-    ///
-    /// The journal continues the timeline if this host is its writer, if it observed the timeline's
-    /// end together with the writer, or if it stood by and has the same last key versions. Only the
-    /// last needs the private key.
-    pub fn find(archive: &Archive, directory: &Path, now: Moment) -> Result<Option<Self>, Error> {
-        let entries = Journal::entries_in(directory)?;
-        let Some(newest) = entries.last().filter(|newest| !newest.is_old(now)) else {
+    /// Compares a journal with an archive. `None` if the archive lacks nothing, or if the journal
+    /// has expired or is unrelated. Without the private key, only times and sizes are compared.
+    pub fn find(
+        archive: &Archive,
+        journal: &JournalContents,
+        now: Moment,
+    ) -> Result<Option<Self>, Error> {
+        let Some(newest) = journal.newest().filter(|newest| !newest.is_old(now)) else {
             return Ok(None);
         };
-        let last = newest.last;
-        let Some(end) = archive.log_end(newest.source.cluster)?.filter(|end| end.last < last)
-        else {
-            return Ok(None);
-        };
-        let link = Journal::link_in(directory, archive.id());
-        let link = link.filter(|(timeline, _)| *timeline == end.timeline);
-        let is_standby =
-            Journal::standby_timeline_in(directory, archive.id()) == Some(end.timeline);
-        let continues_log =
-            |entry: &JournalEntry| Some(entry.first) <= end.last.later(1) && end.last < entry.last;
-        let mut runs = entries.chunk_by(|one, next| one.last.later(1) == Some(next.first));
-        // Revisions in a gap may have been erased, and must not return.
-        let run = runs.find(|run| !end.has_gap && run.iter().any(continues_log));
-        let run = run.unwrap_or_default();
-        let unless_corrupt = |evidence: Result<bool, Error>| match evidence {
-            Err(Error::Journal { .. }) => Ok(false),
-            evidence => evidence,
-        };
-        let is_same_history = link.is_some()
-            || unless_corrupt(has_observed_end(archive, &end, run))?
-            || is_standby && unless_corrupt(has_same_last_records(archive, &end, run))?;
-        if !is_same_history && !is_standby {
-            return Ok(None);
+        archive.check_location()?;
+        let (listing, link) = (archive.list()?, journal.link_to(archive.id()));
+        let ends = timeline_ends(archive, &listing, newest.source.cluster, link)?;
+        let search = Search { archive, listing: &listing, entries: &journal.entries, link, ends };
+        if let Some(backlog) = search.continuation(newest)? {
+            return Ok(Some(backlog));
         }
-        let limit = link.and_then(|(_, limit)| limit).unwrap_or(last);
-        let is_deliverable =
-            |entry: &&JournalEntry| is_same_history && end.last < entry.last && entry.last <= limit;
-        let deliverable = run.iter().filter(is_deliverable).cloned().collect();
-        Ok(Some(Self { end, deliverable }))
+        if let Some(backlog) = search.branch(newest)? {
+            return Ok(Some(backlog));
+        }
+        let current = archive.current_timeline(&listing, newest.source.cluster)?;
+        let own = search.ends.iter().find(|end| Some(end.timeline) == current);
+        // Without the private key, a later time is the only sign of other changes at these revisions.
+        let may_lack = |end: &&LogEnd| {
+            end.last < newest.last || !archive.can_decrypt() && is_later(newest.state_at, end)
+        };
+        let own = own.filter(|end| link.names(end.timeline)).filter(may_lack);
+        Ok(own.map(|end| Self::after(end, &[])))
     }
 
-    /// The last revision that the archive has.
+    fn after(end: &LogEnd, entries: &[JournalEntry]) -> Self {
+        let deliverable = entries.to_vec();
+        Self { timeline: end.timeline, archived: end.last, deliverable, branch: None }
+    }
+
+    /// The timeline that lacks the revisions.
+    pub fn timeline(&self) -> TimelineId {
+        self.timeline
+    }
+
+    /// The last revision that the timeline has.
     pub fn archived(&self) -> Revision {
-        self.end.last
+        self.archived
     }
 
     /// Whether the first revision can be written: no gap precedes it, and it is known to continue
@@ -84,19 +88,27 @@ impl Backlog {
     /// that the timeline is then known to have. `host` names this host in the claim.
     ///
     /// # Errors
-    /// [`Error::WriterSuperseded`] if another writer took over meanwhile; [`Error::Store`]. The
-    /// revisions before the failure remain written.
+    /// [`Error::WriterSuperseded`] if another writer extended the timeline meanwhile;
+    /// [`Error::Store`]. The revisions before the failure remain written.
     pub fn deliver(
         &self,
         archive: &Archive,
         host: &str,
         now: fn() -> Moment,
     ) -> Result<Revision, Error> {
+        self.branch.iter().try_for_each(|branch| branch.create(archive))?;
         // With an ID of its own, this writer makes a capture on the same host stand by.
-        let mut writer = archive.claim(self.end.timeline, object::random_id()?, host, now())?;
-        let mut intact = self.deliverable.iter().map_while(|entry| entry.read().ok());
-        let reached = intact.try_fold(self.end.last, |_, pending| {
-            writer.append(&pending, now()).map(|_| pending.last)
+        let mut writer = archive.claim(self.timeline, object::random_id()?, host, now())?;
+        // Only after the claim can the end no longer move.
+        let reached = archive.timeline_end(&archive.list()?, self.timeline).and_then(|end| {
+            if end.map(|end| end.last) != Some(self.archived) {
+                let (place, host) = (archive.store().location().into(), "another host".into());
+                return Err(Error::WriterSuperseded { place, host });
+            }
+            let mut intact = self.deliverable.iter().map_while(|entry| entry.read().ok());
+            intact.try_fold(self.archived, |_, pending| {
+                writer.append(&pending, now()).map(|_| pending.last)
+            })
         });
         // After a failed release, the next writer waits for the takeover timeout.
         let _ = writer.claim_handle().release(host, now());
@@ -104,54 +116,140 @@ impl Backlog {
     }
 }
 
-/// Whether this host was receiving the contiguous entries `run` when the timeline's end was written.
-fn has_observed_end(archive: &Archive, end: &LogEnd, run: &[JournalEntry]) -> Result<bool, Error> {
-    let Some((first, last)) = run.first().zip(run.last()) else { return Ok(false) };
-    let watched = first.received_at(first.first)?.map(|since| WatchedPeriod {
-        cluster: last.source.cluster,
-        revision: first.first,
-        since,
-        until: last.state_at,
-    });
-    archive
-        .has_observed_log_end(&JournalView::new(end.timeline, run.to_vec()).with_watched(watched))
+/// The ends of the timelines that a journal may belong to. The one that this host has written comes
+/// first, and then the longer before the shorter.
+fn timeline_ends(
+    archive: &Archive,
+    listing: &Listing,
+    cluster: ClusterId,
+    link: ArchiveLink,
+) -> Result<Vec<LogEnd>, Error> {
+    let mut timelines = Vec::new();
+    for base in listing.bases.iter().rev().filter(|base| base.header.facts.cluster == cluster) {
+        let is_relevant = timelines.len() < TIMELINES_COMPARED || link.names(base.timeline());
+        if is_relevant && !timelines.contains(&base.timeline()) {
+            timelines.push(base.timeline());
+        }
+    }
+    let ends = timelines.into_iter().map(|timeline| archive.timeline_end(listing, timeline));
+    let mut ends = ends.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
+    ends.sort_by_key(|end| (link.writer_of(end.timeline).is_none(), Reverse(end.last)));
+    Ok(ends)
 }
 
-/// Whether the keys that `run` changed last before the timeline's end have the same versions in the
-/// archive. Deletions alone prove nothing.
-fn has_same_last_records(
-    archive: &Archive,
-    end: &LogEnd,
-    run: &[JournalEntry],
-) -> Result<bool, Error> {
-    if !archive.can_decrypt() {
-        return Ok(false);
+/// Whether `at` is clearly after the end of a timeline.
+fn is_later(at: Moment, end: &LogEnd) -> bool {
+    at.0 > end.time().0.saturating_add(SIMULTANEOUS_MS)
+}
+
+/// The search for the timeline of one journal.
+struct Search<'a> {
+    archive: &'a Archive,
+    listing: &'a Listing,
+    entries: &'a [JournalEntry],
+    link: ArchiveLink,
+    ends: Vec<LogEnd>,
+}
+
+impl Search<'_> {
+    /// The entries without a gap that include `revision`.
+    fn run_with(&self, timeline: TimelineId, revision: Revision) -> JournalView {
+        let mut runs = self.entries.chunk_by(|one, next| one.last.later(1) == Some(next.first));
+        let run = runs.find(|run| run.iter().any(|it| (it.first..=it.last).contains(&revision)));
+        JournalView::new(timeline, run.unwrap_or_default().to_vec()).with_link(self.link)
     }
-    let mut recent = Vec::new();
-    for entry in run.iter().rev().filter(|entry| entry.first <= end.last) {
-        let records = entry.records()?.into_iter().rev();
-        let archived = records.filter(|(key, _)| key.revision <= end.last);
-        recent.extend(archived.take(MAX_RECORDS_COMPARED - recent.len()));
-        if recent.len() == MAX_RECORDS_COMPARED {
-            break;
+
+    fn comparison<'a>(&'a self, run: &'a JournalView) -> Comparison<'a> {
+        Comparison { archive: self.archive, listing: self.listing, run }
+    }
+
+    /// Whether a timeline is known to have the journal's last revision.
+    fn is_archived(&self, newest: &JournalEntry) -> Result<bool, Error> {
+        for end in self.ends.iter().filter(|end| end.last >= newest.last) {
+            let run = self.run_with(end.timeline, newest.last);
+            if end.last == newest.last && self.continues_until(&run, end)?.is_some()
+                || self.comparison(&run).is_same_at(newest.last)? == Some(true)
+            {
+                return Ok(true);
+            }
         }
+        Ok(false)
     }
-    let (mut keys, mut expected) = (BTreeSet::new(), BTreeMap::new());
-    for (key, value) in recent {
-        let Ok(name) = KeyValue::parse(&value).map(|kv| kv.key.to_vec()) else { return Ok(false) };
-        if keys.insert(name) && !key.tombstone {
-            expected.insert(key, value);
+
+    /// The entries that continue the end of an existing timeline.
+    fn continuation(&self, newest: &JournalEntry) -> Result<Option<Backlog>, Error> {
+        // Revisions in a gap may have been erased, and must not return.
+        for end in self.ends.iter().filter(|end| end.last < newest.last && !end.has_gap) {
+            let run = self.run_with(end.timeline, end.last.later(1).unwrap_or(end.last));
+            let Some(until) = self.continues_until(&run, end)? else { continue };
+            let first = run.entries.partition_point(|entry| entry.last <= end.last);
+            let after = run.entries.partition_point(|entry| entry.last <= until);
+            let Some(entries) = run.entries.get(first..after).filter(|it| !it.is_empty()) else {
+                continue;
+            };
+            // The writer's timeline is always completed, because only its log has the times.
+            if self.link.writer_of(end.timeline).is_none() && self.is_archived(newest)? {
+                return Ok(None);
+            }
+            return Ok(Some(Backlog::after(end, entries)));
         }
+        Ok(None)
     }
-    let listing = archive.list()?;
-    let entry = listing.bases.iter().rev().find(|base| base.timeline() == end.timeline);
-    let Some(entry) = entry.filter(|_| !expected.is_empty()) else { return Ok(false) };
-    let base = read_base(archive, entry)?;
-    let found = if entry.header.facts.last < end.last {
-        let (base, tail) = archive.log_after(entry)?.plan_restore(base, end.last)?;
-        archive.find_keys(entry, &base, Some(&tail), &keys)?
-    } else {
-        archive.find_keys(entry, &base, None, &keys)?
-    };
-    Ok(found.into_iter().map(|record| (record.key, record.value)).eq(expected))
+
+    /// The last revision of `run` that is known to continue `end`.
+    fn continues_until(&self, run: &JournalView, end: &LogEnd) -> Result<Option<Revision>, Error> {
+        let Some((first, last)) = run.entries.first().zip(run.entries.last()) else {
+            return Ok(None);
+        };
+        if let Some(until) = run.continues_until(end).filter(|until| *until > end.last) {
+            return Ok(Some(until));
+        }
+        let has_observed = first.received_at(first.first).and_then(|since| {
+            let watched = since.map(|since| WatchedPeriod {
+                cluster: last.source.cluster,
+                revision: first.first,
+                since,
+                until: last.state_at,
+            });
+            self.archive.has_observed_end(&run.clone().with_watched(watched), end)
+        });
+        let has_observed = match has_observed {
+            Err(Error::Journal { .. }) => false,
+            result => result?,
+        };
+        // A timeline that a rollback started can end in the past of an earlier journal.
+        let may_be_own = self.link.names(end.timeline)
+            || self.link.timeline().is_some() && !run.had_passed(end.last, end.time());
+        let is_continued =
+            has_observed || may_be_own && self.comparison(run).is_same_at(end.last)? == Some(true);
+        let limit = self.link.writer_of(end.timeline).and_then(|link| link.until);
+        Ok(is_continued.then_some(limit.unwrap_or(Revision::MAX)))
+    }
+
+    /// The entries that differ from a timeline, and were received after its end. The cluster has
+    /// then returned to the past. Changes from before the end may come from a corrupt member.
+    fn branch(&self, newest: &JournalEntry) -> Result<Option<Backlog>, Error> {
+        let has_ended = |end: &&LogEnd| newest.state_at > end.time();
+        for end in self.ends.iter().filter(has_ended).filter(|_| self.link.timeline().is_some()) {
+            let last = end.last.min(newest.last);
+            let run = self.run_with(end.timeline, last);
+            let comparison = self.comparison(&run);
+            let Some(difference) = comparison.first_difference(last)? else { continue };
+            if run.received_at(difference)? <= Some(end.time()) {
+                continue;
+            }
+            if self.is_archived(newest)? {
+                return Ok(None);
+            }
+            let Some(branch) = comparison.branch_before(difference)? else { continue };
+            let (timeline, archived) = branch.end();
+            let limit = self.link.writer_of(end.timeline).and_then(|link| link.until);
+            let is_next = |entry: &&JournalEntry| {
+                archived < entry.last && limit.is_none_or(|limit| entry.last <= limit)
+            };
+            let deliverable = run.entries.iter().filter(is_next).cloned().collect();
+            return Ok(Some(Backlog { timeline, archived, deliverable, branch: Some(branch) }));
+        }
+        Ok(None)
+    }
 }

@@ -3,13 +3,15 @@
 //! archive, and anything lost from it is recovered from a snapshot.
 
 use super::journal_entry::{ENTRY_EXTENSION, JournalEntry, remove_spool_file, spool_error};
+use super::journal_link::{ArchiveLink, WriterLink};
+use super::journal_view::JournalView;
 use super::segment_builder::PendingSegment;
 use crate::catalog::marks::GRACE_PERIOD_MS;
 use crate::catalog::object;
 use crate::error::Error;
 use crate::format::header::Moment;
 use crate::format::{ArchiveId, ObjectId, TimelineId};
-use rekindle_etcd::{ClusterId, Revision};
+use rekindle_etcd::Revision;
 use rekindle_os::directory::open_lock_file;
 use rekindle_os::fs::{Durability, write_atomic};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -113,24 +115,9 @@ impl Journal {
     }
 
     /// The complete entries in a directory, in order, read without the lock.
-    pub(super) fn entries_in(directory: &Path) -> Result<Vec<JournalEntry>, Error> {
+    fn entries_in(directory: &Path) -> Result<Vec<JournalEntry>, Error> {
         let paths = list_files(directory, ENTRY_EXTENSION)?;
         Ok(paths.iter().filter_map(|path| JournalEntry::open(path)).collect())
-    }
-
-    /// The timeline of `archive` that the journal in `directory` continues, and the last revision
-    /// that does if there is a limit.
-    pub(super) fn link_in(
-        directory: &Path,
-        archive: ArchiveId,
-    ) -> Option<(TimelineId, Option<Revision>)> {
-        parse_link(&std::fs::read_to_string(link_path(directory, archive)).ok()?)
-    }
-
-    /// The timeline of `archive` to which another host writes the changes of the journal in
-    /// `directory`.
-    pub(super) fn standby_timeline_in(directory: &Path, archive: ArchiveId) -> Option<TimelineId> {
-        TimelineId::parse(std::fs::read_to_string(standby_path(directory, archive)).ok()?.trim())
     }
 
     /// Whether the changes in a journal directory were written to `archive`, by this host or
@@ -139,32 +126,58 @@ impl Journal {
         link_path(directory, archive).exists() || standby_path(directory, archive).exists()
     }
 
-    /// The timeline of `archive` that this journal continues. Set once this host has written a base
-    /// backup to it, and until the cluster's history is found to have changed.
+    /// The timeline of `archive` to which this host writes the journal. Set once this host has
+    /// written a base backup to it, and until the cluster's history is found to have changed.
     pub fn linked_timeline(&self, archive: ArchiveId) -> Option<TimelineId> {
-        let (timeline, until) = Self::link_in(&self.directory, archive)?;
-        until.is_none().then_some(timeline)
+        let link = self.link_to(archive).writer?;
+        link.until.is_none().then_some(link.timeline)
     }
 
-    /// The timeline of `archive` that this journal continued only up to a revision, and that
-    /// revision. Later revisions may belong to another history.
-    pub fn link_limit(&self, archive: ArchiveId) -> Option<(TimelineId, Revision)> {
-        let (timeline, until) = Self::link_in(&self.directory, archive)?;
-        Some((timeline, until?))
+    /// What this journal has recorded about the timelines of `archive`.
+    pub fn link_to(&self, archive: ArchiveId) -> ArchiveLink {
+        Self::link_in(&self.directory, archive)
+    }
+
+    /// Like [`Self::link_to`] for the journal in `directory`. Does not take the lock.
+    fn link_in(directory: &Path, archive: ArchiveId) -> ArchiveLink {
+        let standby = WriterLink::read(&standby_path(directory, archive));
+        ArchiveLink {
+            writer: WriterLink::read(&link_path(directory, archive)),
+            standby: standby.map(|link| link.timeline),
+        }
     }
 
     /// The revisions up to which journal entries must still be written to archives that were
     /// unreachable.
     fn pending_limits(&self) -> Result<BTreeSet<Revision>, Error> {
-        let marks = list_files(&self.directory, LINK_EXTENSION)?.into_iter();
-        let until = marks.filter_map(|path| parse_link(&std::fs::read_to_string(path).ok()?)?.1);
-        Ok(until.collect())
+        let links = list_files(&self.directory, LINK_EXTENSION)?.into_iter();
+        Ok(links.filter_map(|path| WriterLink::read(&path)?.until).collect())
     }
 
-    /// Records that this journal now continues `timeline` in `archive`.
-    pub fn link(&mut self, archive: ArchiveId, timeline: TimelineId) -> Result<(), Error> {
-        self.write_state_file(&self.link_path(archive), format!("{timeline}\n").as_bytes())?;
+    /// Records that this journal now continues `timeline` in `archive`, and that both have the same
+    /// history up to revision `common`.
+    pub fn link(
+        &mut self,
+        archive: ArchiveId,
+        timeline: TimelineId,
+        common: Option<Revision>,
+    ) -> Result<(), Error> {
+        self.write_link(&self.link_path(archive), WriterLink { timeline, until: None, common })?;
         self.mark_timeline_started(archive)
+    }
+
+    /// Records that `archive` has stored one of this journal's entries in `timeline`. If the record
+    /// cannot be written, the entry itself still shows that.
+    pub fn record_stored(&self, archive: ArchiveId, timeline: TimelineId, entry: &JournalEntry) {
+        let link = self.link_to(archive).writer.filter(|link| link.timeline == timeline);
+        if let Some(link) = link.filter(|_| self.entry_containing(entry.last) == Some(entry)) {
+            let link = WriterLink { common: link.common.max(Some(entry.last)), ..link };
+            let _ = write_small(&self.link_path(archive), link.to_string().as_bytes());
+        }
+    }
+
+    fn write_link(&mut self, path: &Path, link: WriterLink) -> Result<(), Error> {
+        self.write_state_file(path, link.to_string().as_bytes())
     }
 
     /// Records that the first base backup of the new timeline exists. Later base backups are
@@ -185,9 +198,9 @@ impl Journal {
 
     /// Calls [`Self::abandon_timeline`] for every archive that this journal's changes were written to.
     pub fn abandon_all_timelines(&mut self) -> Result<(), Error> {
-        self.linked_timelines()?
-            .into_iter()
-            .try_for_each(|(archive, timeline)| self.abandon_timeline(archive, timeline))
+        let links = JournalContents::new(&self.directory, Vec::new())?.links.into_iter();
+        let mut timelines = links.filter_map(|(archive, link)| Some((archive, link.timeline()?)));
+        timelines.try_for_each(|(archive, timeline)| self.abandon_timeline(archive, timeline))
     }
 
     /// The timeline of `archive` that the cluster has left, unless this host has written a base
@@ -224,24 +237,19 @@ impl Journal {
     /// entries may still be written.
     pub fn limit_all_links(&mut self) -> Result<(), Error> {
         let Some(until) = self.last() else { return self.unlink_all() };
-        for path in list_files(&self.directory, LINK_EXTENSION)? {
-            let text =
-                std::fs::read_to_string(&path).map_err(|error| spool_error(&path, &error))?;
-            if let Some((timeline, None)) = parse_link(&text) {
-                self.write_state_file(&path, format!("{timeline} {until}\n").as_bytes())?;
-            }
-        }
-        Ok(())
+        let paths = list_files(&self.directory, LINK_EXTENSION)?;
+        paths.iter().try_for_each(|path| self.limit_link_at(path, until))
     }
 
     /// Like [`Self::limit_all_links`] for one archive, in which another host now writes a different
     /// timeline.
     pub fn limit_link(&mut self, archive: ArchiveId) -> Result<(), Error> {
-        match self.linked_timeline(archive).zip(self.last()) {
-            Some((timeline, until)) => self.write_state_file(
-                &self.link_path(archive),
-                format!("{timeline} {until}\n").as_bytes(),
-            ),
+        self.last().map_or(Ok(()), |until| self.limit_link_at(&self.link_path(archive), until))
+    }
+
+    fn limit_link_at(&mut self, path: &Path, until: Revision) -> Result<(), Error> {
+        match WriterLink::read(path).filter(|link| link.until.is_none()) {
+            Some(link) => self.write_link(path, WriterLink { until: Some(until), ..link }),
             None => Ok(()),
         }
     }
@@ -431,13 +439,12 @@ impl Journal {
     }
 
     /// Moves the contents to `directory` with a single rename, replacing anything there, and
-    /// continues with an empty journal. Returns the moved journal, whose entries archives may still
-    /// need.
+    /// continues with an empty journal.
     ///
     /// # Errors
     /// [`Error::Spool`]. This journal is unchanged after an error.
-    pub fn rotate_to(&mut self, directory: &Path, now: Moment) -> Result<Self, Error> {
-        let next = directory.with_extension(NEXT_EXTENSION);
+    pub fn rotate_to(&mut self, directory: &Path, now: Moment) -> Result<(), Error> {
+        let next = self.directory.with_extension(NEXT_EXTENSION);
         for old in [directory, &next] {
             match std::fs::remove_dir_all(old) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -456,12 +463,8 @@ impl Journal {
         });
         moved.map_err(|error| spool_error(&own, &error))?;
         begun.directory = own;
-        let mut aside = std::mem::replace(self, begun);
-        directory.clone_into(&mut aside.directory);
-        for kept in &mut aside.entries {
-            kept.path = directory.join(kept.path.file_name().unwrap_or_default()).into();
-        }
-        Ok(aside)
+        *self = begun;
+        Ok(())
     }
 
     /// Creates an empty journal that keeps the writer ID, the authentication status and the
@@ -479,34 +482,55 @@ impl Journal {
         Ok(next)
     }
 
-    /// The archives and timelines that this journal's changes were written to, by this host or
-    /// another.
-    pub fn linked_timelines(&self) -> Result<BTreeMap<ArchiveId, TimelineId>, Error> {
-        // This host's own entries come last, so that they take precedence.
-        let marks = list_files(&self.directory, STANDBY_EXTENSION)?.into_iter();
-        let marks = marks.chain(list_files(&self.directory, LINK_EXTENSION)?);
-        let parse = |path: PathBuf| {
-            let archive = ArchiveId::parse(path.file_stem()?.to_str()?)?;
-            Some((archive, parse_link(&std::fs::read_to_string(path).ok()?)?.0))
-        };
-        Ok(marks.filter_map(parse).collect())
+    /// A view of the journal entries up to revision `last`, for comparing them with `timeline`.
+    pub fn view(&self, timeline: TimelineId, last: Revision) -> JournalView {
+        let entries = self.entries.iter().filter(|entry| entry.first <= last).cloned().collect();
+        let next = self.entries.iter().find(|entry| entry.last > last).cloned();
+        JournalView::new(timeline, entries).with_next(next)
     }
 
-    /// A view of the journal entries up to revision `last`, for writing a base backup to
-    /// `timeline`.
-    pub fn view(&self, timeline: TimelineId, last: Revision) -> JournalView {
-        let kept = self.entries.iter().filter(|kept| kept.first <= last).cloned().collect();
-        let next = self.entries.iter().find(|kept| kept.last > last).cloned();
-        JournalView { timeline, entries: kept, next, watched: None }
+    /// The journal's present entries and links.
+    pub fn contents(&self) -> Result<JournalContents, Error> {
+        JournalContents::new(&self.directory, self.entries.iter().cloned().collect())
     }
 }
 
-/// Parses a `.feeds` file: the timeline, and the last revision to write to it if there is a limit.
-fn parse_link(text: &str) -> Option<(TimelineId, Option<Revision>)> {
-    let Some((timeline, until)) = text.trim().split_once(' ') else {
-        return Some((TimelineId::parse(text.trim())?, None));
-    };
-    Some((TimelineId::parse(timeline)?, Some(Revision::new(until.parse().ok()?)?)))
+/// The entries of a journal and its links to archives, as they were at one time.
+#[derive(Clone, Debug)]
+pub struct JournalContents {
+    pub(super) entries: Vec<JournalEntry>,
+    links: BTreeMap<ArchiveId, ArchiveLink>,
+}
+
+impl JournalContents {
+    /// Reads the journal in `directory` without its lock.
+    pub fn read(directory: &Path) -> Result<Self, Error> {
+        Self::new(directory, Journal::entries_in(directory)?)
+    }
+
+    fn new(directory: &Path, entries: Vec<JournalEntry>) -> Result<Self, Error> {
+        let mut paths = list_files(directory, STANDBY_EXTENSION)?;
+        paths.append(&mut list_files(directory, LINK_EXTENSION)?);
+        let archives =
+            paths.iter().filter_map(|path| ArchiveId::parse(path.file_stem()?.to_str()?));
+        let links = archives.map(|archive| (archive, Journal::link_in(directory, archive)));
+        Ok(Self { entries, links: links.collect() })
+    }
+
+    /// The newest entry.
+    pub fn newest(&self) -> Option<&JournalEntry> {
+        self.entries.last()
+    }
+
+    /// The archives that the journal's changes were written to, by this host or another.
+    pub fn archives(&self) -> impl Iterator<Item = ArchiveId> {
+        self.links.keys().copied()
+    }
+
+    /// What the journal has recorded about the timelines of `archive`.
+    pub fn link_to(&self, archive: ArchiveId) -> ArchiveLink {
+        self.links.get(&archive).copied().unwrap_or_default()
+    }
 }
 
 fn link_path(directory: &Path, archive: ArchiveId) -> PathBuf {
@@ -533,83 +557,6 @@ fn list_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> 
     }
     paths.sort();
     Ok(paths)
-}
-
-/// A view of the journal for writing a base backup. Segments that were written from the view's
-/// entries can be compared without reading the archive.
-#[derive(Clone, Debug)]
-pub struct JournalView {
-    /// The timeline that the journal entries belong to.
-    pub timeline: TimelineId,
-    entries: Vec<JournalEntry>,
-    /// The first entry with revisions after the view's last revision.
-    pub(crate) next: Option<JournalEntry>,
-    /// The period in which the journal's host has watched the cluster, if it is watching.
-    pub(crate) watched: Option<WatchedPeriod>,
-}
-
-/// A period in which a host has watched one history of a cluster, without missing a revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WatchedPeriod {
-    /// The ID of the watched cluster.
-    pub cluster: ClusterId,
-    /// The cluster's revision at the start of the period.
-    pub revision: Revision,
-    /// The first time at which the watch was up to date.
-    pub since: Moment,
-    /// The last time at which the watch was up to date.
-    pub until: Moment,
-}
-
-impl JournalView {
-    /// A view of all `entries`.
-    pub(super) fn new(timeline: TimelineId, entries: Vec<JournalEntry>) -> Self {
-        Self { timeline, entries, next: None, watched: None }
-    }
-
-    /// Adds the period in which the journal's host has watched the cluster. The journal cannot show
-    /// that period if the cluster was idle.
-    #[must_use]
-    pub fn with_watched(self, watched: Option<WatchedPeriod>) -> Self {
-        Self { watched, ..self }
-    }
-
-    /// The first revision from which the journal has no gap up to `last`.
-    pub(crate) fn contiguous_start(&self, last: Revision) -> Option<Revision> {
-        let mut runs = self.entries.chunk_by(|one, next| one.last.later(1) == Some(next.first));
-        let run =
-            runs.find(|run| run.iter().any(|kept| (kept.first..=kept.last).contains(&last)))?;
-        run.first().map(|kept| kept.first)
-    }
-
-    /// Contiguous journal entries that cover a range of revisions. The first and last may extend
-    /// beyond it.
-    pub(crate) fn entries_covering(
-        &self,
-        first: Revision,
-        last: Revision,
-    ) -> Option<&[JournalEntry]> {
-        let begin = self.entries.partition_point(|kept| kept.last < first);
-        let end = self.entries.partition_point(|kept| kept.first <= last);
-        let pieces = self.entries.get(begin..end)?;
-        let goes_on = pieces.is_sorted_by(|one, next| one.last.later(1) == Some(next.first));
-        let ends = (pieces.first()?.first <= first, pieces.last()?.last >= last);
-        (goes_on && ends == (true, true)).then_some(pieces)
-    }
-
-    /// The contiguous journal entries that cover exactly this range of revisions. Empty if there
-    /// are none.
-    pub(crate) fn exact_entries(&self, first: Revision, last: Revision) -> &[JournalEntry] {
-        let begin = self.entries.partition_point(|kept| kept.first < first);
-        let end = self.entries.partition_point(|kept| kept.last <= last);
-        let pieces = self.entries.get(begin..end).unwrap_or_default();
-        let goes_on = pieces.windows(2).all(|pair| match pair {
-            [one, next] => one.last.later(1) == Some(next.first),
-            _ => true,
-        });
-        let ends = pieces.first().map(|kept| kept.first).zip(pieces.last().map(|kept| kept.last));
-        if goes_on && ends == Some((first, last)) { pieces } else { &[] }
-    }
 }
 
 fn write_small(path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -7,8 +7,8 @@
 //! Invariants: segments of different epochs are never merged, journal data never replaces segments
 //! written by another host, and a merged segment is never removed if it is the only copy.
 
-use super::journal::JournalView;
 use super::journal_entry::JournalEntry;
+use super::journal_view::JournalView;
 use super::merged_segment::MergedSegment;
 use super::segment_builder::SourceMember;
 use super::writer::{WriterTenure, WrittenSegment};

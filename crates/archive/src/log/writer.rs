@@ -91,6 +91,20 @@ pub struct LogEnd {
     /// separate `save`. The revisions in between may still be written from a journal. `None` if any
     /// of them was erased.
     pub last_captured: Option<Revision>,
+    /// The last revision of the highest segment that a capture has written, and its time.
+    pub(super) last_segment: Option<(Revision, Moment)>,
+}
+
+impl LogEnd {
+    /// Whether the timeline ends with a base backup that no captured segment reaches.
+    pub(super) fn is_base_backup(&self) -> bool {
+        self.last_segment.is_none_or(|(last, _)| last < self.base)
+    }
+
+    /// The last time at which a base backup or segment found the cluster in this timeline.
+    pub(super) fn time(&self) -> Moment {
+        self.last_segment.map_or(self.base_at, |(_, at)| at.max(self.base_at))
+    }
 }
 
 /// Writes the change log of a timeline for as long as its claim is the newest.
@@ -143,6 +157,11 @@ impl Archive {
         }
     }
 
+    /// The cluster's current timeline. `None` if the archive has no base backup of the cluster.
+    pub fn current_timeline_of(&self, cluster: ClusterId) -> Result<Option<TimelineId>, Error> {
+        self.current_timeline(&self.list()?, cluster)
+    }
+
     /// The extent of a timeline. `None` if the timeline has no base backup.
     pub fn timeline_end(
         &self,
@@ -163,8 +182,13 @@ impl Archive {
         let has_hole = inventory.log(timeline).iter().any(is_erased)
             || living.iter().any(|it| !it.is_empty() && it.last > last);
         let is_followed = |it: &&SegmentEntry| it.epoch != Epoch::NONE && !it.is_empty();
-        let followed = living.iter().filter(is_followed).map(|segment| segment.last).max();
-        let followed = followed.filter(|end| *end < base && last == base);
+        let highest = living.iter().filter(is_followed).max_by_key(|it| (it.last, it.epoch));
+        let followed = highest.map(|it| it.last).filter(|end| *end < base && last == base);
+        let time = match headers(self, highest.map_or(&[], std::slice::from_ref)).pop() {
+            Some(Ok(header)) => header.facts.state_at,
+            Some(Err(error)) if !error.is_corrupt_or_missing() => return Err(error),
+            _ => Moment::default(),
+        };
         // Journals still hold records that were erased from a later base backup or segment, and
         // must not restore them.
         let is_whole = |end: &Revision| {
@@ -181,6 +205,7 @@ impl Archive {
             last,
             has_gap: has_hole,
             last_captured: followed,
+            last_segment: highest.map(|segment| (segment.last, time)),
         }))
     }
 

@@ -10,7 +10,6 @@ mod digest_table;
 mod last_base;
 mod log_reuse;
 mod pack;
-mod same_history;
 mod sizes;
 mod timeline;
 mod walk;
@@ -305,8 +304,8 @@ fn check_and_list(archive: &Archive) -> Result<(Listing, Vec<Error>), Error> {
     Ok((listing, unreadable.map(tolerate_corrupt_base).collect::<Result<_, _>>()?))
 }
 
-/// Whether this host has captured the cluster continuously, or its journal has observed the end of
-/// the chosen timeline's log.
+/// Whether this host has captured the cluster continuously, or its journal continues the end of
+/// the chosen timeline.
 fn is_followed(request: &BaseRequest<'_>, choice: &TimelineChoice) -> Result<bool, Error> {
     if request.is_continuous {
         return Ok(true);
@@ -314,7 +313,7 @@ fn is_followed(request: &BaseRequest<'_>, choice: &TimelineChoice) -> Result<boo
     let TimelineChoice::Continue(timeline) = *choice else { return Ok(false) };
     let log = request.journal.filter(|_| request.abandoned != Some(timeline));
     let log = log.filter(|log| log.timeline == timeline);
-    log.map_or(Ok(false), |log| request.archive.has_observed_log_end(log))
+    log.map_or(Ok(false), |log| request.archive.is_continued_by(log))
 }
 
 /// The error for a timeline that another host started first.
@@ -401,8 +400,13 @@ fn relate_to_timeline<S: ReadAt>(
                 return Ok(TimelineRelation::Contradicts(begin, contradiction, fork));
             }
         }
-    } else if let Some(newest) = newest.filter(|_| from.is_none()) {
+    } else if let Some(newest) = newest
+        && (from.is_none() || !followed && from < Some(newest.revision()))
+    {
         has_diverged |= !log_reuse::continues_base(request.archive, newest, backend)?;
+        goes_on &= followed
+            || request.archive.can_decrypt()
+            || !timeline::may_have_restarted_before(request, newest, &backend.facts()?)?;
     }
     Ok(match (has_diverged, goes_on) {
         (true, _) => TimelineRelation::Leaves(tail, TimelineChoice::abandon(timeline)),

@@ -2,7 +2,7 @@
 
 use super::{BaseRequest, SnapshotOrigin};
 use crate::catalog::dispute::DISPUTE_REASON;
-use crate::catalog::timeline::{TimelineOrigin, UNCONFIRMED_REASON};
+use crate::catalog::timeline::{RESTORED_REASON, TimelineOrigin, UNCONFIRMED_REASON};
 use crate::catalog::{Archive, Listing};
 use crate::error::{Contradiction, ContradictionKind, Error};
 use crate::format::header::Moment;
@@ -40,7 +40,7 @@ impl TimelineChoice {
 
     /// A new timeline that leaves its parent at an unknown revision.
     pub(super) fn abandon(parent: TimelineId) -> Self {
-        let reason = "the cluster was restored: its data differs from the archive";
+        let reason = RESTORED_REASON;
         Self::Start(TimelineOrigin {
             parent: Some(parent),
             fork_revision: Revision::default(),
@@ -127,6 +127,19 @@ pub(super) fn choose(
         fork_revision: Revision::default(),
         reason,
     }))
+}
+
+/// Whether etcd may have restarted from a state before `base`, and then reached its revision again.
+/// Such a restart causes an election. This is the only evidence if the records cannot be compared.
+pub(super) fn may_have_restarted_before(
+    request: &BaseRequest<'_>,
+    base: &BaseEntry,
+    snapshot: &rekindle_etcd::Facts,
+) -> Result<bool, Error> {
+    let base = &base.header.facts;
+    let received = request.journal.map_or(Ok(None), |journal| journal.received_at(base.last))?;
+    let has_changed = snapshot.revision() > base.last || received > Some(base.state_at);
+    Ok(has_changed && snapshot.term.is_some_and(|term| term != base.term))
 }
 
 /// Whether the raft index or term decreased, which never happens within a timeline. An etcd 3.4

@@ -14,12 +14,17 @@ use std::sync::atomic::AtomicBool;
 /// failure, so one broken archive does not block the others.
 pub type ArchiveOpener = Box<dyn FnMut() -> Result<Archive, String> + Send>;
 
+/// Adds the private key to an archive if this host has it. Only old journals are compared with it.
+pub type ArchiveUnlocker = Box<dyn Fn(Archive) -> Archive + Send>;
+
 /// The parameters of a continuous backup.
 pub struct Capture {
     /// Client for the cluster. Other members that the cluster lists are used too.
     pub cluster: Arc<Client>,
     /// One opener for each archive.
     pub archives: Vec<ArchiveOpener>,
+    /// Adds the private key to an opened archive.
+    pub unlock: ArchiveUnlocker,
     /// The credential files that the openers read. The archives are reopened when one changes.
     pub credential_files: Vec<PathBuf>,
     /// Directory for the journal, snapshots and digest tables.

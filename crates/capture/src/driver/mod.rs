@@ -8,8 +8,10 @@ mod bases;
 mod cluster_choice;
 mod compactions;
 mod early_bases;
+mod journals;
 mod members;
 mod memory;
+mod merger;
 mod old_journals;
 mod reports;
 mod shared;
@@ -19,21 +21,21 @@ mod watcher;
 mod witness;
 mod writer;
 
-pub use old_journals::{archive_journals, recent_journals};
+pub use journals::{archive_journals, recent_journals};
 
 use crate::machine::Machine;
 use crate::machine::events::{Action, Event, EventTime};
-use crate::status::{ArchiveStatus, CaptureEvent, CaptureStatus, WriteActivity};
+use crate::status::{ArchiveStatus, CaptureEvent, CaptureStatus, Notice, WriteActivity};
 use api::{CaptureOutcome, CaptureSignals, Error};
 use bases::{BaseSpawner, PriorArchiveState, SnapshotThread, SpooledSnapshot};
 use early_bases::LogSinceBase;
-use old_journals::RetiredJournal;
+use old_journals::OldJournals;
 use parking_lot::Mutex;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, ClaimHandle, Journal, LogEnd, MemberHash};
+use rekindle_archive::{Archive, ClaimHandle, Journal, JournalView, LogEnd, MemberHash};
 use rekindle_etcd::Revision;
-use shared::{PriorTimelines, ReportSender, SharedClusterId, WorkerReport};
+use shared::{AbandonedTimelines, ReportSender, SharedClusterId, WorkerReport};
 use standby::{BaseDemand, Observed};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -59,7 +61,7 @@ const FREEZE_THRESHOLD: Duration = Duration::from_secs(10);
 /// Interval between status reports.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum wait at exit for the release of the claims.
+/// Maximum wait at exit for the release of the claims, and for the upload of old journals.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The driver's input channels.
@@ -127,8 +129,8 @@ struct Driver {
     machine: Machine,
     cluster_id: SharedClusterId,
     journal: Journal,
-    retired: Option<RetiredJournal>,
-    prior_timelines: PriorTimelines,
+    old_journals: OldJournals,
+    abandoned: AbandonedTimelines,
     destinations: Vec<ArchiveHandle>,
     snapshots: SnapshotThread,
     /// The snapshot from which base backups are currently started.
@@ -206,8 +208,6 @@ impl Driver {
                     self.execute(action, emit)?;
                 }
             }
-            self.poll_retired_journal(emit);
-            self.finish_prior_timelines();
             self.publish_observed();
             if ended {
                 self.release_claims();
@@ -223,6 +223,14 @@ impl Driver {
 
     fn event_time(&self) -> EventTime {
         EventTime { wall: (self.now)(), elapsed: self.started_at.elapsed() }
+    }
+
+    /// Tells the writer threads which timelines the cluster has left.
+    fn publish_abandoned(&self) {
+        let archives =
+            self.destinations.iter().filter_map(|it| it.archive.as_ref().map(Archive::id));
+        let left = archives.filter_map(|id| Some((id, self.journal.abandoned_timeline(id)?)));
+        *self.abandoned.lock() = left.collect();
     }
 
     fn publish_observed(&self) {
@@ -266,9 +274,10 @@ impl Driver {
 
     fn outcome(&self) -> CaptureOutcome {
         let (status, kept) = (self.status(), self.machine.last_journaled());
+        let incomplete = self.old_journals.finish(RELEASE_TIMEOUT);
         let lacks = |(number, archive): &(usize, &ArchiveStatus)| {
             !archive.is_standby && (archive.written.is_none() || archive.written < kept)
-                || self.retired_journal_for(*number).is_some()
+                || incomplete.contains(number)
         };
         let lacking = status.archives.iter().enumerate().filter(lacks);
         let lacking = lacking.map(|(number, _)| number).collect();
@@ -300,10 +309,11 @@ impl Driver {
             Action::ClearJournal => {
                 // Do this first, so that later changes never continue the archives' old timelines.
                 self.journal.abandon_all_timelines()?;
+                self.publish_abandoned();
                 self.destinations
                     .iter_mut()
                     .for_each(|destination| destination.starts_timeline = false);
-                self.clear_journal(emit)?;
+                self.retire_journal(emit)?;
             }
             Action::UnmarkAll => self.journal.limit_all_links()?,
             Action::Unmark { archive } => {
@@ -337,13 +347,44 @@ impl Driver {
         Ok(())
     }
 
+    /// Starts a new journal. The old one may have changes that exist nowhere else, so it is kept
+    /// for [`OldJournals`].
+    fn retire_journal(&mut self, emit: &mut dyn FnMut(CaptureEvent)) -> Result<(), Error> {
+        let Some((first, last)) = self.journal.first().zip(self.journal.last()) else {
+            return Ok(self.journal.clear()?);
+        };
+        let directory = journals::retired_directory(self.journal.directory(), (self.now)());
+        if self.journal.rotate_to(&directory, (self.now)()).is_ok() {
+            self.old_journals.on_retired();
+            return Ok(());
+        }
+        // The spool may be full. An archive that was never reached may lack the whole journal.
+        for (archive, destination) in self.destinations.iter().enumerate() {
+            let first = self.machine.written(archive).and_then(|end| end.later(1)).unwrap_or(first);
+            if first <= last && !destination.status.is_standby {
+                emit(CaptureEvent::Notice(Notice::Gap { archive, first, last }));
+            }
+        }
+        Ok(self.journal.clear()?)
+    }
+
+    /// Returns the journal up to revision `last`, with the evidence that it continues the timeline
+    /// of an archive.
+    fn journal_view(&self, archive: usize, last: Revision) -> Option<JournalView> {
+        let destination = self.destinations.get(archive)?;
+        let link = self.journal.link_to(destination.archive.as_ref()?.id());
+        let view = self.journal.view(destination.timeline?, last).with_link(link);
+        Some(view.with_watched(self.machine.watched_period()))
+    }
+
     /// Records that the journal continues an archive's timeline.
     fn link_journal(&mut self, archive: usize) -> Result<(), Error> {
-        let based =
-            self.destinations.get(archive).and_then(|destination| destination.base_timeline);
-        if let Some((archive, timeline)) = self.archive(archive).zip(based) {
-            let archive = archive.id();
-            self.journal.link(archive, timeline)?;
+        if let Some(destination) = self.destinations.get(archive)
+            && let Some((opened, timeline)) =
+                destination.archive.as_ref().zip(destination.base_timeline)
+        {
+            let base = destination.status.base.map(|(revision, _)| revision);
+            self.journal.link(opened.id(), timeline, self.machine.written(archive).max(base))?;
         }
         if let Some(auth) = self.auth.filter(|_| !self.machine.has_pending_bases()) {
             self.journal.set_auth(auth)?;
@@ -358,9 +399,7 @@ impl Driver {
 
     /// Sends the journal entry that contains `from` to an archive's writer thread.
     fn write_piece(&self, archive: usize, from: Revision) {
-        let left = self.retired_journal_for(archive).filter(|_| self.machine.has_backlog(archive));
-        let journal = left.map_or(&self.journal, |(retired, _)| &retired.journal);
-        match journal.entry_containing(from).cloned() {
+        match self.journal.entry_containing(from).cloned() {
             Some(kept) => {
                 let file = kept.open_file();
                 self.send_command(archive, WriterCommand::Write(kept, file));
@@ -383,9 +422,7 @@ impl Driver {
             self.report(Event::Base { archive: number, revision: None, is_new_timeline: false });
             return Ok(());
         };
-        let log = end.zip(destination.timeline);
-        let watched = self.machine.watched_period();
-        let log = log.map(|(end, timeline)| self.journal.view(timeline, end).with_watched(watched));
+        let log = end.and_then(|end| self.journal_view(number, end));
         let leaves = self.journal.abandoned_timeline(archive.id());
         let before = PriorArchiveState {
             log,

@@ -49,13 +49,16 @@ impl Driver {
             }
             WorkerReport::Hashed(Err(reason)) => Ok(Some(self.on_no_hashes(reason, emit))),
             WorkerReport::Hashed(Ok(check)) => Ok(Some(self.on_hashes(check, emit))),
-            WorkerReport::Stored { archive, records, bytes } => {
-                if let Some(ArchiveHandle { status, log_since_base, .. }) =
-                    self.destinations.get_mut(archive)
-                {
-                    log_since_base.add(records);
-                    status.record_bytes += records;
-                    status.stored_bytes += bytes;
+            WorkerReport::Stored { archive, entry, bytes: (records, stored) } => {
+                if let Some(destination) = self.destinations.get_mut(archive) {
+                    destination.log_since_base.add(records);
+                    destination.status.record_bytes += records;
+                    destination.status.stored_bytes += stored;
+                    if let Some((archive, (timeline, entry))) =
+                        destination.archive.as_ref().zip(entry)
+                    {
+                        self.journal.record_stored(archive.id(), timeline, &entry);
+                    }
                 }
                 Ok(None)
             }
@@ -63,6 +66,7 @@ impl Driver {
                 if let Some(destination) = self.destinations.get_mut(archive) {
                     (destination.archive, destination.current_timeline) = (Some(handle), current);
                 }
+                self.publish_abandoned();
                 Ok(None)
             }
             WorkerReport::LogCompared { archive, is_continued } => {
@@ -140,9 +144,8 @@ impl Driver {
         is_due
     }
 
-    /// Stores the claim on a newly opened archive. After a takeover, moves the buffered changes to
-    /// the journal: the previous writer may have written them, and only the journal is compared
-    /// with its change log.
+    /// Stores the claim on a newly opened archive, and moves the buffered changes to the journal.
+    /// Another process may have archived them, and only the journal is compared with the archive.
     fn on_claimed(
         &mut self,
         archive: usize,
@@ -151,10 +154,8 @@ impl Driver {
     ) -> Result<(), Error> {
         let Some(destination) = self.destinations.get_mut(archive) else { return Ok(()) };
         destination.claim = claim;
-        if destination.status.is_standby {
-            for action in self.machine.flush(self.event_time())? {
-                self.execute(action, emit)?;
-            }
+        for action in self.machine.flush(self.event_time())? {
+            self.execute(action, emit)?;
         }
         Ok(())
     }
@@ -162,34 +163,32 @@ impl Driver {
     /// Compares a newly opened archive with the journal, and builds its `Opened` event.
     fn on_opened(&mut self, archive: usize, log: Option<LogEnd>) -> Option<Event> {
         let destination = self.destinations.get_mut(archive)?;
-        let timeline = log.map(|log| log.timeline);
         let base_age = destination.on_opened(log, (self.now)());
         let id = destination.archive.as_ref().map(Archive::id);
-        let left = self.retired_journal_for(archive);
-        let journal = left.map_or(&self.journal, |(retired, _)| &retired.journal);
-        let is_marked =
-            timeline.is_some() && id.and_then(|id| self.journal.linked_timeline(id)) == timeline;
-        if let Some(timeline) = timeline {
-            let view = journal.view(timeline, journal.last().unwrap_or_default());
-            if !is_marked && left.is_none() {
-                let view = view.clone().with_watched(self.machine.watched_period());
-                self.send_command(archive, WriterCommand::Compare(view));
+        let link =
+            id.zip(log).and_then(|(id, log)| self.journal.link_to(id).writer_of(log.timeline));
+        let view = self.journal_view(archive, Revision::MAX);
+        let until =
+            link.and(view.as_ref().zip(log)).and_then(|(view, log)| view.continues_until(&log));
+        let is_marked = until == Some(Revision::MAX);
+        if let Some(view) = view {
+            if !is_marked {
+                self.send_command(archive, WriterCommand::Compare(view.clone()));
             }
-            if journal.last().is_some() {
+            if self.journal.last().is_some() {
                 self.send_command(archive, WriterCommand::ResumeMerging(view));
             }
         }
         let has_hole = log.is_some_and(|log| log.has_gap);
         // A base backup may have been saved by another process while this host could not write the
         // change log.
-        let has_next =
-            |end: &Revision| end.later(1).and_then(|it| journal.entry_containing(it)).is_some();
+        let has_next = |end: &Revision| {
+            end.later(1).and_then(|it| self.journal.entry_containing(it)).is_some()
+        };
         let followed =
             log.and_then(|log| log.last_captured).filter(|end| !has_hole && has_next(end));
         let end = followed.or(log.map(|log| log.last));
-        let before = left.map(|(retired, timeline)| (timeline, retired.last));
-        let fed = before.or_else(|| self.journal.link_limit(id?));
-        let backlog = fed.filter(|(fed, _)| Some(*fed) == timeline).map(|(_, until)| until);
+        let backlog = until.filter(|_| !is_marked);
         Some(Event::Opened { archive, end, has_hole, is_marked, backlog, base_age })
     }
 

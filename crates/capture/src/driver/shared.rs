@@ -8,7 +8,7 @@ use crate::status::CaptureEvent;
 use parking_lot::Mutex;
 use rekindle_archive::format::segment::AuthState;
 use rekindle_archive::format::{ArchiveId, ObjectId, TimelineId};
-use rekindle_archive::{Archive, ClaimHandle, LogEnd, PublishedBase};
+use rekindle_archive::{Archive, ClaimHandle, JournalEntry, LogEnd, PublishedBase};
 use rekindle_etcd::{ClusterId, Revision};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,10 +53,10 @@ pub(super) enum WorkerReport {
     /// A segment was durably stored in an archive.
     Stored {
         archive: usize,
-        /// Size of the segment's records before compression, in bytes.
-        records: u64,
-        /// Bytes written to storage.
-        bytes: u64,
+        /// The journal entry that the segment has, and its timeline. `None` for a heartbeat.
+        entry: Option<(TimelineId, JournalEntry)>,
+        /// The size of the segment's records before compression, and the bytes written to storage.
+        bytes: (u64, u64),
     },
     /// A snapshot was received.
     Snapshot(Arc<SpooledSnapshot>),
@@ -79,18 +79,8 @@ pub(super) enum WorkerReport {
 
 pub(super) type ReportSender = mpsc::UnboundedSender<WorkerReport>;
 
-/// For each archive, an earlier timeline that must be completed before the current timeline is
-/// written.
-pub(super) type PriorTimelines = Arc<Mutex<BTreeMap<ArchiveId, PriorTimeline>>>;
-
-/// An earlier timeline that an archive must complete first.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PriorTimeline {
-    pub timeline: TimelineId,
-    /// Last revision to write to the earlier timeline. If `None`, the driver decides when the
-    /// timeline is complete.
-    pub until: Option<Revision>,
-}
+/// For each archive, the timeline that this host has seen the cluster leave.
+pub(super) type AbandonedTimelines = Arc<Mutex<BTreeMap<ArchiveId, TimelineId>>>;
 
 /// An archive opener that is shared between threads.
 pub(super) type SharedOpener = Arc<Mutex<ArchiveOpener>>;

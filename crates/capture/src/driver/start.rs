@@ -1,14 +1,14 @@
 //! Startup of a capture: identifies the cluster, opens its journal and starts the threads.
 
-use super::api::{Capture, CaptureOutcome, CaptureSignals, Error};
+use super::api::{ArchiveUnlocker, Capture, CaptureOutcome, CaptureSignals, Error};
 use super::bases::{self, BaseSpawner, SnapshotThread};
 use super::members::MemberTracker;
-use super::old_journals::{self, RetiredJournal, prior_timelines_of};
-use super::shared::{PriorTimelines, SharedClusterId, SharedOpener};
+use super::old_journals::Uploader;
+use super::shared::{AbandonedTimelines, SharedClusterId, SharedOpener};
 use super::watcher::Watcher;
 use super::witness::HashCollector;
 use super::writer::WriterThread;
-use super::{ArchiveHandle, Channels, Driver, IDLE_TICK_INTERVAL, TICK_INTERVAL};
+use super::{ArchiveHandle, Channels, Driver, IDLE_TICK_INTERVAL, TICK_INTERVAL, journals};
 use crate::machine::Machine;
 use crate::machine::continuity::{RecentDigests, Tail};
 use crate::machine::events::CaptureSettings;
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
-/// Maximum wait for a journal that another capture holds while uploading it.
+/// Maximum wait for a journal that another capture holds while reading it.
 const JOURNAL_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the members' first status response at startup.
 const INITIAL_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ const WATCH_QUEUE_CAPACITY: usize = 8;
 
 impl Capture {
     /// Backs up the cluster continuously until `signals.stop` is set, then flushes the received
-    /// changes. Journals of other clusters are uploaded in the background. If the cluster is
+    /// changes. Journals of ended timelines are uploaded in the background. If the cluster is
     /// unreachable at startup, capture waits for the most recently captured cluster and uploads its
     /// journal meanwhile.
     ///
@@ -48,8 +48,17 @@ impl Capture {
         signals: CaptureSignals<'_>,
         emit: &mut dyn FnMut(CaptureEvent),
     ) -> Result<CaptureOutcome, Error> {
-        let Self { cluster, archives, credential_files, spool, journal_max, settings, host, now } =
-            self;
+        let Self {
+            cluster,
+            archives,
+            unlock,
+            credential_files,
+            spool,
+            journal_max,
+            settings,
+            host,
+            now,
+        } = self;
         let runtime = runtime()?;
         let answers: Arc<[_]> = block_on_unless_stopped(
             signals.stop,
@@ -69,7 +78,7 @@ impl Capture {
             now,
         };
         let most = context.cluster.only(|endpoint| !strangers.contains(endpoint))?;
-        let followed = old_journals::recent_journals(&context.spool, now()).into_iter().next();
+        let followed = journals::recent_journals(&context.spool, now()).into_iter().next();
         let cluster =
             match (block_on_unless_stopped(signals.stop, &runtime, most.header())?, followed) {
                 (Ok(header), _) => ClusterId(header.cluster_id),
@@ -85,66 +94,37 @@ impl Capture {
                 (Err(error), _) => return Err(error.into()),
             };
         let openers = archives.into_iter().map(|reach| Arc::new(Mutex::new(reach)));
-        let openers: Vec<_> = openers.collect();
-        let own = old_journals::directory(&context.spool, cluster, now());
-        let over = StopOnDrop(Arc::new(AtomicBool::new(false)));
-        let (beside, others, is_over) = (context.clone(), openers.clone(), Arc::clone(&over.0));
-        let except = own.clone();
-        // This thread is never joined: an archive may hang, and the next run uploads whatever
-        // remains.
-        let bring = move || beside.upload_old_journals(&except, &others, &is_over);
-        std::thread::Builder::new().name("bring".to_owned()).spawn(bring)?;
-        context.capture_cluster(cluster, &own, runtime, &openers, signals, emit)
+        let target = DriverTarget { cluster, openers: openers.collect(), unlock };
+        context.capture_cluster(target, runtime, signals, emit)
     }
 }
 
-/// Stops the background upload when dropped, however the capture ends.
-struct StopOnDrop(Arc<AtomicBool>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// The parameters of a capture, without the archives, which are shared between threads.
-#[derive(Clone)]
-pub(super) struct CaptureContext {
+/// The parameters of a capture, without the archives.
+struct CaptureContext {
     cluster: Arc<Client>,
     /// The endpoints' status responses at startup.
     statuses: Arc<[Candidate]>,
     credential_files: Vec<PathBuf>,
-    pub spool: PathBuf,
-    pub journal_max: u64,
-    pub settings: CaptureSettings,
+    spool: PathBuf,
+    journal_max: u64,
+    settings: CaptureSettings,
     host: String,
-    pub now: fn() -> Moment,
+    now: fn() -> Moment,
 }
 
 impl CaptureContext {
     fn capture_cluster(
         &self,
-        cluster: ClusterId,
-        directory: &Path,
+        target: DriverTarget,
         runtime: Runtime,
-        openers: &[SharedOpener],
         signals: CaptureSignals<'_>,
         emit: &mut dyn FnMut(CaptureEvent),
     ) -> Result<CaptureOutcome, Error> {
-        let journal = self.open_journal(directory)?;
-        let aside =
-            RetiredJournal::open_existing(&journal, self.journal_max, openers.len(), (self.now)());
-        let histories = match &aside {
-            Some(aside) => aside.prior_timelines()?,
-            // Another process may have started a new timeline since. Changes that only the journal
-            // has are written to the old timeline first.
-            None => Arc::new(prior_timelines_of(&journal, journal.last())?.into()),
-        };
-        let machine = Machine::new(self.settings, openers.len(), read_tail(&journal)?);
+        let directory = journals::directory(&self.spool, target.cluster, (self.now)());
+        let journal = self.open_journal(&directory)?;
+        let machine = Machine::new(self.settings, target.openers.len(), read_tail(&journal)?);
         let machine = machine.with_recent(read_recent(&journal));
-        let place = DriverTarget { cluster, openers, prior_timelines: histories };
-        let (mut driver, channels) = self.start_driver(place, runtime, machine, journal)?;
-        driver.retired = aside;
+        let (mut driver, channels) = self.start_driver(target, runtime, machine, journal)?;
         driver.watcher.members().apply_statuses(&self.cluster, &self.statuses);
         block_on_unless_stopped(signals.stop, &driver.runtime, driver.watcher.members().refresh())?;
         driver.watcher.spawn_cluster_poller(&driver.runtime);
@@ -165,9 +145,9 @@ impl CaptureContext {
     }
 
     /// Starts the threads that `machine` needs, and returns its driver.
-    pub(super) fn start_driver(
+    fn start_driver(
         &self,
-        DriverTarget { cluster, openers, prior_timelines: histories }: DriverTarget<'_>,
+        DriverTarget { cluster, openers, unlock }: DriverTarget,
         runtime: Runtime,
         machine: Machine,
         journal: Journal,
@@ -190,12 +170,13 @@ impl CaptureContext {
         };
         let snapshots = SnapshotThread::start(place, is_over)?;
         let (mut destinations, observed) = (Vec::new(), Arc::default());
+        let abandoned = AbandonedTimelines::default();
         for (number, reach) in openers.iter().enumerate() {
             let writing = WriterThread {
                 index: number,
                 credential_files: FileWatch::new(self.credential_files.clone()),
                 cluster: current.clone(),
-                prior_timelines: Arc::clone(&histories),
+                abandoned: Arc::clone(&abandoned),
                 writer,
                 host: self.host.clone(),
                 settings: self.settings,
@@ -205,6 +186,17 @@ impl CaptureContext {
             };
             destinations.push(ArchiveHandle::new(writing.start(Arc::clone(reach))?));
         }
+        let uploader = Uploader {
+            spool: self.spool.clone(),
+            journal_max: self.journal_max,
+            own: (journal.directory().to_owned(), journal.contents()?),
+            openers,
+            unlock,
+            settings: self.settings,
+            host: self.host.clone(),
+            now: self.now,
+            reports: reports.clone(),
+        };
         let bases =
             BaseSpawner { members: Arc::clone(&members), spool: self.spool.clone(), now: self.now };
         let watcher =
@@ -213,8 +205,8 @@ impl CaptureContext {
             machine,
             cluster_id: current,
             journal,
-            retired: None,
-            prior_timelines: histories,
+            old_journals: uploader.start()?,
+            abandoned,
             destinations,
             snapshots,
             snapshot: None,
@@ -238,18 +230,18 @@ impl CaptureContext {
 }
 
 /// The cluster that a driver handles, and the archives that it writes to.
-pub(super) struct DriverTarget<'a> {
-    pub cluster: ClusterId,
-    pub openers: &'a [SharedOpener],
-    pub prior_timelines: PriorTimelines,
+struct DriverTarget {
+    cluster: ClusterId,
+    openers: Vec<SharedOpener>,
+    unlock: ArchiveUnlocker,
 }
 
-pub(super) fn runtime() -> std::io::Result<Runtime> {
+fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
 }
 
 /// Returns the journal's last revision, from which the watch resumes.
-pub(super) fn read_tail(journal: &Journal) -> Result<Option<Tail>, Error> {
+fn read_tail(journal: &Journal) -> Result<Option<Tail>, Error> {
     let Some(kept) = journal.newest() else { return Ok(None) };
     let first = journal.contiguous_start().unwrap_or(kept.first);
     Ok(Some(Tail::new((first, kept.last), kept.source, kept.last_records()?)))

@@ -1,8 +1,8 @@
 //! The thread that writes the change log of one archive.
 
-use super::memory;
+use super::merger::BackgroundMerger;
 use super::shared::{
-    PriorTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport, WriterId,
+    AbandonedTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport, WriterId,
 };
 use super::standby::{Observed, Standby};
 use crate::machine::events::{CaptureSettings, Event, EventTime};
@@ -12,23 +12,22 @@ use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, ClaimHandle, Epoch, Error, JournalEntry, JournalView, LivenessWriter, LogEnd,
-    LogWriter, MemberHash, MergeJob, MergeScheduler, PendingSegment, StoreErrorKind,
-    WriterActivity, WrittenSegment,
+    LogWriter, MemberHash, PendingSegment, StoreErrorKind, WriterActivity, WrittenSegment,
 };
 use rekindle_etcd::ClusterId;
 use rekindle_os::backoff::Backoff;
-use rekindle_os::priority::lower_priority;
 use rekindle_os::reload::FileWatch;
 use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Maximum interval at which a standby reads the cluster's state from the driver.
 const STANDBY_TICK: Duration = Duration::from_millis(100);
+/// Minimum step of the wall clock after which the end of the change log is read again.
+const CLOCK_JUMP_MIN: Duration = Duration::from_secs(5);
 /// Initial and maximum backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -63,7 +62,7 @@ pub(super) struct WriterThread {
     /// The files from which the open archive has its storage credentials and signing key.
     pub credential_files: FileWatch,
     pub cluster: SharedClusterId,
-    pub prior_timelines: PriorTimelines,
+    pub abandoned: AbandonedTimelines,
     pub writer: WriterId,
     pub host: String,
     pub settings: CaptureSettings,
@@ -84,6 +83,23 @@ struct FailureStreak {
 impl FailureStreak {
     fn new() -> Self {
         Self { is_reported: false, backoff: Backoff::new(RETRY_MIN, RETRY_MAX) }
+    }
+}
+
+/// Compares the wall clock with the monotonic clock, which stands still in the snapshot of a
+/// virtual machine.
+struct ClockWatch(Moment, Instant);
+
+impl ClockWatch {
+    fn new(now: Moment) -> Self {
+        Self(now, Instant::now())
+    }
+
+    /// Whether the wall clock has jumped since the last call.
+    fn has_jumped(&mut self, now: Moment) -> bool {
+        let Self(wall, monotonic) = std::mem::replace(self, Self::new(now));
+        Duration::from_millis(now.0.abs_diff(wall.0)).abs_diff(monotonic.elapsed())
+            >= CLOCK_JUMP_MIN
     }
 }
 
@@ -206,12 +222,12 @@ impl WriterThread {
         claim: &mut Option<ClaimHandle>,
     ) -> Result<OpenOutcome, Error> {
         let cluster = self.cluster.get();
-        let (end, current) = self.log_end(archive)?;
+        let end = archive.log_end(cluster)?;
+        let current = end.map(|end| end.timeline);
         let (number, is) = (self.index, archive.clone());
         let _ = self.reports.send(WorkerReport::Reached { archive: number, handle: is, current });
         // The release tells standby hosts to look for the new timeline.
-        let timeline = end.map(|end| end.timeline);
-        if let Some(left) = claim.take_if(|claim| Some(claim.timeline()) != timeline) {
+        if let Some(left) = claim.take_if(|claim| Some(claim.timeline()) != current) {
             self.release(left);
         }
         let Some(end) = end else {
@@ -226,7 +242,7 @@ impl WriterThread {
                 let _ = self.reports.send(WorkerReport::ClaimReleased { archive: number });
                 activity.epoch()
             }
-            Some(_) => match self.stand_by(archive, activity, (end, current, cluster), commands)? {
+            Some(_) => match self.stand_by(archive, activity, (end, cluster), commands)? {
                 ControlFlow::Continue(epoch) => epoch,
                 ControlFlow::Break(outcome) => return Ok(outcome),
             },
@@ -236,7 +252,8 @@ impl WriterThread {
             archive.claim_after(end.timeline, Some(epoch), self.writer, &self.host, now)?;
         *claim = Some(writer.claim_handle());
         // Read the end again: after the claim, only this host can extend the change log.
-        let (end, latest) = self.log_end(archive)?;
+        let end = archive.log_end(self.cluster.get())?;
+        let latest = end.map(|end| end.timeline);
         if latest != current {
             let (handle, current) = (archive.clone(), latest);
             let _ = self.reports.send(WorkerReport::Reached { archive: number, handle, current });
@@ -253,28 +270,12 @@ impl WriterThread {
         let _ = claim.release(&self.host, (self.now)());
     }
 
-    /// Returns the end of the change log to write next, and the cluster's current timeline in the
-    /// archive.
-    fn log_end(&self, archive: &Archive) -> Result<(Option<LogEnd>, Option<TimelineId>), Error> {
-        let first = self.prior_timelines.lock().get(&archive.id()).copied();
-        let newest = archive.log_end(self.cluster.get())?;
-        let current = newest.map(|end| end.timeline);
-        let first = first.filter(|first| Some(first.timeline) != current);
-        let before = match first {
-            Some(first) => archive.timeline_end(&archive.list()?, first.timeline)?,
-            None => None,
-        };
-        let lacks = |end: &LogEnd| first.is_some_and(|it| it.until.is_none_or(|it| end.last < it));
-        Ok((before.filter(lacks).or(newest), current))
-    }
-
     /// Waits until the claim of another host may be taken over, and returns that claim's epoch.
-    /// `current` is the timeline of `cluster` in the archive.
     fn stand_by(
         &self,
         archive: &Archive,
         activity: WriterActivity,
-        (end, current, cluster): (LogEnd, Option<TimelineId>, ClusterId),
+        (end, cluster): (LogEnd, ClusterId),
         commands: &Receiver<WriterCommand>,
     ) -> Result<ControlFlow<OpenOutcome, Epoch>, Error> {
         let started = Instant::now();
@@ -298,15 +299,11 @@ impl WriterThread {
                 archive.ensure_writer_silent(&first_seen)?;
                 checked_at = Instant::now();
             }
-            // The driver publishes a new cluster ID only after it has recorded the prior timeline.
             let observed = *self.observed.lock();
-            let prior = self.prior_timelines.lock().get(&archive.id()).copied();
-            let prior = prior.filter(|prior| prior.timeline == end.timeline);
-            if observed.cluster.is_some_and(|watched| watched != cluster) && prior.is_none() {
+            if observed.cluster.is_some_and(|watched| watched != cluster) {
                 return Ok(ControlFlow::Break(OpenOutcome::Retry));
             }
-            let has_ended =
-                current != Some(end.timeline) || prior.is_some_and(|prior| prior.until.is_none());
+            let has_ended = self.abandoned.lock().get(&archive.id()) == Some(&end.timeline);
             if let Some(epoch) = standby.poll(archive, observed, has_ended, now())? {
                 return Ok(ControlFlow::Continue(epoch));
             }
@@ -378,6 +375,7 @@ impl WriterThread {
         let liveness = writer.as_ref().and_then(|it| {
             LivenessThread::start(it.liveness_writer(), self.settings.flush_interval / 2).ok()
         });
+        let mut clock = ClockWatch::new((self.now)());
         loop {
             let command = match self.next_command(writer.as_deref(), commands, failures) {
                 Ok(command) => command,
@@ -420,6 +418,12 @@ impl WriterThread {
                     self.store_hashes(archive, writer.timeline(), &hashes);
                     continue;
                 }
+                // The host may have been reverted with its memory, so the log may have another end.
+                WriterCommand::WriteHeartbeat(_) | WriterCommand::Write(..)
+                    if clock.has_jumped((self.now)()) =>
+                {
+                    return LoopExit::Reopen { overtaken: false };
+                }
                 WriterCommand::WriteHeartbeat(cut) => (cut, None),
                 WriterCommand::Write(entry, file) => match self.read_piece(archive, &entry, file) {
                     Some(cut) => (cut, Some(entry)),
@@ -430,7 +434,7 @@ impl WriterThread {
                 Ok(written) => written,
                 Err(exit) => return exit,
             };
-            self.report_written(&cut, &written);
+            self.report_written(&cut, entry.clone().map(|it| (writer.timeline(), it)), &written);
             markers.remove_marker();
             merging.on_written(entry, written);
             merging.poll(writer, cut.state_at);
@@ -440,7 +444,7 @@ impl WriterThread {
     /// Reports whether the journal continues the archive's change log.
     fn compare_log(&self, archive: &Archive, log: &JournalView) {
         // If the check fails, a base backup decides.
-        let is_continued = archive.has_observed_log_end(log).unwrap_or_default();
+        let is_continued = archive.is_continued_by(log).unwrap_or_default();
         let _ = self.reports.send(WorkerReport::LogCompared { archive: self.index, is_continued });
     }
 
@@ -463,10 +467,15 @@ impl WriterThread {
         Some(cut)
     }
 
-    fn report_written(&self, cut: &PendingSegment, written: &WrittenSegment) {
-        let (archive, records, bytes) = (self.index, cut.logical_bytes, written.bytes);
+    fn report_written(
+        &self,
+        cut: &PendingSegment,
+        entry: Option<(TimelineId, JournalEntry)>,
+        written: &WrittenSegment,
+    ) {
+        let (archive, bytes) = (self.index, (cut.logical_bytes, written.bytes));
+        let _ = self.reports.send(WorkerReport::Stored { archive, entry, bytes });
         self.report(Event::Written { archive, last: cut.last });
-        let _ = self.reports.send(WorkerReport::Stored { archive, records, bytes });
     }
 
     fn store_hashes(&self, archive: &Archive, timeline: TimelineId, hashes: &[MemberHash]) {
@@ -583,56 +592,6 @@ impl LivenessThread {
     }
 }
 
-/// Merges segments on a separate thread, so that new changes do not wait.
-struct BackgroundMerger {
-    merging: MergeScheduler,
-    /// The journal's contents when the archive was opened. Cleared once its unmerged segments have
-    /// been found.
-    initial_journal: Option<JournalView>,
-    running: Option<(MergeJob, JoinHandle<Result<WrittenSegment, Error>>)>,
-    now: fn() -> Moment,
-}
-
-impl BackgroundMerger {
-    fn new(now: fn() -> Moment) -> Self {
-        Self { merging: MergeScheduler::default(), initial_journal: None, running: None, now }
-    }
-
-    fn on_written(&mut self, entry: Option<JournalEntry>, written: WrittenSegment) {
-        if let Some(entry) = entry {
-            self.merging.record_segment(entry, written);
-        }
-    }
-
-    /// Collects the last merge's result, and starts the next merge if one is due. A failed merge is
-    /// harmless, because it affects only the number of objects. `until` is the time up to which the
-    /// change log is written.
-    fn poll(&mut self, writer: &LogWriter, until: Moment) {
-        if let Some((merge, thread)) = self.running.take_if(|(_, thread)| thread.is_finished()) {
-            let result = thread.join().unwrap_or(Err(Error::Panicked));
-            self.merging.record_result(&merge, result, (self.now)());
-        }
-        if let Some(log) = self.initial_journal.take()
-            && self.merging.load_unmerged(&writer.merger(), &log).is_err()
-        {
-            self.initial_journal = Some(log);
-        }
-        if self.running.is_none()
-            && let Some(merge) = self.merging.next_due(until)
-        {
-            let (merger, now, theirs) = (writer.merger(), self.now, merge.clone());
-            let thread = std::thread::Builder::new().name("merge".to_owned());
-            let thread = thread.spawn(move || {
-                lower_priority();
-                let _turn = theirs.is_large().then(memory::merge_turn);
-                rekindle_os::panics::catch(|| merger.merge(&theirs, now))
-                    .unwrap_or(Err(Error::Panicked))
-            });
-            self.running = thread.ok().map(|thread| (merge, thread));
-        }
-    }
-}
-
 /// The result of opening an archive.
 enum OpenOutcome {
     /// The archive is open. `writer` is `None` if it needs a base backup first.
@@ -656,8 +615,8 @@ mod tests {
 
     fn writer_thread(flush_every: Duration) -> WriterThread {
         WriterThread {
-            prior_timelines: PriorTimelines::default(),
             index: 0,
+            abandoned: Arc::default(),
             credential_files: FileWatch::new([]),
             cluster: SharedClusterId::new(ClusterId(1)),
             writer: ObjectId([2; 16]),

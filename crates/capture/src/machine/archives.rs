@@ -31,8 +31,7 @@ impl Machine {
             it.base.is_needed |= !trusted | has_hole;
             (it.link.is_open, it.link.is_writing, it.link.last_write) = (true, false, now.elapsed);
             (it.log.end, it.link.needs_heartbeat) = (end, true);
-            (it.log.is_trusted, it.log.has_hole, it.log.is_compared) =
-                (trusted, has_hole, is_marked);
+            (it.log.is_trusted, it.log.has_hole) = (trusted, has_hole);
             it.base.due_at = if it.base.is_requested { it.base.due_at } else { base_due };
         });
         if is_marked && !trusted {
@@ -54,7 +53,6 @@ impl Machine {
     /// Accepts that the watch continues an archive's timeline, without a new base backup, if the
     /// journal continues the archive's change log.
     pub(super) fn on_log_compared(&mut self, archive: usize, is_continued: bool) {
-        self.update_archive(archive, |it| it.log.is_compared = true);
         let end = self.archives.get(archive).and_then(|it| it.log.end);
         // On an idle cluster, the run may not have a revision yet.
         let is_in_run = end.is_some_and(|end| {

@@ -133,7 +133,7 @@ pub enum Event {
         /// Whether part of the change log was lost or erased. The journal must not write the
         /// missing revisions again.
         has_hole: bool,
-        /// Whether the journal has recorded that it continues this archive's timeline.
+        /// Whether this host has written the timeline, and the journal continues its present end.
         is_marked: bool,
         /// If `is_marked` is false, the revision up to which the journal continued the archive's
         /// timeline. Set only if the journal still has those changes.

@@ -98,14 +98,6 @@ impl Machine {
         self
     }
 
-    /// Creates a machine that only uploads the journal. It ends when the archives are complete, or
-    /// after a timeout.
-    pub fn upload_only(settings: CaptureSettings, archives: usize, tail: Tail) -> Self {
-        // Allow time for the previous writer's claim to lapse.
-        let shutdown = Shutdown::upload_only(settings.takeover_timeout() + settings.flush_interval);
-        Self { shutdown, ..Self::new(settings, archives, Some(tail)) }
-    }
-
     /// Returns the last revision received.
     pub fn head(&self) -> Option<Revision> {
         let next = self.buffer.builder.as_ref().map(SegmentBuilder::next);
@@ -127,24 +119,6 @@ impl Machine {
                 || !archive.log.is_old_timeline && self.head().is_none_or(|head| *end < head)
         };
         archive.log.end.filter(may_be_on_timeline)
-    }
-
-    /// Whether an archive may still need journal entries from before the current gapless run of
-    /// received revisions.
-    pub fn has_backlog(&self, archive: usize) -> bool {
-        self.archives.get(archive).is_some_and(|it| !it.link.is_open || it.log.backlog.is_some())
-    }
-
-    /// Discards an archive's backlog of unwritten journal entries, which are no longer available,
-    /// so that the archive's next base backup can start.
-    pub(crate) fn discard_backlog(&mut self, archive: usize) {
-        self.update_archive(archive, |it| it.log.backlog = None);
-    }
-
-    /// Marks an archive as closed before it is reopened, so that no changes are sent to its old
-    /// timeline.
-    pub fn close(&mut self, archive: usize) {
-        self.update_archive(archive, |it| it.link.is_open = false);
     }
 
     /// Returns the last revision that was added to the journal.

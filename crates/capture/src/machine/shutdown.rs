@@ -18,31 +18,11 @@ pub(super) struct Shutdown {
     final_responses: Option<u32>,
     /// Whether the changes received before shutdown have been moved to the journal.
     is_drained: bool,
-    /// Whether the machine only uploads an existing journal, without watching a cluster.
-    is_upload_only: bool,
     /// Whether the exit action has been returned.
     has_exited: bool,
 }
 
 impl Shutdown {
-    /// Creates the state of a machine that has no watch to drain, and stops at `stop_at`.
-    pub(super) fn upload_only(stop_at: Duration) -> Self {
-        Self {
-            requested_at: Some(stop_at),
-            final_responses: Some(0),
-            is_upload_only: true,
-            ..Self::default()
-        }
-    }
-
-    /// Records a shutdown request. It replaces the stop time of an upload, but not an earlier
-    /// request.
-    fn request(&mut self, now: EventTime) {
-        if self.is_upload_only || self.requested_at.is_none() {
-            (self.requested_at, self.is_upload_only) = (Some(now.elapsed), false);
-        }
-    }
-
     pub(super) fn is_requested(&self) -> bool {
         self.requested_at.is_some()
     }
@@ -83,7 +63,7 @@ impl Machine {
                 .iter_mut()
                 .for_each(|it| it.link.is_final_attempt = it.link.is_unreachable);
         }
-        self.shutdown.request(now);
+        self.shutdown.requested_at.get_or_insert(now.elapsed);
         self.request_final_progress(now);
     }
 
@@ -124,12 +104,6 @@ impl Machine {
             return;
         };
         let is_done = |archive: &Destination| {
-            if self.shutdown.is_upload_only
-                && (!archive.link.is_open || archive.base.is_needed && !archive.log.is_compared)
-            {
-                // The pending comparison may still show that the journal continues this archive.
-                return false;
-            }
             let is_early = now.elapsed < requested_at + FINAL_ATTEMPT_TIMEOUT;
             if archive.link.is_final_attempt && is_early {
                 return false;

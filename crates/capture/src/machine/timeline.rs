@@ -46,7 +46,6 @@ impl Machine {
     pub(super) fn leave_timeline(&mut self, at: Revision, now: EventTime) -> Result<(), Error> {
         // Changes already received are still valid restore points.
         self.cut(now)?;
-        let until = self.buffer.journal_end;
         self.actions.push_back(Action::Notify(Notice::Diverged { at }));
         self.end_watch(Duration::ZERO);
         self.actions.push_back(Action::ClearJournal);
@@ -54,8 +53,11 @@ impl Machine {
         self.bases.next_snapshot = self.bases.next_snapshot.min(now.elapsed + SNAPSHOT_RETRY);
         self.buffer.leave_timeline();
         self.bases.job.iter_mut().for_each(|job| job.waiting.clear());
-        self.distrust(until);
-        self.archives.iter_mut().for_each(|it| it.log.is_old_timeline = true);
+        self.distrust(None);
+        // The old journal is uploaded separately.
+        for archive in &mut self.archives {
+            (archive.log.is_old_timeline, archive.log.backlog) = (true, None);
+        }
         self.restart_from_newest();
         Ok(())
     }

@@ -95,12 +95,12 @@ impl Machine {
         self.watch.is_cold_start = self.continuity.tail.is_none();
         if self.continuity.tail.is_none() {
             // There is no evidence that this watch continues any archive or the journal.
-            let until = self.buffer.journal_end;
-            if until > Some(from) {
+            if self.buffer.journal_end > Some(from) {
                 self.actions.push_back(Action::ClearJournal);
                 self.buffer.journal_end = None;
+                self.archives.iter_mut().for_each(|archive| archive.log.backlog = None);
             }
-            self.distrust(until);
+            self.distrust(self.buffer.journal_end);
             self.buffer.last_journaled = None;
         }
         let from = self.buffer.builder.as_ref().map_or(from, SegmentBuilder::next);

@@ -968,34 +968,6 @@ fn stalled_log_backs_off_snapshots() {
     assert!((2..=9).contains(&snapshots), "{snapshots} snapshots within an hour");
 }
 
-/// An upload must outlast the six flush intervals that a takeover needs, even if they are long.
-#[test]
-fn upload_only_waits_for_takeover_and_obeys_stop() {
-    let settings =
-        CaptureSettings { flush_interval: Duration::from_secs(60), ..CaptureSettings::default() };
-    let key = RecordKey { revision: revision(10), sub: 0, tombstone: false };
-    let kv = KeyValue { key: b"a", mod_revision: 10, ..KeyValue::default() };
-    let tail = Tail::new((revision(3), revision(10)), witness(), vec![(key, kv.to_bytes())]);
-    let bringing = || Scene {
-        machine: Machine::upload_only(settings, 1, tail.clone()),
-        passed: Duration::ZERO,
-    };
-    let mut scene = bringing();
-    assert!(!scene.tick(Duration::from_secs(400)).contains(&Action::Exit));
-    let (end, base_age) = (Some(revision(5)), Duration::ZERO);
-    let told = scene.hear(Event::Opened {
-        archive: 0,
-        end,
-        has_hole: false,
-        is_marked: true,
-        backlog: None,
-        base_age,
-    });
-    assert_eq!(told, [Action::Write { archive: 0, from: revision(6) }]);
-    // An unreachable archive does not delay a requested shutdown.
-    assert!(bringing().hear(Event::Stop).contains(&Action::Exit));
-}
-
 /// Events delayed by a stall must not get an exact time, or a restore to a time within the stall
 /// would pick an older revision.
 #[test]

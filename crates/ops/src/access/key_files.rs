@@ -106,6 +106,19 @@ pub fn optional_identities(
     }
 }
 
+/// Adds the private key to an archive if this host has it.
+pub(crate) fn with_optional_identities(
+    context: &Context,
+    archive: Archive,
+    keys: &ReadKeyOptions,
+) -> Archive {
+    if !archive.is_encrypted() {
+        return archive;
+    }
+    let identities = optional_identities(context, archive.store(), keys);
+    archive.clone().with_identities(&identities.unwrap_or_default()).unwrap_or(archive)
+}
+
 /// The keys for reading the encrypted backup at `location`. If no flag, configuration or variable
 /// names a private key, adds those that this host's default configuration has for the backup.
 /// Nothing else of that file applies, because a restore may be meant for another cluster.

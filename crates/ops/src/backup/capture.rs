@@ -4,15 +4,15 @@
 use crate::access::archive::open_archive_at;
 use crate::access::cluster::env_var;
 use crate::access::host_pins::HostPins;
-use crate::access::key_files::with_signing_key;
+use crate::access::key_files::{with_optional_identities, with_signing_key};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::error::suggest;
-use crate::runtime::options::{StorageOptions, WriteKeyOptions};
+use crate::runtime::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
 use parking_lot::Mutex;
 use rekindle_archive::format::{ArchiveId, Fingerprint};
 use rekindle_archive::{Archive, Location};
-use rekindle_capture::ArchiveOpener;
+use rekindle_capture::{ArchiveOpener, ArchiveUnlocker};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
@@ -123,6 +123,14 @@ impl ArchiveConnector {
             files.extend(archive.store.files().chain(archive.signing_key.clone()));
         }
         files
+    }
+
+    /// Returns a function that adds this host's private key to an archive, if it has one.
+    pub fn unlocker(&self) -> ArchiveUnlocker {
+        let context = self.context.clone();
+        Box::new(move |archive| {
+            with_optional_identities(&context, archive, &ReadKeyOptions::default())
+        })
     }
 
     /// Returns a function to open each archive. Fails only if every archive fails permanently.

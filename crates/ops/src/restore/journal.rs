@@ -4,13 +4,13 @@
 
 use crate::access::archive::open_configured;
 use crate::access::host_pins::HostPins;
-use crate::access::key_files::{optional_identities, with_signing_key};
+use crate::access::key_files::{with_optional_identities, with_signing_key};
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::{ReadKeyOptions, WriteKeyOptions};
 use crate::runtime::time::now;
-use rekindle_archive::{Archive, Backlog, Error};
+use rekindle_archive::{Archive, Backlog, Error, JournalContents};
 use rekindle_capture::recent_journals;
 use rekindle_etcd::Revision;
 use rekindle_os::backoff::Backoff;
@@ -100,9 +100,9 @@ impl Journals {
         keys: &ReadKeyOptions,
     ) -> Delivery {
         let deliver = |archive| match archive {
-            Ok(archive) => {
-                self.complete(&self.unlock(archive, keys)).unwrap_or_else(Outcome::Failed)
-            }
+            Ok(archive) => self
+                .complete(&with_optional_identities(&self.context, archive, keys))
+                .unwrap_or_else(Outcome::Failed),
             Err(failure) => Outcome::Unreachable(failure),
         };
         let outcomes =
@@ -118,26 +118,19 @@ impl Journals {
             .map(open_configured)
     }
 
-    /// Adds the private key if this host has it. A delivery rarely needs it.
-    fn unlock(&self, archive: Archive, keys: &ReadKeyOptions) -> Archive {
-        if !archive.is_encrypted() {
-            return archive;
-        }
-        let identities = optional_identities(&self.context, archive.store(), keys);
-        archive.clone().with_identities(&identities.unwrap_or_default()).unwrap_or(archive)
-    }
-
     fn has_everything(&self, archive: Archive) -> bool {
-        let archive = self.unlock(archive, &ReadKeyOptions::default());
-        let has_all =
-            |(directory, _): &(PathBuf, _)| matches!(self.backlog(&archive, directory), Ok(None));
+        let archive = with_optional_identities(&self.context, archive, &ReadKeyOptions::default());
+        let has_all = |(directory, last): &(PathBuf, Revision)| {
+            let backlog = self.backlog(&archive, directory);
+            backlog.is_ok_and(|backlog| backlog.is_none_or(|it| it.archived() >= *last))
+        };
         self.found.iter().all(has_all)
     }
 
     /// The backlog of one journal. That of an earlier cluster counts only if it can be delivered.
     fn backlog(&self, archive: &Archive, directory: &Path) -> Result<Option<Backlog>, Error> {
         let is_newest = self.found.first().is_some_and(|(newest, _)| newest == directory);
-        let backlog = Backlog::find(archive, directory, now())?;
+        let backlog = Backlog::find(archive, &JournalContents::read(directory)?, now())?;
         Ok(backlog.filter(|backlog| is_newest || backlog.is_deliverable()))
     }
 

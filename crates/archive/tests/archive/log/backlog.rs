@@ -18,7 +18,7 @@ fn standby(following: &Following, keyspace: &Keyspace, ranges: &[(i64, i64)]) ->
 }
 
 fn find(following: &Following, journal: &Journal) -> Option<Backlog> {
-    Backlog::find(&following.saving.archive, journal.directory(), now_is()).unwrap()
+    Backlog::find(&following.saving.archive, &journal.contents().unwrap(), now_is()).unwrap()
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn the_writers_journal_is_delivered_up_to_its_limit() {
     let mut following = Following::new();
     let (archive, end) = (following.saving.archive.clone(), following.end);
     following.write(10);
-    following.journal.link(archive.id(), following.writer.timeline()).unwrap();
+    following.journal.link(archive.id(), following.writer.timeline(), Some(revision(end))).unwrap();
     following.journal.add(&cut(&following.keyspace, end + 1, end + 5)).unwrap();
     following.journal.limit_all_links().unwrap();
     following.journal.add(&cut(&following.keyspace, end + 6, end + 10)).unwrap();

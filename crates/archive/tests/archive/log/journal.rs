@@ -40,7 +40,7 @@ fn journal_persists_entries() {
 
     let timeline = TimelineId([3; 16]);
     assert_eq!(journal.linked_timeline(archive), None);
-    journal.link(archive, timeline).unwrap();
+    journal.link(archive, timeline, None).unwrap();
     drop(journal);
     let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
     assert_eq!(journal.linked_timeline(archive), Some(timeline));
@@ -55,7 +55,7 @@ fn journal_persists_entries() {
     assert_eq!((journal.first(), journal.last()), (Some(revision(12)), Some(revision(41))));
     assert!(journal.entry_containing(revision(25)).is_none());
     // An entry at an earlier revision belongs to another timeline, so it clears the journal.
-    journal.link(archive, timeline).unwrap();
+    journal.link(archive, timeline, None).unwrap();
     journal.add(&cuts[1]).unwrap();
     assert_eq!((journal.first(), journal.last()), (Some(revision(12)), Some(revision(21))));
     assert_eq!(journal.linked_timeline(archive), None);
@@ -71,7 +71,8 @@ fn journal_persists_entries() {
     // readable.
     let kept = journal.newest().unwrap().clone();
     let file = kept.open_file();
-    let aside = journal.rotate_to(&directory.path().join("aside"), now_is()).unwrap();
+    journal.rotate_to(&directory.path().join("aside"), now_is()).unwrap();
+    let aside = Journal::open(&directory.path().join("aside"), 1 << 30, now_is()).unwrap();
     assert!(kept.read().is_err() && aside.newest().unwrap().read().is_ok());
     assert_eq!(kept.read_from(file).unwrap(), cuts[1]);
     journal.add(&cuts[0]).unwrap();
@@ -97,7 +98,7 @@ fn entries_before_gap_wait_for_their_archive() {
         journal.add(&cut(&keyspace, 2, 11)).unwrap();
         journal.add(&cut(&keyspace, 12, 21)).unwrap();
         if waits {
-            journal.link(archive, timeline).unwrap();
+            journal.link(archive, timeline, None).unwrap();
         }
         journal.limit_all_links().unwrap();
         // A second gap does not discard the entries before the first.
@@ -110,7 +111,10 @@ fn entries_before_gap_wait_for_their_archive() {
         assert_eq!(journal.contiguous_start(), Some(revision(32)));
         assert_eq!(journal.first(), Some(revision(if waits { 2 } else { 32 })));
         assert_eq!(journal.linked_timeline(archive), None);
-        assert_eq!(journal.link_limit(archive), waits.then_some((timeline, revision(21))));
+        assert_eq!(
+            journal.link_to(archive).writer.and_then(|link| Some((link.timeline, link.until?))),
+            waits.then_some((timeline, revision(21)))
+        );
     }
 }
 

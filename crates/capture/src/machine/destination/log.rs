@@ -10,8 +10,6 @@ pub(in crate::machine) struct LogPosition {
     /// Whether the watch is known to continue the archive's timeline, as shown by a base backup or
     /// by the journal at startup. Cleared if another host writes to the archive.
     pub is_trusted: bool,
-    /// Whether the change log has been compared with the journal, or needs no comparison.
-    pub is_compared: bool,
     /// Revision up to which the journal continues the archive's change log, even if the current
     /// watch does not.
     pub backlog: Option<Revision>,

@@ -1,5 +1,5 @@
-//! Runs the state machine in simulated time against a faulty cluster, unreliable archives and
-//! process kills. Each archive must contain what it acknowledged, from one timeline and without
+//! Runs the state machine in simulated time against a faulty cluster, unreliable archives,
+//! process kills and hosts that return to an earlier state. Each archive must contain what it acknowledged, from one timeline and without
 //! gaps. A slow archive must not delay the others, and all must catch up once the faults stop.
 //!
 //! `REKINDLE_SEEDS` sets the number of simulations. A failure prints its seed, and

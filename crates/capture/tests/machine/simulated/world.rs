@@ -1,5 +1,7 @@
 //! Simulates the driver and the archives, with random timing and faults.
 
+mod hosts;
+
 use super::chance::Chance;
 use super::cluster::{Cluster, Content, revision};
 use rekindle_archive::format::header::Moment;
@@ -53,7 +55,10 @@ impl Seen {
             "witness",
             "life",
             "two snapshots",
-            "put aside",
+            "host reverted",
+            "all reverted",
+            "another writer",
+            "unproven link",
         ];
         for what in all {
             assert!(self.0.contains_key(what), "{what}: {:?}", self.0);
@@ -76,6 +81,8 @@ struct Archive {
     fed: Option<u64>,
     /// The timeline that the journal fed before, and the last revision that belongs to it.
     fed_until: Option<(u64, Revision)>,
+    /// The revision up to which the journal's link says that both have one history.
+    common: i64,
     /// Whether the cluster is known to have left the archive's timeline.
     left: bool,
     /// Whether the base backup in progress starts the new timeline.
@@ -130,15 +137,6 @@ struct Making {
     slow: bool,
 }
 
-/// The journal of a timeline that the cluster has left, which archives may still need.
-struct Aside {
-    journal: Vec<PendingSegment>,
-    /// For each archive, the timeline that this journal fed.
-    fed: Vec<Option<u64>>,
-    /// The archives that may still lack part of this journal.
-    waiting: BTreeSet<usize>,
-}
-
 pub(crate) struct World {
     chance: Chance,
     wild: bool,
@@ -147,7 +145,8 @@ pub(crate) struct World {
     wall: i64,
     passed: Duration,
     journal: Vec<PendingSegment>,
-    aside: Option<Aside>,
+    /// Snapshots of the virtual machines.
+    images: Vec<hosts::Image>,
     /// Archives that were sent a piece that the journal no longer has.
     missing: Vec<usize>,
     archives: Vec<Archive>,
@@ -198,7 +197,7 @@ impl World {
             wall: 1_790_000_000_000,
             passed: Duration::ZERO,
             journal: Vec::new(),
-            aside: None,
+            images: Vec::new(),
             missing: Vec::new(),
             archives: (0..ARCHIVES)
                 .map(|number| Archive { sealed: number % 2 == 1, ..Archive::default() })
@@ -295,6 +294,9 @@ impl World {
             2 if self.bad(if self.wild { 5 } else { 40 }) => self.cluster.go_back(&mut self.chance),
             3 if self.bad(if self.wild { 6 } else { 40 }) => self.kill(),
             4 if self.bad(2) => self.lose_some_journal(),
+            5 if self.bad(8) => self.take_image(),
+            6 if self.bad(if self.wild { 6 } else { 20 }) => self.revert(),
+            7 if self.bad(2) => self.write_from_another_host(),
             _ => {}
         }
         self.go_on();
@@ -401,6 +403,9 @@ impl World {
                     }
                 }
                 archive.end = archive.end.max(cut.last.get());
+                if having(&self.journal, cut.last) == Some(&cut) {
+                    archive.common = archive.common.max(cut.last.get());
+                }
                 self.seen.count("fed");
                 self.check(number);
                 self.hear(Event::Written { archive: number, last: cut.last });
@@ -413,22 +418,23 @@ impl World {
         let archive = &mut self.archives[number];
         (archive.open, archive.order) = (true, None);
         let end = (archive.base > 0).then(|| revision(archive.end));
-        let ours = archive.fed == Some(archive.timeline) && archive.base > 0;
+        let is_proven = archive.end <= archive.common;
+        let is_linked = archive.fed == Some(archive.timeline) && archive.base > 0;
+        if is_linked && !is_proven {
+            self.seen.count("unproven link");
+        }
         let base_age = Duration::from_secs(30);
         let has_hole = archive.has_hole || end.is_some() && self.bad(20);
         self.archives[number].has_hole = has_hole;
         let archive = &self.archives[number];
-        let aside = self.aside.as_ref().filter(|aside| aside.waiting.contains(&number));
-        let of_aside =
-            |aside: &Aside| aside.fed[number].zip(aside.journal.last().map(|it| it.last));
-        let fed = aside.map_or(archive.fed_until, of_aside);
-        let fed = fed.filter(|(timeline, _)| *timeline == archive.timeline);
+        let fed =
+            archive.fed_until.filter(|(timeline, _)| is_proven && *timeline == archive.timeline);
         let backlog = fed.map(|(_, until)| until);
         self.hear(Event::Opened {
             archive: number,
             end,
             has_hole,
-            is_marked: ours,
+            is_marked: is_linked && is_proven,
             backlog,
             base_age,
         });
@@ -539,7 +545,6 @@ impl World {
         if tail.is_some() {
             self.seen.count("resumed");
         }
-        self.aside.iter_mut().for_each(|aside| aside.waiting = (0..ARCHIVES).collect());
         self.machine = Machine::new(settings(self.wild), ARCHIVES, tail);
         self.cluster.end_watch();
         (self.asked, self.snapshot, self.hashing) = (false, None, None);
@@ -547,19 +552,6 @@ impl World {
             (archive.open, archive.making, archive.order) = (false, None, None);
         }
         self.passed = Duration::ZERO;
-    }
-
-    /// Before the journal is cleared, keeps it for the archives that still have a backlog.
-    fn put_aside(&mut self) {
-        let waiting: BTreeSet<_> =
-            (0..ARCHIVES).filter(|it| self.machine.has_backlog(*it)).collect();
-        if self.aside.is_none() && !waiting.is_empty() && !self.journal.is_empty() {
-            let fed = |it: &Archive| it.fed.or(it.fed_until.map(|(timeline, _)| timeline));
-            let fed = self.archives.iter().map(fed).collect();
-            let journal = std::mem::take(&mut self.journal);
-            self.aside = Some(Aside { journal, fed, waiting });
-            self.seen.count("put aside");
-        }
     }
 
     fn clear_journal(&mut self) {
@@ -579,12 +571,6 @@ impl World {
         let now = EventTime { wall: Moment(self.wall), elapsed: self.passed };
         for action in self.machine.step(event, now).unwrap() {
             self.act(action);
-        }
-        if let Some(aside) = &mut self.aside {
-            aside.waiting.retain(|archive| self.machine.has_backlog(*archive));
-            if aside.waiting.is_empty() {
-                self.aside = None;
-            }
         }
         // The results of actions are delivered after all the actions have been executed.
         while let Some(archive) = self.missing.pop() {
@@ -606,11 +592,11 @@ impl World {
             }
             Action::ClearJournal => {
                 self.archives.iter_mut().for_each(Archive::leave);
-                self.put_aside();
                 self.clear_journal();
             }
             Action::Mark { archive } => {
                 let archive = &mut self.archives[archive];
+                archive.common = archive.end;
                 (archive.fed, archive.fed_until) = (Some(archive.timeline), None);
                 archive.left = false;
             }
@@ -670,8 +656,7 @@ impl World {
         assert!(there.order.is_none(), "one thing after the other");
         let is_erased = there.has_hole || from.get() <= there.erased_to;
         assert!(!is_erased, "what was erased must not come back");
-        let aside = self.aside.as_ref().filter(|aside| aside.waiting.contains(&archive));
-        match having(aside.map_or(&self.journal, |aside| &aside.journal), from) {
+        match having(&self.journal, from) {
             Some(cut) => self.archives[archive].order = Some(Order::Write(cut.clone())),
             None => {
                 self.seen.count("missing");

@@ -102,6 +102,7 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     let spool = Spool::new(context, args.spool.directory(), "capture")?;
     let (locations, connector) = archive_connector(context, args, &spool)?;
     let credential_files = connector.credential_files();
+    let unlock = connector.unlocker();
     let archives = connector.openers(&locations)?;
     let stop = context.stop_flag()?;
     let cluster = connect(context, &args.connect)?.client;
@@ -117,6 +118,7 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     let capture = Capture {
         cluster: Arc::new(cluster),
         archives,
+        unlock,
         credential_files,
         spool: spool.directory().to_owned(),
         journal_max: args.journal.get(),

@@ -139,6 +139,9 @@ impl CaptureReporter {
             CaptureEvent::BacklogUploaded { archive, cluster, until } => {
                 of_archive(false, *archive, self.format_backlog(*archive, *cluster, *until))
             }
+            CaptureEvent::BacklogKept { archive, directory, until } => {
+                of_archive(false, *archive, self.format_kept(*archive, directory, *until))
+            }
             CaptureEvent::Stopping => note(STOPPING_MESSAGE.to_owned()),
             CaptureEvent::Notice(notice) => self.notice_line(notice),
             CaptureEvent::ClusterUnreachable { cause, until } => failed(format!(
@@ -200,6 +203,17 @@ impl CaptureReporter {
         let (location, until) = (self.location(archive), group_digits(until.get()));
         format!(
             "wrote the missing changes of cluster {cluster} to {location}, up to revision {until}"
+        )
+    }
+
+    fn format_kept(&self, archive: usize, directory: &std::path::Path, until: Revision) -> String {
+        format!(
+            "cannot confirm that the changes in {} (up to revision {}) continue a timeline of {}. \
+             They are kept there for a day. With the private key, `rekindle recover` on this host \
+             compares and uploads them",
+            directory.display(),
+            group_digits(until.get()),
+            self.location(archive)
         )
     }
 

@@ -17,6 +17,7 @@ mod named;
 mod others;
 mod put_back;
 mod restarts;
+mod reverts;
 mod rollback;
 mod undo;
 mod undo_incident;

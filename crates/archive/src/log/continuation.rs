@@ -1,18 +1,21 @@
-//! Determines, without decrypting the log, whether this host captured the same history as the log's
-//! writer.
+//! Decides, without decrypting anything, whether a journal continues the present end of a timeline.
 //!
-//! Two hosts captured the same history if members of one cluster reported the same revisions to
-//! them at the same times, with equal record counts in between. A rolled-back cluster does not
-//! reach the same revision again within seconds. The same holds if both saw the cluster reach a
-//! revision together and stay there, or if the writer found the cluster at a revision while this
-//! host was already watching it and found it there too: a rollback would have ended the watch.
+//! A host may have returned to an earlier state, together with etcd. Its journal then reaches the
+//! timeline's last revision again, with other changes. Equal revision numbers therefore show nothing,
+//! and neither does the journal's link. One of these must hold:
+//!
+//! - The host has written the end itself, or has seen it in the timeline while it was the writer.
+//! - The host observed the end together with its writer. Members of one cluster reported the same
+//!   revisions to both at the same times, with equal record counts in between. A rolled-back cluster
+//!   does not reach the same revision again within seconds.
+//! - The writer found the cluster at the last revision while this host found it there too.
 
+use super::digest_row::ValueHasher;
+use super::{JournalEntry, JournalView, LogEnd, LogSource, ReadableLogRange, WatchedPeriod};
 use crate::catalog::Archive;
 use crate::error::Error;
 use crate::format::ObjectFacts;
 use crate::format::header::Moment;
-use crate::log::digest_row::ValueHasher;
-use crate::log::{JournalEntry, JournalView, LogSource, ReadableLogRange, WatchedPeriod};
 use crate::plan::cover::SegmentEntry;
 use crate::read::log_tail::{self, ErasedObjects};
 use rekindle_etcd::Revision;
@@ -20,17 +23,66 @@ use std::cmp::{Ordering, Reverse};
 
 /// Two hosts received a revision simultaneously if their clocks show times at most this many
 /// milliseconds apart.
-const SIMULTANEOUS_MS: i64 = 2000;
+pub(super) const SIMULTANEOUS_MS: i64 = 2000;
 /// The minimum time that two hosts' simultaneous observations of revisions must span to show a
 /// common history, in milliseconds.
 const MIN_SPAN_MS: i64 = 2 * SIMULTANEOUS_MS;
 /// The maximum number of segments to compare with this host's journal, starting with the newest.
 const MAX_SEGMENTS_COMPARED: usize = 16;
 
+impl JournalView {
+    /// The last revision that is known to continue `end`, judging by the journal alone.
+    /// [`Revision::MAX`] includes all future revisions.
+    ///
+    /// If a later base backup may have another history, only the changes that were received before
+    /// it count. They fill the change log up to that base backup.
+    pub fn continues_until(&self, end: &LogEnd) -> Option<Revision> {
+        let link = self.link.writer_of(end.timeline);
+        let common = link.and_then(|link| link.common);
+        let has_log = end.last_segment.is_some_and(|(last, at)| {
+            let is_source = |entry: &JournalEntry| (entry.last, entry.state_at) == (last, at);
+            Some(last) <= common || self.entry_containing(last).is_some_and(is_source)
+        });
+        let until = if !end.is_base_backup() {
+            has_log.then_some(Revision::MAX)
+        } else if Some(end.base) <= common || self.link.names(end.timeline) && self.was_at_base(end)
+        {
+            Some(Revision::MAX)
+        } else {
+            let earlier = self.entries.iter().take_while(|entry| {
+                has_log && entry.last <= end.base && entry.state_at <= end.base_at
+            });
+            earlier.last().map(|entry| entry.last)
+        };
+        until.min(Some(link.and_then(|link| link.until).unwrap_or(Revision::MAX)))
+    }
+
+    /// Whether the journal was at the revision of the newest base backup when that was taken.
+    fn was_at_base(&self, end: &LogEnd) -> bool {
+        let latest = end.base_at.0.saturating_add(SIMULTANEOUS_MS);
+        matches!(self.received_at(end.base), Ok(Some(reached)) if reached.0 <= latest)
+            && !self.had_passed(end.base, end.base_at)
+    }
+
+    /// Whether the journal had a later revision than `revision` clearly before `at`.
+    pub(super) fn had_passed(&self, revision: Revision, at: Moment) -> bool {
+        let left = revision.later(1).map_or(Ok(None), |next| self.received_at(next));
+        !left.is_ok_and(|left| left.is_none_or(|it| it.0 >= at.0.saturating_sub(SIMULTANEOUS_MS)))
+    }
+}
+
 impl Archive {
-    /// Whether this host observed the end of a timeline's log at the same time as its writer, so
-    /// that the journal continues that log.
-    pub fn has_observed_log_end(&self, log: &JournalView) -> Result<bool, Error> {
+    /// Whether a journal is known to continue the present end of its timeline.
+    pub fn is_continued_by(&self, log: &JournalView) -> Result<bool, Error> {
+        match self.timeline_end(&self.list()?, log.timeline)? {
+            Some(end) if log.continues_until(&end) == Some(Revision::MAX) => Ok(true),
+            Some(end) => self.has_observed_end(log, &end),
+            None => Ok(false),
+        }
+    }
+
+    /// Whether this host observed `end` at the same time as its writer.
+    pub(super) fn has_observed_end(&self, log: &JournalView, end: &LogEnd) -> Result<bool, Error> {
         let erased = ErasedObjects::read_to_continue(self)?;
         let inventory = self.inventory(std::iter::once(log.timeline))?;
         let mut segments = erased.live_segments(&inventory, log.timeline);
@@ -39,6 +91,9 @@ impl Archive {
             && was_written_while_watching(self, &segments, log, watched)?
         {
             return Ok(true);
+        }
+        if end.is_base_backup() && !log.was_at_base(end) {
+            return Ok(false);
         }
         let mut span = idle_until(self, &segments, log)?.map(|until| (until, until));
         segments.retain(|segment| !segment.is_empty());
@@ -84,10 +139,10 @@ fn was_written_while_watching(
     let reached = match last.cmp(&watched.revision) {
         Ordering::Less => None,
         Ordering::Equal => Some(watched.since),
-        Ordering::Greater => received_at(log, last)?,
+        Ordering::Greater => log.received_at(last)?,
     };
     let Some(reached) = reached else { return Ok(false) };
-    let left = last.later(1).map_or(Ok(None), |next| received_at(log, next))?;
+    let left = last.later(1).map_or(Ok(None), |next| log.received_at(next))?;
     let earliest =
         reached.0.saturating_sub(SIMULTANEOUS_MS).max(watched.since.0.saturating_add(MIN_SPAN_MS));
     let latest = left.unwrap_or(watched.until).0.saturating_add(SIMULTANEOUS_MS);
@@ -95,13 +150,6 @@ fn was_written_while_watching(
         (facts.cluster, facts.last) == (watched.cluster, last)
             && (earliest..=latest).contains(&facts.state_at.0)
     }))
-}
-
-/// The time at which this host received a revision. `None` if the journal lacks the revision.
-fn received_at(log: &JournalView, revision: Revision) -> Result<Option<Moment>, Error> {
-    let entry = log.entries_covering(revision, revision).and_then(<[JournalEntry]>::first);
-    let next = log.next.as_ref().filter(|next| (next.first..=next.last).contains(&revision));
-    entry.or(next).map_or(Ok(None), |entry| entry.received_at(revision))
 }
 
 /// The time until which the cluster stayed at the last revision of these segments. `None` if this

@@ -1,0 +1,308 @@
+//! A hypervisor returns whole hosts to an earlier state, with their journals. Every timeline must
+//! have the clients' writes of one history, and no journaled write may be lost.
+//!
+//! `REKINDLE_SEEDS` sets the number of random plans, and `REKINDLE_SEED=N` runs only that one.
+
+use crate::capture::harness::{Capturing, Place, put, revision_of};
+use crate::harness::{DEADLINE, done, rekindle, told};
+use rekindle_archive::{Identity, Journal, now};
+use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::{Version, poll_again};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+const HOSTS: [&str; 2] = ["writer", "standby"];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Reverted {
+    Writer,
+    Standby,
+    /// Both hosts and etcd.
+    All,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Plan {
+    version: Version,
+    reverted: Reverted,
+    /// The number of writes between the image and the revert, and after the revert.
+    writes: (usize, usize),
+    /// Whether the archive is unreachable from the revert until the end.
+    has_outage: bool,
+    /// Whether the captures are killed and started after those writes.
+    has_restart: bool,
+    /// Whether etcd then loses its data, so that the captures leave their journals.
+    has_loss: bool,
+}
+
+impl Plan {
+    fn from_seed(seed: u64) -> Self {
+        let choose = |choice: &str, count: usize| {
+            let mut hasher = DefaultHasher::new();
+            (seed, choice).hash(&mut hasher);
+            hasher.finish() as usize % count
+        };
+        Self {
+            version: Version::ALL[choose("version", Version::ALL.len())],
+            reverted: [Reverted::Writer, Reverted::Standby, Reverted::All][seed as usize % 3],
+            writes: (4 + choose("before", 4), 3 + choose("after", 8)),
+            has_outage: choose("outage", 2) == 0,
+            has_restart: choose("restart", 2) == 0,
+            has_loss: choose("loss", 2) == 0,
+        }
+    }
+}
+
+/// The keys at each revision.
+type History = BTreeMap<i64, BTreeSet<String>>;
+
+struct Scene {
+    cluster: Cluster,
+    place: Place,
+    identity: PathBuf,
+    captures: [Option<Capturing>; 2],
+    /// The histories that the clients have written. The last one is the present.
+    histories: Vec<History>,
+    writes: usize,
+}
+
+fn copy(from: &Path, to: &Path) {
+    let _ = fs::remove_dir_all(to);
+    done(Command::new("cp").arg("-a").args([from, to]));
+}
+
+impl Scene {
+    fn new(version: Version) -> Self {
+        let key = Identity::generate();
+        let place = Place::with(&["--recipient", &key.public().to_string()]);
+        let identity = place.path().join("identity.txt");
+        fs::write(&identity, key.file_text().as_bytes()).unwrap();
+        let cluster = Cluster::start(version, Members(1));
+        let histories = vec![History::from([(1, BTreeSet::new())])];
+        Self { cluster, place, identity, captures: [None, None], histories, writes: 0 }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.place.path().join(name)
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let mut command = rekindle(words);
+        command.env("REKINDLE_IDENTITY", &self.identity);
+        command
+    }
+
+    /// Starts a host's capture. Its second archive is always reachable, so that it can start.
+    fn start(&mut self, host: usize, expected: &[&str]) {
+        let (endpoints, spare) = (self.cluster.client_urls().join(","), self.path("spare"));
+        if !spare.exists() {
+            done(rekindle(["archive", "init", "--unencrypted"]).arg(&spare));
+        }
+        let mut command =
+            self.command(&["capture", "--flush-interval=1s", "--endpoints", &endpoints]);
+        command.arg("--archive").arg(self.place.archive()).arg("--archive").arg(spare);
+        command.arg("--spool").arg(self.path(HOSTS[host]));
+        let mut capture = Capturing::start(command);
+        capture.wait_for_all(&[&["continuous backup started"], expected].concat());
+        self.captures[host] = Some(capture);
+    }
+
+    fn kill(&mut self, host: usize) {
+        self.captures[host].take().unwrap().kill();
+    }
+
+    /// Writes and deletes keys of equal length, and waits until both journals have the changes.
+    fn write(&mut self, count: usize) {
+        let history = self.histories.last_mut().unwrap();
+        for _ in 0..count {
+            self.writes += 1;
+            let mut keys = history.last_key_value().unwrap().1.clone();
+            let revision = if self.writes.is_multiple_of(4) && keys.len() > 1 {
+                revision_of(&self.cluster.etcdctl_json(["del", &keys.pop_first().unwrap()]))
+            } else {
+                let key = format!("key-{:04}", self.writes);
+                keys.insert(key.clone());
+                put(&self.cluster, &key, "value")
+            };
+            history.insert(revision, keys);
+        }
+        let (last, deadline) = (*history.last_key_value().unwrap().0, Instant::now() + DEADLINE);
+        for host in HOSTS {
+            let has_last = || {
+                let journals = fs::read_dir(self.path(host)).unwrap().map(|it| it.unwrap().path());
+                let mut journals = journals.filter(|path| path.extension().is_none());
+                journals.any(|path| {
+                    matches!(Journal::newest_in(&path, now()), Ok(Some(it)) if it.last.get() == last)
+                })
+            };
+            while !has_last() {
+                assert!(poll_again(deadline), "the journal of {host} lacks revision {last}");
+            }
+        }
+    }
+
+    /// The keys at each base backup and at the end of each range of the change log, by timeline.
+    fn archived(&self) -> BTreeMap<String, History> {
+        let listed = self.place.listed();
+        let mut timelines = BTreeMap::<_, History>::new();
+        for (list, field) in [("restorePoints", "revision"), ("log", "last")] {
+            for point in listed[list].as_array().unwrap() {
+                let timeline = point["timeline"].as_str().unwrap();
+                let revision = point[field].as_i64().unwrap();
+                let point = self.place.at(format!("{timeline}:{revision}"));
+                let output = self.command(&["keys", &point, "-w=json"]).output().unwrap();
+                assert!(output.status.success(), "{point}: {}\n{listed:#}", told(&output));
+                let text = String::from_utf8(output.stdout).unwrap();
+                let keys = text.split('"').filter(|word| word.starts_with("key-"));
+                let history = timelines.entry(timeline.to_owned()).or_default();
+                history.insert(revision, keys.map(str::to_owned).collect());
+            }
+        }
+        timelines
+    }
+
+    /// Waits until the archive has the last write of each history. No timeline may mix two.
+    fn check(&self) {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let archived = self.archived();
+            for (timeline, points) in &archived {
+                let has_all = |history: &History| {
+                    points.iter().all(|(revision, keys)| history.get(revision) == Some(keys))
+                };
+                let histories = &self.histories;
+                assert!(histories.iter().any(has_all), "{timeline}: {points:?}\n{histories:?}");
+            }
+            let is_archived = |history: &History| {
+                let (revision, keys) = history.last_key_value().unwrap();
+                archived.values().any(|points| points.get(revision) == Some(keys))
+            };
+            if self.histories.iter().all(is_archived) {
+                return;
+            }
+            assert!(poll_again(deadline), "{archived:?}\n{:?}", self.histories);
+        }
+    }
+
+    /// Copies the disks of all hosts at one moment.
+    fn take_images(&self) {
+        let (member, captures) = (self.cluster.member(0), self.captures.iter().flatten());
+        captures.clone().for_each(Capturing::freeze);
+        member.freeze();
+        copy(member.data_dir(), &self.path("etcd.image"));
+        HOSTS.iter().for_each(|host| copy(&self.path(host), &self.path(&format!("{host}.image"))));
+        member.thaw();
+        captures.for_each(Capturing::thaw);
+    }
+
+    /// Restarts etcd from a copy of its disk, on which `history` ends.
+    fn revert_etcd(&mut self, image: &str, history: History) {
+        let member = self.cluster.member(0);
+        member.kill();
+        copy(&self.path(image), member.data_dir());
+        member.start();
+        self.cluster.wait_until_they_serve();
+        self.histories.push(history);
+    }
+}
+
+fn run(plan: Plan) {
+    eprintln!("{plan:?}");
+    let mut scene = Scene::new(plan.version);
+    let empty = scene.histories[0].clone();
+    scene.cluster.member(0).stop();
+    copy(scene.cluster.member(0).data_dir(), &scene.path("empty.image"));
+    scene.cluster.member(0).start();
+    scene.start(0, &["writing to archive"]);
+    scene.start(1, &["standing by"]);
+    // The standby can take over without a base backup once both have observed a few seconds.
+    (0..6).for_each(|_| scene.write(2));
+    scene.check();
+    scene.take_images();
+    let past = scene.histories[0].clone();
+    scene.write(plan.writes.0);
+    scene.check();
+
+    let hosts: &[usize] = match plan.reverted {
+        Reverted::Writer => &[0],
+        Reverted::Standby => &[1],
+        Reverted::All => &[0, 1],
+    };
+    for &host in hosts {
+        scene.kill(host);
+        copy(&scene.path(&format!("{}.image", HOSTS[host])), &scene.path(HOSTS[host]));
+    }
+    if plan.reverted == Reverted::All {
+        scene.revert_etcd("etcd.image", past);
+    }
+    if plan.has_outage {
+        fs::rename(scene.place.archive(), scene.path("away")).unwrap();
+    }
+    hosts.iter().for_each(|host| scene.start(*host, &[]));
+    scene.write(plan.writes.1);
+    for host in [0, 1].into_iter().filter(|_| plan.has_restart) {
+        scene.kill(host);
+        scene.start(host, &[]);
+    }
+    if plan.has_loss {
+        scene.revert_etcd("empty.image", empty);
+        scene.captures.iter_mut().flatten().for_each(|it| _ = it.wait_for("differs from"));
+        scene.captures.iter_mut().flatten().for_each(|it| _ = it.wait_for("backup started"));
+        scene.write(2);
+    }
+    if plan.has_outage {
+        fs::rename(scene.path("away"), scene.place.archive()).unwrap();
+    }
+    scene.check();
+    // A capture leaves nothing for later that would change a timeline.
+    for capture in &mut scene.captures {
+        capture.take().unwrap().kill();
+    }
+    scene.check();
+    let archive = scene.place.archive().display().to_string();
+    done(&mut scene.command(&["archive", "verify", &archive, "--level=proven"]));
+}
+
+const ALL: Plan = Plan {
+    version: Version::LATEST,
+    reverted: Reverted::All,
+    writes: (5, 9),
+    has_outage: false,
+    has_restart: false,
+    has_loss: false,
+};
+
+/// The standby's journal has the new history, and its link names the old timeline.
+#[test]
+fn a_reverted_standby_does_not_extend_the_old_timeline() {
+    run(Plan { has_loss: true, ..ALL });
+}
+
+/// The writer's journal passes the old timeline's end before the archive is reachable.
+#[test]
+fn a_reverted_writer_does_not_extend_the_old_timeline() {
+    run(Plan { has_outage: true, has_restart: true, ..ALL });
+}
+
+/// Only the journals ever had the history after the revert.
+#[test]
+fn a_journal_that_continues_no_timeline_starts_one() {
+    run(Plan { has_outage: true, has_loss: true, ..ALL });
+}
+
+#[test]
+fn randomly_reverted_hosts_keep_histories_apart() {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let seeds = match number("REKINDLE_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("REKINDLE_SEEDS").unwrap_or(2),
+    };
+    for seed in seeds {
+        eprintln!("REKINDLE_SEED={seed}");
+        run(Plan::from_seed(seed));
+    }
+}
