@@ -45,7 +45,9 @@ pub use catalog::history_record::{
 pub use catalog::host_files::HostFilesEntry;
 pub use catalog::loss::Loss;
 pub use catalog::marks::GRACE_PERIOD_MS;
+pub use catalog::needs::BaseNeeds;
 pub use catalog::point_names::NamedPoint;
+pub use catalog::small_files::{SmallFiles, is_archive_directory};
 pub use catalog::verified::{ArchiveCheck, VerificationHistory, VerificationRecord};
 pub use catalog::witness::{MemberHash, WitnessEntry};
 pub use catalog::{Archive, Listing, now};

@@ -11,6 +11,7 @@
 //! timelines/<id>/log/<level>/<epoch>-<first>-<last>-<id>.seg  a segment of the change log
 //! timelines/<id>/bases/<revision>-<raft index>-<id>.base      a base backup
 //! timelines/<id>/witnesses/<revision>-<id>.witness            a member hash
+//! copies/<number>/<name>                                      a young copy of a small file
 //! host/<host>/<time>-<id>.files                               host files
 //! names/<name>.json                                           the name of a base backup
 //! prune/<id>.json                                             a deletion mark
@@ -45,6 +46,7 @@ pub fn is_archive_folder(folder: &str) -> bool {
         },
         // Job runs of agents, history records, and the statements of automatic recovery.
         ["records" | "recovery", ..] => true,
+        [COPIES, ..] => true,
         _ => false,
     }
 }
@@ -124,6 +126,29 @@ pub(crate) fn history_record(id: ObjectId) -> String {
 pub(crate) fn is_history_record(name: &str) -> bool {
     let id = name.strip_suffix(".record").and_then(|stem| stem.rsplit('/').next());
     id.and_then(ObjectId::parse).is_some_and(|id| history_record(id) == name)
+}
+
+/// The directory of the copies of small files.
+pub(crate) const COPIES: &str = "copies";
+
+/// The name of a copy of the small file `original`. Later copies have higher numbers.
+pub(crate) fn copy(number: u64, original: &str) -> String {
+    format!("{COPIES}/{number:020}/{original}")
+}
+
+/// Parses the number and the original from a name built by [`copy`].
+pub(crate) fn parse_copy(name: &str) -> Option<(u64, &str)> {
+    let (number, original) = name.strip_prefix(COPIES)?.strip_prefix('/')?.split_once('/')?;
+    let number = number.parse().ok().filter(|number| copy(*number, original) == name)?;
+    is_small_file(original).then_some((number, original))
+}
+
+/// Whether this is one of the files that are written once, and that all later restore points need.
+pub(crate) fn is_small_file(name: &str) -> bool {
+    name == ARCHIVE
+        || parse_key(name).is_some()
+        || timeline_of(name).is_some_and(|id| timeline(id) == name)
+        || is_history_record(name)
 }
 
 /// The directory of deletion marks.

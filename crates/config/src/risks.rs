@@ -154,9 +154,7 @@ pub fn other_recipients(
     archive: &Archive,
     unlock: impl FnOnce(&[Identity]) -> Option<rekindle_archive::Archive>,
 ) -> Option<usize> {
-    let read =
-        |path: &PathBuf| Identity::parse_file(&rekindle_os::fs::read_small_text(path).ok()?).ok();
-    let own: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();
+    let own = read_identities(archive);
     if own.is_empty() {
         return None;
     }
@@ -166,6 +164,13 @@ pub fn other_recipients(
     // The agent may lack the permission to read the recovery key, so only its presence is checked.
     let is_here = |path: &PathBuf| path.with_file_name(RECOVERY_KEY_FILE).exists();
     Some(others.saturating_sub(usize::from(archive.identities.iter().any(is_here))))
+}
+
+/// Returns the private keys in those of an archive's `identityFiles` that can be read.
+pub fn read_identities(archive: &Archive) -> Vec<Identity> {
+    let read =
+        |path: &PathBuf| Identity::parse_file(&rekindle_os::fs::read_small_text(path).ok()?).ok();
+    archive.identities.iter().filter_map(read).flatten().collect()
 }
 
 /// Returns the path of the Kubernetes encryption-at-rest configuration, if the API server's

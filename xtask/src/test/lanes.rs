@@ -46,7 +46,8 @@ pub const LANES: &[Lane] = &[
 fn setup(_: &[String]) -> Result<Count> {
     tools::install_for_tests()?;
     // The deployment tests bring up the loopback interface of their network namespaces.
-    packages::install(&[("iproute2", "/usr/sbin/ip")])?;
+    // faketime simulates the days of the cleanup test.
+    packages::install(&[("iproute2", "/usr/sbin/ip"), ("faketime", "/usr/bin/faketime")])?;
     must_succeed(cargo_test(&["--no-run", "--lib", "--bins", "--tests"]))
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// After the findings of the health check, the alerts that describe a cause best come first.
-const LEADERS: [AlertName; 10] = [
+const LEADERS: [AlertName; 11] = [
     AlertName::NoQuorum,
     AlertName::BroughtBack,
     AlertName::RecoveryWanted,
@@ -19,6 +19,7 @@ const LEADERS: [AlertName; 10] = [
     AlertName::ArchiveBehind,
     AlertName::BackupUnavailable,
     AlertName::BaseFailed,
+    AlertName::FilesDeleted,
     AlertName::JobFailed,
 ];
 /// Maximum number of effects that a message names.

@@ -118,8 +118,11 @@ alerts! {
         "For `alerts.maxLag` or longer, the newest snapshot of a job, or an archive without \
          continuous backup, has been missing or could not be read.";
     BackupLost: FailedJob, [Critical], "Backup data is lost",
-        "A verification found missing or corrupt data in an archive. The alert names the affected \
-         period. Resolves when a verification of the whole archive finds no loss.";
+        "An agent or a verification found missing or corrupt data in an archive. The alert names the \
+         affected period. Resolves when a verification of the whole archive finds no loss.";
+    FilesDeleted: Event, [Warning], "Something else deletes files of an archive",
+        "`archive.json`, a key file or another small file was deleted from an archive, but no backup \
+         data is lost yet. The agent writes the file back. Resolves after a day.";
     LogGap: Event, [Warning], "Gap in the change log",
         "Revisions cannot be restored from an archive, because etcd compacted them before they \
          were backed up. Fires for one day, or until the archive has them. Pruned revisions are \

@@ -4,6 +4,7 @@
 pub mod activity;
 pub mod alert;
 pub mod cause;
+pub mod deletions;
 pub mod disk;
 pub mod evidence;
 pub mod gaps;
@@ -141,8 +142,8 @@ pub struct ArchiveListing {
     pub loss: Option<Arc<Loss>>,
     /// Time since which the newest restore point has lacked revisions that the archive had.
     pub incomplete_since: Option<Timestamp>,
-    /// Object name of the newest usable base backup. Removed when the storage no longer has it.
-    pub newest_base: Option<String>,
+    /// The checks for objects that something else has deleted.
+    pub deletions: deletions::Deletions,
     /// Storage usage of the archive per day.
     pub daily_usage: Arc<DailyUsage>,
 }

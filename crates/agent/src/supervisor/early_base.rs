@@ -65,7 +65,7 @@ fn is_needed(context: &ClusterContext, place: &str) -> bool {
             return false;
         };
         // One listing can miss a segment that is written at the same time.
-        let is_confirmed = listing.loss.is_some() || *listed_at > since;
+        let is_confirmed = *listed_at > since && !listing.deletions.is_in_progress;
         let stands_by = state.archives.get(place).is_some_and(|it| it.status.stands_by);
         let is_own_turn = !stands_by || now.duration_since(since).unsigned_abs() >= STANDBY_DELAY;
         let is_cluster_up = state.capture.as_ref().is_none_or(|capture| !capture.is_silent(now));

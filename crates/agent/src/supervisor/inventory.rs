@@ -2,6 +2,7 @@
 //! dashboard never waits for storage.
 
 use super::context::ClusterContext;
+use super::deletions::{self, DeletionWatch, Target};
 use super::early_base::EarlyBase;
 use super::gaps;
 use super::restarts::{BasesByTimeline, Restarts, by_timeline, timeline_of};
@@ -83,11 +84,13 @@ impl Doubt {
         let has_bases = listing.points.as_ref().is_some_and(|(_, it)| !it.bases.is_empty());
         if listing.failure.is_some() {
             Some(Self::Failing)
-        } else if listing.loss.as_ref() != loss || (has_bases && listing.newest_base.is_none()) {
+        } else if listing.loss.as_ref() != loss || listing.deletions.has_failed_probe {
             Some(Self::Outdated)
         } else {
-            (listing.incomplete_since.is_some() || !has_bases && state.capture.is_some())
-                .then_some(Self::Failing)
+            (listing.incomplete_since.is_some()
+                || listing.deletions.lacks_files
+                || !has_bases && state.capture.is_some())
+            .then_some(Self::Failing)
         }
     }
 }
@@ -176,6 +179,7 @@ struct ListingCache {
     /// range is not read again.
     range_ends: BTreeMap<(TimelineId, i64), Timestamp>,
     restarts: Restarts,
+    deletions: DeletionWatch,
     /// The oldest revision that each base backup can restore, by [`BasePoint::id`].
     first_revisions: BTreeMap<u64, i64>,
     /// `None` while the archive has no base backup or cannot be listed.
@@ -213,10 +217,10 @@ struct Listed {
     points: ArchivePoints,
     /// The extents of each history, including the base backups that are lost.
     histories: Vec<Vec<Extent>>,
-    /// Object name of the newest usable base backup.
-    newest_base: Option<String>,
-    /// Whether the newest timeline has revisions that cannot be restored after those that can.
-    has_hole: bool,
+    /// Whether the newest restore point lacks data, or later revisions cannot be restored.
+    lacks_data: bool,
+    /// Whether objects of the known loss are missing.
+    has_lost_objects: bool,
 }
 
 fn refresh_listing(
@@ -232,8 +236,13 @@ fn refresh_listing(
         (stored, state.checks.get(place).and_then(|checks| checks.loss.clone()))
     });
     let opened = context.archives.open(archive);
+    let target = Target { context, config: archive };
+    if opened.is_err() {
+        // The listing's own failure is reported.
+        let _ = looked.deletions.check_unopened(target);
+    }
     let mut found = opened.as_ref().map_err(Clone::clone).and_then(|opened| {
-        list_restore_points(opened, looked, loss.as_deref())
+        list_restore_points(target, opened, looked, loss.as_deref())
             .map_err(|error| rekindle_os::text::join_lines(&error.to_string()))
     });
     if let Ok(listed) = &mut found {
@@ -244,21 +253,29 @@ fn refresh_listing(
     if !is_listed || !is_bucket(place) {
         looked.charged_objects = 0;
     }
+    let known_loss = context.with_state(|state| state.listings.get(place)?.loss.clone());
+    if found.as_ref().is_ok_and(|it| it.has_lost_objects) && known_loss != loss {
+        deletions::save_host_files(context, archive);
+    }
     context.with_state(|state| {
         let listing: &mut ArchiveListing = state.listings.entry(place.clone()).or_default();
         match found {
-            Ok(Listed { points, newest_base, has_hole, .. }) => {
+            Ok(Listed { points, lacks_data, has_lost_objects, .. }) => {
                 let ends = points.spans.iter().map(|span| span.last);
                 let highest = ends.chain(points.bases.iter().map(|base| base.revision)).max();
                 let is_incomplete =
-                    has_hole || highest < stored || (highest.is_none() && loss.is_some());
+                    lacks_data || highest < stored || (highest.is_none() && loss.is_some());
                 listing.incomplete_since =
                     is_incomplete.then(|| listing.incomplete_since.unwrap_or(now));
                 looked.points = Arc::new(points);
                 listing.points = Some((now, Arc::clone(&looked.points)));
+                listing.deletions.has_lost_objects = has_lost_objects;
+                listing.deletions.deleted_file.take_if(|_| has_lost_objects);
                 listing.loss = loss;
-                listing.newest_base = newest_base;
                 listing.failure = None;
+                if !listing.deletions.probes.is_empty() {
+                    state.confirm_intact(place);
+                }
                 if let Some(base) = looked.points.bases.last().filter(|base| base.at <= now) {
                     state.record_base(place, base.at);
                 }
@@ -304,6 +321,7 @@ fn record_usage(
 /// Lists an archive's restore points, without those that `loss` affects. Only base backups that are
 /// new since the last listing are read.
 fn list_restore_points(
+    target: Target<'_>,
     archive: &Archive,
     looked: &mut ListingCache,
     loss: Option<&Loss>,
@@ -363,6 +381,10 @@ fn list_restore_points(
         let is_usable = newest_base.is_some_and(|base| timeline_of(base) == timeline_of(latest));
         cursor.filter(|_| is_usable).map(|cursor| cursor.last()) < survey.highest_revision(latest)
     });
+    let newest_base = bases.last().and_then(|base| names.get(&base.id));
+    let listing = deletions::Listing { archive, survey: &survey, newest_base, has_hole };
+    let lacks_data = looked.deletions.check(target, &listing)?;
+    let has_lost_objects = loss.is_some_and(|loss| survey.lacks_object_of(loss));
     looked.charged_objects = survey.objects.len();
     looked.log = cursor.map(|cursor| FollowedLog {
         archive: archive.clone(),
@@ -378,7 +400,7 @@ fn list_restore_points(
         is_encrypted: archive.is_encrypted(),
         bases: Arc::new(bases),
     };
-    Ok(Listed { points, histories, newest_base: newest_base.map(str::to_owned), has_hole })
+    Ok(Listed { points, histories, lacks_data, has_lost_objects })
 }
 
 /// The revisions that the base backups and the change log contain, by history.

@@ -5,6 +5,7 @@ mod activity;
 mod auto_recovery;
 mod capture;
 mod context;
+mod deletions;
 mod disk;
 mod early_base;
 mod gaps;
@@ -99,6 +100,8 @@ pub struct AgentOptions {
     pub config_path: PathBuf,
     /// Opens the archives in which job runs are stored.
     pub open_archive: OpenArchive,
+    /// Compares an archive's keys with this host's pin.
+    pub check_pin: opener::CheckPin,
     /// Checks that a snapshot exists.
     pub find_snapshot: FindSnapshot,
     /// Finds the certificates in a host file.
@@ -294,6 +297,7 @@ impl Supervisor {
             records,
             archives: ArchiveOpener::new(
                 Arc::clone(&self.options.open_archive),
+                self.options.check_pin,
                 self.config.spool_dir_of(cluster),
             ),
             shared: self.shared.clone(),

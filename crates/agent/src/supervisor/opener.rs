@@ -15,6 +15,10 @@ const SKIP_DURATION_MAX: Duration = Duration::from_secs(600);
 pub type OpenArchive =
     Arc<dyn Fn(&rekindle_config::Archive, &Path) -> Result<Archive, OpenFailure> + Send + Sync>;
 
+/// Fails if an open archive's keys differ from those that this host has pinned, given the cluster's
+/// spool directory.
+pub type CheckPin = fn(&rekindle_config::Archive, &Path, &Archive) -> Result<(), String>;
+
 /// The reason why an archive cannot be opened.
 #[derive(Clone, Debug)]
 pub struct OpenFailure {
@@ -33,14 +37,24 @@ impl From<String> for OpenFailure {
 /// Opens the archives of one cluster.
 pub(super) struct ArchiveOpener {
     open: OpenArchive,
+    check_pin: CheckPin,
     /// The cluster's spool directory.
     pub spool: PathBuf,
     unreachable: UnreachableArchives,
 }
 
 impl ArchiveOpener {
-    pub(super) fn new(open: OpenArchive, spool: PathBuf) -> Self {
-        Self { open, spool, unreachable: UnreachableArchives::default() }
+    pub(super) fn new(open: OpenArchive, check_pin: CheckPin, spool: PathBuf) -> Self {
+        Self { open, check_pin, spool, unreachable: UnreachableArchives::default() }
+    }
+
+    /// Checks that an archive that was opened earlier still has the keys that this host has pinned.
+    pub(super) fn check_pin(
+        &self,
+        config: &rekindle_config::Archive,
+        archive: &Archive,
+    ) -> Result<(), String> {
+        (self.check_pin)(config, &self.spool, archive)
     }
 
     /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.

@@ -185,7 +185,7 @@ struct ArchiveWatcher<'a> {
     results_read_at: Option<Instant>,
     /// Time of the last probe.
     probed_at: Option<Instant>,
-    probes: u64,
+    probes: usize,
     records: RecordReader,
     /// Time of the last successful search for job runs.
     searched_at: Option<Timestamp>,
@@ -217,28 +217,43 @@ impl ArchiveWatcher<'_> {
             self.retry_failed_jobs();
             self.verify_after_corruption();
         }
-        let interval = evidence_lifetime(context.shared.lock().max_lag) / 2;
-        let is_probe_due = self.probed_at.is_none_or(|at| at.elapsed() >= interval);
-        if is_free || (is_probe_due && context.cluster.has_capture()) {
+        // Without continuous backup, the agent sends too few requests to afford more.
+        let has_capture = context.cluster.has_capture();
+        let interval =
+            evidence_lifetime(context.shared.lock().max_lag) / if has_capture { 2 } else { 1 };
+        if is_free || self.probed_at.is_none_or(|at| at.elapsed() >= interval) {
             self.probed_at = Some(Instant::now());
-            self.probe(&archive)?;
+            self.probe(&archive, if is_free { usize::MAX } else { has_capture.into() })?;
             return Ok(true);
         }
         Ok(reads_results)
     }
 
-    /// Asks for the newest base backup and for `archive.json` in turn, with one request. If the base
-    /// backup is gone, the archive is listed again.
-    fn probe(&mut self, archive: &Archive) -> Result<(), String> {
+    /// Asks for the oldest object that the newest restore point needs, which a cleanup by age deletes
+    /// first. Also asks for `others` of the oldest objects of other kinds, in turn. If one is gone,
+    /// the archive is listed again.
+    fn probe(&mut self, archive: &Archive, others: usize) -> Result<(), String> {
         let (context, place) = (self.context, &self.config.place);
-        let name = context.with_state(|state| state.listings.get(place)?.newest_base.clone());
-        self.probes += 1;
-        let name = name.filter(|_| self.probes.is_multiple_of(2));
-        let found = archive.store().modified(name.as_deref().unwrap_or("archive.json"));
-        if name.is_none() || !found.as_ref().is_err_and(|it| it.kind == StoreErrorKind::NotFound) {
-            return self.unless_stopped(found).map(drop);
+        let probes =
+            context.with_state(|state| Some(state.listings.get(place)?.deletions.probes.clone()));
+        let Some((oldest, rest)) = probes.as_deref().and_then(<[String]>::split_first) else {
+            return self.unless_stopped(archive.check_location());
+        };
+        self.probes = self.probes.wrapping_add(1);
+        let start = self.probes.checked_rem(rest.len()).unwrap_or_default();
+        let rest = rest.iter().cycle().skip(start).take(others.min(rest.len()));
+        for name in [oldest].into_iter().chain(rest) {
+            let found = archive.store().modified(name);
+            if !found.as_ref().is_err_and(|it| it.kind == StoreErrorKind::NotFound) {
+                self.unless_stopped(found)?;
+                continue;
+            }
+            context.with_state(|state| {
+                state.listings.entry(place.clone()).or_default().deletions.has_failed_probe = true;
+            });
+            return self.unless_stopped(archive.check_location());
         }
-        context.with_state(|state| state.listings.get_mut(place)?.newest_base.take());
+        context.with_state(|state| state.confirm_intact(place));
         Ok(())
     }
 

@@ -109,6 +109,11 @@ impl Loss {
         self.revisions
     }
 
+    /// The names of the missing and corrupt objects, and of the base backups that need them.
+    pub fn objects(&self) -> impl Iterator<Item = &str> {
+        self.objects.iter().map(String::as_str)
+    }
+
     /// Whether the named object is missing or corrupt, or is a base backup that needs such an object.
     pub fn contains(&self, name: &str) -> bool {
         self.objects.contains(name)

@@ -10,9 +10,11 @@ pub(crate) mod index;
 pub(crate) mod inventory;
 pub(crate) mod loss;
 pub(crate) mod marks;
+pub(crate) mod needs;
 pub(crate) mod object;
 mod old_versions;
 pub(crate) mod point_names;
+pub(crate) mod small_files;
 pub(crate) mod timeline;
 pub(crate) mod verified;
 pub(crate) mod witness;
@@ -28,7 +30,7 @@ use crate::keys::{
 use crate::names::{self, KeyName};
 use crate::plan::entry::BaseEntry;
 use crate::plan::order;
-use crate::store::{ListedObject, Store, StoreErrorKind};
+use crate::store::{Copies, ListedObject, Store, StoreErrorKind};
 use cached_listing::CachedListing;
 use inventory::Inventory;
 use rekindle_etcd::Revision;
@@ -44,6 +46,8 @@ pub struct Archive {
     keys: Arc<Keys>,
     /// See [`Self::with_cached_listing`].
     cached: Option<Arc<CachedListing>>,
+    /// Whether `archive.json` was missing, so that a copy of it was read.
+    is_from_copy: bool,
 }
 
 /// The contents of `archive.json`. Unknown fields are ignored.
@@ -65,6 +69,30 @@ struct ArchiveFile {
 }
 
 impl ArchiveFile {
+    /// Like [`Self::read`], but also lists the copies of the small files, and returns the store that
+    /// uses them. The flag is set if the original is missing.
+    fn read_or_copy(store: Store) -> Result<(Store, Self, ArchiveId, bool), Error> {
+        let original = match Self::read(&store.without_copies()) {
+            Err(Error::NoArchive { .. }) => None,
+            read => Some(read?),
+        };
+        let copies = match Copies::list(&store) {
+            Err(error)
+                if error.is_read_refused()
+                    || matches!(
+                        error.kind,
+                        StoreErrorKind::NotFound | StoreErrorKind::Unmounted
+                    ) =>
+            {
+                Copies::default()
+            }
+            listed => listed?,
+        };
+        let (store, is_from_copy) = (store.with_copies(copies), original.is_none());
+        let (file, id) = original.map_or_else(|| Self::read(&store), Ok)?;
+        Ok((store, file, id, is_from_copy))
+    }
+
     /// Reads `archive.json` from a store, and parses the archive ID in it.
     fn read(store: &Store) -> Result<(Self, ArchiveId), Error> {
         let bytes = match store.read(names::ARCHIVE, MAX_JSON_BYTES) {
@@ -167,7 +195,8 @@ impl Archive {
             }
             done => {
                 done?;
-                Ok(Self { store, id, keys: Arc::new(Keys::new(public, Vec::new())), cached: None })
+                let keys = Arc::new(Keys::new(public, Vec::new()));
+                Ok(Self { store, id, keys, cached: None, is_from_copy: false })
             }
         }
     }
@@ -189,11 +218,11 @@ impl Archive {
     /// unencrypted archive.
     ///
     /// # Errors
-    /// [`Error::NoArchive`] only if the store reports that `archive.json` does not exist;
+    /// [`Error::NoArchive`] only if the store has neither `archive.json` nor a copy of it;
     /// [`Error::UnsupportedVersion`]; [`Error::UnsupportedFeature`]; [`Error::Json`]; [`Error::Unendorsed`];
     /// [`Error::Store`].
     pub fn open(store: Store) -> Result<Self, Error> {
-        let (file, id) = ArchiveFile::read(&store)?;
+        let (store, file, id, is_from_copy) = ArchiveFile::read_or_copy(store)?;
         store.check_storage_class()?;
         let store = store.with_single_writer(file.single_writer);
         let object = store.full_name(names::ARCHIVE);
@@ -202,7 +231,7 @@ impl Archive {
             Some(_) => old_versions::load_generations(&store, id, &first)?,
             None => Vec::new(),
         };
-        Self { store, id, keys: Arc::new(Keys::new(first, later)), cached: None }
+        Self { store, id, keys: Arc::new(Keys::new(first, later)), cached: None, is_from_copy }
             .without_incomplete_bases()
     }
 
@@ -307,8 +336,12 @@ impl Archive {
 
     /// Checks that the location still holds this archive. After an unmount, the same path refers to
     /// the directory under the mount point.
-    pub(crate) fn check_location(&self) -> Result<(), Error> {
-        let (_, existing) = ArchiveFile::read(&self.store)?;
+    pub fn check_location(&self) -> Result<(), Error> {
+        let existing = match ArchiveFile::read(&self.store) {
+            // The copies that this handle knows may have been pruned.
+            Err(Error::NoArchive { .. }) => ArchiveFile::read_or_copy(self.store.clone())?.2,
+            read => read?.1,
+        };
         match existing == self.id {
             true => Ok(()),
             false => Err(Error::Misplaced {
@@ -371,7 +404,9 @@ impl Archive {
     /// the newest keys are either unchanged or as planned.
     pub fn rekey(&self, plan: &RekeyPlan, now: Moment) -> Result<Self, Error> {
         keys::execute(&self.store, self.id, &self.keys, plan, now)?;
-        Self::open(self.store.clone())
+        let archive = Self::open(self.store.clone())?;
+        archive.copy_small_files(None);
+        Ok(archive)
     }
 
     pub(crate) fn keys(&self) -> &Keys {
@@ -491,6 +526,11 @@ impl Archive {
             }
         }
         Ok(())
+    }
+
+    /// Whether `archive.json` was missing when the archive was opened, so that its copy was read.
+    pub fn lacks_archive_json(&self) -> bool {
+        self.is_from_copy
     }
 
     /// The archive's ID, which its copies share.

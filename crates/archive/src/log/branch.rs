@@ -200,6 +200,7 @@ impl Branch {
         for segment in &self.segments {
             copy(&segment.name, segment.bytes, ObjectKind::Segment)?;
         }
+        archive.copy_small_files(Some(timeline));
         copy(&self.base.name, self.base.bytes, ObjectKind::Base)
     }
 }

@@ -72,13 +72,11 @@ impl JournalView {
 }
 
 impl Archive {
-    /// Whether a journal is known to continue the present end of its timeline.
-    pub fn is_continued_by(&self, log: &JournalView) -> Result<bool, Error> {
-        match self.timeline_end(&self.list()?, log.timeline)? {
-            Some(end) if log.continues_until(&end) == Some(Revision::MAX) => Ok(true),
-            Some(end) => self.has_observed_end(log, &end),
-            None => Ok(false),
-        }
+    /// Whether this host observed the present end of a timeline at the same time as its writer, so
+    /// that the journal continues it.
+    pub fn has_observed_log_end(&self, log: &JournalView) -> Result<bool, Error> {
+        let end = self.timeline_end(&self.list()?, log.timeline)?;
+        end.map_or(Ok(false), |end| self.has_observed_end(log, &end))
     }
 
     /// Whether this host observed `end` at the same time as its writer.
@@ -92,8 +90,12 @@ impl Archive {
         {
             return Ok(true);
         }
-        if end.is_base_backup() && !log.was_at_base(end) {
-            return Ok(false);
+        if end.is_base_backup() {
+            let was_at_base = log.was_at_base(end);
+            // The journal of an earlier history may have had the same revision.
+            if !was_at_base || log.link.names(end.timeline) {
+                return Ok(was_at_base);
+            }
         }
         let mut span = idle_until(self, &segments, log)?.map(|until| (until, until));
         segments.retain(|segment| !segment.is_empty());

@@ -260,10 +260,11 @@ impl Archive {
         self.check_location()?;
         let listed = self.store().list(&names::claims(timeline))?;
         let newest = listed.iter().filter_map(|it| names::parse_claim(&it.name)).max();
-        let newest = newest.unwrap_or_default();
-        if observed.is_some_and(|observed| observed < newest) {
+        if let Some(newest) = newest.filter(|it| observed.is_some_and(|observed| observed < *it)) {
             return Err(self.superseded_error(timeline, newest));
         }
+        // Epochs must keep growing after a cleanup has deleted the claims.
+        let newest = newest.map_or_else(|| self.last_log_epoch(timeline), Ok)?;
         let epoch = newest.next().ok_or(Error::Panicked)?;
         let host = host.to_owned();
         self.create_claim(
@@ -284,6 +285,13 @@ impl Archive {
         }
         let tenure = WriterTenure { archive: self.clone(), timeline, epoch, writer };
         Ok(LogWriter { tenure, unconfirmed: None, last_heartbeat: None, extended_to: None })
+    }
+
+    /// The highest epoch of a timeline's segments, or [`Epoch::NONE`].
+    pub(crate) fn last_log_epoch(&self, timeline: TimelineId) -> Result<Epoch, Error> {
+        let listed = self.store().list(&names::log(timeline))?;
+        let epochs = listed.iter().filter_map(|it| Some(names::parse_segment(&it.name)?.epoch));
+        Ok(epochs.max().unwrap_or_default())
     }
 
     fn create_claim(&self, timeline: TimelineId, claim: Claim) -> Result<(), Error> {

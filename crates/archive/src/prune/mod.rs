@@ -75,6 +75,8 @@ pub struct PrunePlan {
     pub files: Vec<ListedObject>,
     /// The number of unfinished files in a directory store that are older than the grace period.
     pub staged: usize,
+    /// The copies of small files that newer ones have replaced.
+    copies: Vec<ListedObject>,
     /// The names that no longer keep their backups.
     expired_names: Vec<NamedPoint>,
     /// The objects that any base backup needed when the plan was created.
@@ -210,6 +212,7 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
         undated,
         files,
         staged,
+        copies: archive.surplus_copies()?,
         expired_names,
         needed_before: before,
         void_marks: void,
@@ -269,6 +272,7 @@ impl PrunePlan {
         for found in &self.files {
             done.collect(archive, found)?;
         }
+        self.remove_copies(archive)?;
         for point in &self.expired_names {
             // A new backup may have taken the name since planning.
             if archive.named_point(&point.name)?.as_ref() == Some(point) {
@@ -305,6 +309,14 @@ impl PrunePlan {
             done.staged += 1;
         }
         Ok(done)
+    }
+
+    /// Deletes the replaced copies of small files. They hold no data, so they are not reported.
+    fn remove_copies(&self, archive: &Archive) -> Result<(), Error> {
+        self.copies.iter().try_for_each(|copy| remove(archive, &copy.name).map(drop))?;
+        let folders: BTreeSet<_> =
+            self.copies.iter().filter_map(|it| it.name.split('/').nth(1)).collect();
+        Ok(archive.store().remove_empty_folders(names::COPIES, |name| folders.contains(name))?)
     }
 
     /// Deletes the base backups, and returns the names of those that are gone. Their verification

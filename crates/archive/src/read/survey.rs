@@ -38,7 +38,7 @@ impl Archive {
     /// Lists all timelines once. The segments in `loss` do not count as part of the change log.
     pub fn survey(&self, loss: Option<&Loss>) -> Result<Survey<'_>, Error> {
         let erased = ErasedObjects::read_to_compare(self)?;
-        let objects = self.store().list(names::TIMELINES)?;
+        let objects = self.store().without_copies().list(names::TIMELINES)?;
         let is_lost = |name: &str| loss.is_some_and(|loss| loss.contains(name));
         let live = objects.iter().filter(|it| !erased.contains(&it.name) && !is_lost(&it.name));
         let inventory = Inventory::from_listing(live.cloned());
@@ -61,6 +61,40 @@ impl Archive {
 }
 
 impl Survey<'_> {
+    /// Whether something has deleted an object of `loss`, as opposed to corrupted it.
+    pub fn lacks_object_of(&self, loss: &Loss) -> bool {
+        let is_listed =
+            |name: &str| self.objects.binary_search_by(|it| (*it.name).cmp(name)).is_ok();
+        loss.objects().any(|name| names::timeline_of(name).is_some() && !is_listed(name))
+    }
+
+    /// Whether a segment has `revision`, or a base backup has it or a later one.
+    pub fn reaches(&self, revision: i64) -> bool {
+        let revision = Revision::new(revision).unwrap_or_default();
+        self.objects.iter().any(|object| match names::parse_segment(&object.name) {
+            Some(segment) => (segment.first..=segment.last).contains(&revision),
+            None => names::parse_base(&object.name) >= Some(revision),
+        })
+    }
+
+    /// The names of the objects that only a prune deletes.
+    pub fn lasting_objects(&self) -> impl Iterator<Item = &str> {
+        let is_lasting = |name: &&str| match names::parse_segment(name) {
+            Some(segment) => segment.first <= segment.last,
+            None => names::parse_liveness_marker(name).is_none(),
+        };
+        self.objects.iter().map(|object| &*object.name).filter(is_lasting)
+    }
+
+    /// The timelines that have a base backup or a segment.
+    pub fn timelines(&self) -> std::collections::BTreeSet<TimelineId> {
+        let bases = self.objects.iter().filter(|it| names::parse_base(&it.name).is_some());
+        bases
+            .filter_map(|it| names::timeline_of(&it.name))
+            .chain(self.inventory.timelines())
+            .collect()
+    }
+
     /// As [`Archive::log_ranges`], without a request.
     pub fn log_ranges(&self) -> Vec<LogRange> {
         super::log_tail::ranges_of(&self.inventory)

@@ -172,7 +172,16 @@ impl Store {
             let name = name.clone();
             async move {
                 let extended = lock.extend(s3, &name).await;
-                extended.map_err(|error| self.inner.error("locking", &name, &error))
+                match extended.map_err(|error| self.inner.error("locking", &name, &error)) {
+                    // Each base backup has new copies, which are locked like it.
+                    Err(error)
+                        if error.kind == super::StoreErrorKind::NotFound
+                            && !self.inner.copies.of(&name).is_empty() =>
+                    {
+                        Ok(())
+                    }
+                    result => result,
+                }
             }
         };
         let all =

@@ -6,6 +6,7 @@
 
 mod azure;
 mod codes;
+mod copies;
 mod create;
 mod directory;
 mod endpoint;
@@ -38,6 +39,7 @@ mod upload;
 mod variables;
 pub(crate) mod versions;
 
+pub(crate) use copies::Copies;
 pub use error::{StoreError, StoreErrorKind};
 pub use keys::decode_legacy_name;
 pub use location::{Location, Provider};
@@ -124,6 +126,8 @@ struct StoreInner {
     root: Option<root::RootDir>,
     /// Whether objects are created without conditional writes; see [`create`].
     is_single_writer: bool,
+    /// The copies that are read in place of missing small files.
+    copies: Arc<Copies>,
     /// A pool of reusable buffers from earlier reads.
     buffers: BufferPool,
 }
@@ -213,6 +217,7 @@ impl Store {
             offline_class: None,
             root: None,
             is_single_writer: false,
+            copies: Arc::default(),
             buffers: BufferPool::default(),
         };
         Ok(Self { inner: objects, runtime })
@@ -273,7 +278,9 @@ impl Store {
     pub(crate) fn spawn_read(&self, name: &str, max_bytes: u64) -> PendingRequest<Bytes> {
         let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
-        self.spawn_request(object, async move { objects.get(&name, max_bytes).await })
+        self.spawn_request(object, async move {
+            objects.or_copy(&name, |name| objects.get(name, max_bytes)).await
+        })
     }
 
     /// Returns the buffer of a finished read to the pool, unless other references to it exist.
@@ -325,7 +332,9 @@ impl Store {
                 return Ok(Bytes::new());
             }
             let len = range.end - range.start;
-            self.inner.read_body(&name, self.inner.get_chunk(&name, range, None).await?, len).await
+            let found =
+                self.inner.or_copy(&name, |name| self.inner.get_chunk(name, range.clone(), None));
+            self.inner.read_body(&name, found.await?, len).await
         };
         self.runtime
             .block_on(stream::iter(ranges).map(read).buffered(MAX_CONCURRENT_REQUESTS).collect())
@@ -333,7 +342,9 @@ impl Store {
 
     /// The objects whose names begin with `folder/`, sorted by name.
     pub fn list(&self, folder: &str) -> Result<Vec<ListedObject>, StoreError> {
-        self.list_skipping(folder, None, |_| None)
+        let mut listed = self.list_skipping(folder, None, |_| None)?;
+        self.inner.copies.complete(folder, &mut listed);
+        Ok(listed)
     }
 
     /// Like [`Self::list`], but returns only names that sort after `after`, which must be inside

@@ -8,6 +8,21 @@ use futures_util::{StreamExt, TryStreamExt};
 const PAGE_LEN: usize = 1000;
 
 impl Store {
+    /// The oldest object in `folder` that `is_wanted` selects, and its time by the store's clock.
+    pub(crate) fn oldest(
+        &self,
+        folder: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Option<(crate::format::header::Moment, String)>, StoreError> {
+        let listed = self.inner.store.list(Some(&object_path(folder))).try_collect::<Vec<_>>();
+        let listed = self.runtime.block_on(listed);
+        let listed = listed.map_err(|error| self.inner.listing_error(folder, &error))?.into_iter();
+        let dated =
+            listed.map(|it| (it.last_modified.timestamp_millis(), String::from(it.location)));
+        let oldest = dated.filter(|(_, name)| is_wanted(name)).min();
+        Ok(oldest.map(|(ms, name)| (crate::format::header::Moment(ms), name)))
+    }
+
     /// Like [`Self::list_after`], but calls `skip` with the last name of each page. If it returns a
     /// later name, the listing continues after that name.
     ///

@@ -1,7 +1,7 @@
 //! Finds the last base backup that this host wrote, which a snapshot is compared with.
 
-use crate::catalog::Listing;
 use crate::catalog::dependencies::find_missing;
+use crate::catalog::{Archive, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::base::Part;
@@ -12,8 +12,8 @@ use crate::write::digest_table::DigestTable;
 use crate::write::log_reuse::TailState;
 use crate::write::timeline::TimelineChoice;
 use crate::write::{BaseComparison, BaseRequest};
-use rekindle_etcd::Revision;
-use std::path::PathBuf;
+use rekindle_etcd::{ClusterId, Revision};
+use std::path::{Path, PathBuf};
 
 /// Finds the base backup to build on for a snapshot of `revision`, or the reason why there is none.
 pub(super) fn find_last_base(
@@ -100,8 +100,21 @@ impl LastBase {
 }
 
 pub(super) fn table_path(request: &BaseRequest<'_>) -> Option<PathBuf> {
-    let name = format!("{}-{}.table", request.archive.id(), request.origin.cluster);
-    request.table_dir.map(|tables| tables.join(name))
+    request.table_dir.map(|spool| table_in(spool, request.archive, request.origin.cluster))
+}
+
+fn table_in(spool: &Path, archive: &Archive, cluster: ClusterId) -> PathBuf {
+    spool.join(format!("{}-{cluster}.table", archive.id()))
+}
+
+/// The parts of a base backup, if the digest table in `spool` is that of this backup.
+pub(crate) fn parts_in_table(
+    archive: &Archive,
+    entry: &BaseEntry,
+    spool: &Path,
+) -> Option<Vec<Part>> {
+    let table = DigestTable::open(&table_in(spool, archive, entry.cluster())).ok()??;
+    (table.base == entry.name).then(|| table.parts.clone())
 }
 
 /// Extends the last base backup with the known log after it.

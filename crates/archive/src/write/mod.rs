@@ -32,6 +32,7 @@ use compare::{JoinBounds, MergeJoin};
 use continuity::ContinuityDecision;
 pub use continuity::{ContinuityNotice, ContinuityOptions};
 use digest_table::TableWriter;
+pub(crate) use last_base::parts_in_table;
 use last_base::{LastBase, find_last_base, table_path, with_log};
 use log_reuse::{LogComparison, TailState};
 pub(crate) use pack::PACK_TARGET_BYTES;
@@ -252,7 +253,7 @@ pub fn prepare_base<'a, S: ReadAt>(
     }
     let header = header(request, &etcd)?;
     loop {
-        let timeline = choice.open(request.archive, request.origin.cluster, began)?;
+        let timeline = choice.open(request.archive, &listing, request.origin.cluster, began)?;
         let facts = ObjectFacts { timeline, ..header.clone() };
         let older = last.as_ref().map(|last| (last.revision, last.timeline));
         let making = BaseWriter { request, backend, facts: &facts };
@@ -304,8 +305,8 @@ fn check_and_list(archive: &Archive) -> Result<(Listing, Vec<Error>), Error> {
     Ok((listing, unreadable.map(tolerate_corrupt_base).collect::<Result<_, _>>()?))
 }
 
-/// Whether this host has captured the cluster continuously, or its journal continues the end of
-/// the chosen timeline.
+/// Whether this host has captured the cluster continuously, or its journal has observed the end of
+/// the chosen timeline's log.
 fn is_followed(request: &BaseRequest<'_>, choice: &TimelineChoice) -> Result<bool, Error> {
     if request.is_continuous {
         return Ok(true);
@@ -313,7 +314,7 @@ fn is_followed(request: &BaseRequest<'_>, choice: &TimelineChoice) -> Result<boo
     let TimelineChoice::Continue(timeline) = *choice else { return Ok(false) };
     let log = request.journal.filter(|_| request.abandoned != Some(timeline));
     let log = log.filter(|log| log.timeline == timeline);
-    log.map_or(Ok(false), |log| request.archive.is_continued_by(log))
+    log.map_or(Ok(false), |log| request.archive.has_observed_log_end(log))
 }
 
 /// The error for a timeline that another host started first.
@@ -633,6 +634,7 @@ impl PreparedBase<'_> {
         // its dependencies.
         archive.lock_base(facts.timeline, &self.base.parts)?;
         archive.lock_new_segments(facts.timeline, &self.written)?;
+        archive.copy_small_files(Some(facts.timeline));
         let created = archive.store().create(&name, object.bytes);
         // After an ambiguous failure the backup may exist anyway, so its packs must be kept.
         self.is_published = match &created {

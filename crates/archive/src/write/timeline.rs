@@ -7,6 +7,7 @@ use crate::catalog::{Archive, Listing};
 use crate::error::{Contradiction, ContradictionKind, Error};
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};
+use crate::names::Epoch;
 use crate::plan::entry::BaseEntry;
 use rekindle_etcd::{ClusterId, Revision};
 
@@ -72,13 +73,24 @@ impl TimelineChoice {
     pub(super) fn open(
         &self,
         archive: &Archive,
+        listing: &Listing,
         cluster: ClusterId,
         now: Moment,
     ) -> Result<TimelineId, Error> {
-        match self {
-            Self::Continue(timeline) => Ok(*timeline),
-            Self::Start(origin) => archive.ensure_timeline(cluster, *origin, now),
+        let mut origin = match self {
+            Self::Continue(timeline) => return Ok(*timeline),
+            Self::Start(origin) => *origin,
+        };
+        // The same origin gives the same ID. If something has deleted that timeline's base backups,
+        // its change log remains, and may have another history.
+        while newest_base(listing, origin.id(cluster)).is_none()
+            && archive.last_log_epoch(origin.id(cluster))? != Epoch::NONE
+        {
+            let parent = Some(origin.id(cluster));
+            let reason = if origin.parent.is_some() { origin.reason } else { UNCONFIRMED_REASON };
+            origin = TimelineOrigin { parent, fork_revision: Revision::default(), reason };
         }
+        archive.ensure_timeline(cluster, origin, now)
     }
 }
 

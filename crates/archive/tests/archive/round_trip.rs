@@ -179,6 +179,7 @@ fn any_corruption_is_detected() {
         }
     };
     assert!(everything().unwrap() == content);
+    crate::keyspaces::remove_copies(&store());
     let objects = files(root);
     assert_eq!(objects.len(), 4, "archive, timeline, pack, base: {objects:?}");
     for path in objects.iter().filter(|path| path.extension().unwrap() != "json") {

@@ -215,6 +215,7 @@ fn any_corruption_is_detected() {
     let place = Place::sealed_and_signed();
     let records = records(10);
     save(&place.writer(), &records).unwrap();
+    std::fs::remove_dir_all(place.path().join("copies")).unwrap();
     let everything = || place.read_as(&place.owners[..1]);
     assert!(everything().unwrap() == records);
     let of = |extension| place.files(extension).into_iter();
@@ -486,6 +487,9 @@ fn an_attackers_own_keys_are_refused() {
     let (place, attacker) = (Place::sealed(), Place::sealed());
     save(&place.writer(), &records(5)).unwrap();
     attacker.remove_second_owner();
+    for place in [&place, &attacker] {
+        std::fs::remove_dir_all(place.path().join("copies")).unwrap();
+    }
     let [public] = &attacker
         .files("json")
         .into_iter()
@@ -535,6 +539,7 @@ fn an_attackers_own_keys_are_refused() {
 fn distinguishes_missing_keys_from_wrong_identity() {
     let place = Place::sealed();
     save(&place.writer(), &records(5)).unwrap();
+    std::fs::remove_dir_all(place.path().join("copies")).unwrap();
     let [key] = &place.files("age")[..] else { panic!() };
     std::fs::remove_file(key).unwrap();
     check_told(place.read_as(&place.owners), "an encryption key file is missing");

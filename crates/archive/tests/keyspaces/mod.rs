@@ -464,3 +464,8 @@ impl Saving {
         written
     }
 }
+
+/// Deletes the copies of the small files, so that a deleted original is missing.
+pub fn remove_copies(store: &Store) {
+    store.list("copies").unwrap().iter().for_each(|copy| store.remove(&copy.name).unwrap());
+}

@@ -66,7 +66,6 @@ impl Driver {
                 if let Some(destination) = self.destinations.get_mut(archive) {
                     (destination.archive, destination.current_timeline) = (Some(handle), current);
                 }
-                self.publish_abandoned();
                 Ok(None)
             }
             WorkerReport::LogCompared { archive, is_continued } => {

@@ -444,7 +444,7 @@ impl WriterThread {
     /// Reports whether the journal continues the archive's change log.
     fn compare_log(&self, archive: &Archive, log: &JournalView) {
         // If the check fails, a base backup decides.
-        let is_continued = archive.is_continued_by(log).unwrap_or_default();
+        let is_continued = archive.has_observed_log_end(log).unwrap_or_default();
         let _ = self.reports.send(WorkerReport::LogCompared { archive: self.index, is_continued });
     }
 

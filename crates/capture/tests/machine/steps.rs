@@ -712,8 +712,8 @@ fn backlog_is_written_before_next_base() {
     }
 }
 
-/// If the watch restarts twice without delivering a change, the backlog is still written, even if
-/// the cluster was rolled back.
+/// If the watch restarts twice without delivering a change, the backlog is still written. If the
+/// cluster was rolled back, the new journal must not supply it.
 #[test]
 fn backlog_survives_silent_watch() {
     for (from, is_of_it) in [(20, true), (7, false)] {
@@ -733,9 +733,9 @@ fn backlog_survives_silent_watch() {
         let (from, witness) = (revision(from), witness());
         let began = scene.say(2, WatchUpdate::Started { from, witness, newest: from });
         assert_eq!(began.contains(&Action::ClearJournal), !is_of_it, "{began:?}");
-        // A cleared journal is kept for the archives that still need it.
+        // The entries of a cleared journal are uploaded separately.
         let told = scene.hear(Event::Written { archive: 0, last: revision(6) });
-        assert!(told.contains(&write(7)), "{told:?}");
+        assert_eq!(told.contains(&write(7)), is_of_it, "{told:?}");
     }
 }
 

@@ -11,7 +11,7 @@ use rekindle_protocol::exit::Code;
 use std::io::ErrorKind;
 
 /// The object that identifies a location as an archive.
-pub(crate) const ARCHIVE_MARKER: &str = "archive.json";
+const ARCHIVE_MARKER: &str = "archive.json";
 
 /// Opens the archive named by an argument or by etcdbrctl's storage flags.
 pub fn open_archive(
@@ -49,7 +49,16 @@ pub fn open_archive_at(
 fn open_and_record(context: &Context, store: &Store) -> Result<Archive, Error> {
     let opened = Archive::open(store.clone());
     match &opened {
-        Ok(_) => context.record_store(store, ArchiveUse::Opened),
+        Ok(archive) => {
+            if archive.lacks_archive_json() {
+                context.warn(format!(
+                    "archive.json is missing in {}, so its copy is used. Something else deletes \
+                     files there, such as a cleanup job or a lifecycle rule of the bucket",
+                    store.location()
+                ));
+            }
+            context.record_store(store, ArchiveUse::Opened);
+        }
         Err(Error::Store(error)) if error.kind != StoreErrorKind::TooLarge => {}
         Err(_) => context.record_store(store, ArchiveUse::NotOpened),
     }

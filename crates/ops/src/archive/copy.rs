@@ -86,6 +86,7 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
     if request.only.is_some() {
         from.copy_history_records(&to)?;
     }
+    to.copy_small_files(None);
     let names = from.named_points()?;
     let copied = if names.is_empty() { Vec::new() } else { to.list()?.bases };
     for point in names.iter().filter(|it| !it.has_expired(now()) && it.find(&copied).is_some()) {

@@ -14,6 +14,12 @@ use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::protection::{CheckResult, Restorable};
 
+/// The cause of missing objects, as the end of a sentence.
+const OTHER_DELETER: &str =
+    "something else deletes objects there, such as a cleanup job or a lifecycle rule of the bucket";
+/// How long the alert about a deleted small file fires.
+const DELETED_FILE_TIME: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+
 impl AlertEvaluator<'_> {
     pub(super) fn check_backups(&mut self, state: &ClusterState, agent: &AgentState) {
         let max_lag = self.config.alarms.behind.0;
@@ -37,6 +43,8 @@ impl AlertEvaluator<'_> {
             }
             if destination.protection.verification == CheckResult::Failed {
                 self.raise_loss(&destination.place, state);
+            } else {
+                self.raise_deleted_file(&destination.place, state);
             }
         }
     }
@@ -105,6 +113,21 @@ impl AlertEvaluator<'_> {
         self.raise(name, place, &summary, &remedy, since).cause = Some(cause);
     }
 
+    fn raise_deleted_file(&mut self, place: &str, state: &ClusterState) {
+        let deleted = state.listings.get(place).and_then(|it| it.deletions.deleted_file.as_ref());
+        let Some((at, name)) =
+            deleted.filter(|(at, _)| self.elapsed_since(*at) < DELETED_FILE_TIME)
+        else {
+            return;
+        };
+        let summary = format!(
+            "{name} was deleted from archive {place}: {OTHER_DELETER}. No restore point is known to be lost"
+        );
+        let remedy = "exclude the archive from that cleanup. The agent's retention deletes old backups safely";
+        self.raise(AlertName::FilesDeleted, place, &summary, remedy, *at).cause =
+            Some(lost_data(place));
+    }
+
     fn raise_loss(&mut self, place: &str, state: &ClusterState) {
         let archive = state.cluster.as_ref().and_then(|cluster| cluster.archive(place));
         let Some(since) = archive.and_then(|archive| state.data_loss_since(archive)) else {
@@ -112,7 +135,11 @@ impl AlertEvaluator<'_> {
         };
         let loss = state.checks.get(place).and_then(|checks| checks.loss.as_deref());
         let period = loss.map(|loss| describe_period(loss, place, state)).unwrap_or_default();
-        let summary = format!("archive {place} has missing or corrupt data{period}");
+        let summary = if state.listings.get(place).is_some_and(|it| it.deletions.has_lost_objects) {
+            format!("archive {place} has missing data, because {OTHER_DELETER}{period}")
+        } else {
+            format!("archive {place} has missing or corrupt data{period}")
+        };
         let verify = self.command("archive verify").location(place).flag("--level", "proven");
         let repair =
             self.command("archive repair").location(place).input_flag("--from", Input::COPY);

@@ -49,7 +49,7 @@ pub(super) async fn find(store: &dyn ObjectStore, s3: &S3Client) -> Result<Optio
             // A repair or an undelete also leaves a different version on top, but a valid one.
             checked += 1;
             let is_hidden = match kind {
-                Kind::Temporary | Kind::Verified => false,
+                Kind::Temporary | Kind::Verified | Kind::Copy => false,
                 Kind::Foreign => !is_archive,
                 _ if checked > MAX_READS => !overwritten.is_empty(),
                 _ => inspect(store, name, &history.current, true).await?.is_none(),

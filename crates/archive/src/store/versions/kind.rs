@@ -35,6 +35,8 @@ pub(super) enum Kind {
     PointName,
     Mark,
     Verified,
+    /// A copy of a small file.
+    Copy,
     /// A probe object or a liveness marker.
     Temporary,
     /// A name that an archive does not use.
@@ -62,6 +64,7 @@ impl Kind {
             _ if names::parse_point_name(name).is_some() => Self::PointName,
             (names::PRUNE, _, _) => Self::Mark,
             (names::VERIFIED, _, _) => Self::Verified,
+            _ if names::parse_copy(name).is_some() => Self::Copy,
             _ => Self::Foreign,
         }
     }

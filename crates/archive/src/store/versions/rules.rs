@@ -38,6 +38,9 @@ pub(super) fn select_by_name(histories: Histories, has_cut_off: bool) -> Selecti
             _ if folders.any(|folder| nested.contains(folder)) => Decision::Ignore,
             (Kind::Temporary, _) => Decision::Ignore,
             (Kind::Verified, _) if is_archive => Decision::Outdated,
+            // A later copy would stand in for a later key generation or marker, which is removed.
+            (Kind::Copy, None) => Decision::Outdated,
+            (Kind::Copy, Some(_)) => Decision::Ignore,
             (Kind::Foreign, _) if is_archive && is_archive_folder(name) => Decision::Ignore,
             (Kind::Foreign, None) => Decision::Ignore,
             (_, None) => Decision::Absent,
@@ -82,7 +85,8 @@ fn is_backup(name: &str) -> bool {
 
 fn is_archive_folder(name: &str) -> bool {
     let folder = name.split('/').next().unwrap_or_default();
-    [names::TIMELINES, names::KEYS, names::HOSTS, names::PRUNE, names::VERIFIED].contains(&folder)
+    [names::TIMELINES, names::KEYS, names::HOSTS, names::PRUNE, names::VERIFIED, names::COPIES]
+        .contains(&folder)
 }
 
 /// Keeps those of Rekindle's own deletions that must not be undone.

@@ -60,6 +60,7 @@ fn object_for_another_identity_is_not_corrupt() {
         plan_prune(&owned, &request).unwrap().execute(&owned).unwrap();
         advance(25 * HOUR);
     }
+    crate::keyspaces::remove_copies(saving.archive.store());
     for key in saving.archive.store().list("keys").unwrap() {
         if key.name.starts_with("keys/00000000000000000001-") {
             saving.archive.store().remove(&key.name).unwrap();

@@ -462,7 +462,11 @@ fn standby_continues_timeline_after_idle_period() {
         // A base backup views the journal up to the archive's end. A takeover views all of it.
         for last in [first, first + 1] {
             let view = journal.view(following.writer.timeline(), revision(last));
-            assert_eq!(following.saving.archive.is_continued_by(&view).unwrap(), want, "{went_on}");
+            assert_eq!(
+                following.saving.archive.has_observed_log_end(&view).unwrap(),
+                want,
+                "{went_on}"
+            );
         }
     };
     check(10_000, 12_000, true);
@@ -495,7 +499,8 @@ fn heartbeat_during_the_watch_shows_one_history() {
             until: Moment(heartbeat + until),
         };
         let view = journal.view(following.writer.timeline(), revision(end));
-        let found = following.saving.archive.is_continued_by(&view.with_watched(Some(watched)));
+        let found =
+            following.saving.archive.has_observed_log_end(&view.with_watched(Some(watched)));
         assert_eq!(found.unwrap(), want, "{case}");
     };
     check("idle throughout", end, (-5000, 1000), None, true);

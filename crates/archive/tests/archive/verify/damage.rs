@@ -64,6 +64,7 @@ fn a_flipped_bit_of_one_version_does_not_stop_saves() {
 #[test]
 fn flipped_bit_in_significant_json_is_detected() {
     let fixture = Fixture::new();
+    crate::keyspaces::remove_copies(fixture.archive.store());
     for (path, told_only) in [
         ("archive.json".to_owned(), &["created"][..]),
         (fixture.object("timeline.json"), &["began", "reason"]),

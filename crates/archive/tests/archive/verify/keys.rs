@@ -93,6 +93,7 @@ impl Sealed {
 #[test]
 fn lost_old_key_does_not_affect_newer_generations() {
     let sealed = Sealed::new();
+    crate::keyspaces::remove_copies(sealed.fixture.archive.store());
     assert_eq!(Outcome::of(Ok(sealed.verify())), Outcome::Good);
     let [key] = &sealed.keys(1)[..] else { panic!("one") };
     let whole = sealed.fixture.read(key);
@@ -134,6 +135,7 @@ fn corrupt_key_of_another_recipient_is_found_and_repaired() {
 fn archive_without_key_files_is_repaired() {
     let sealed = Sealed::new();
     let copy = sealed.copy();
+    crate::keyspaces::remove_copies(sealed.fixture.archive.store());
     let keys = [sealed.keys(1), sealed.keys(2)].concat();
     keys.iter().for_each(|key| sealed.fixture.put(key, None));
     let gone = sealed.opened_by(&sealed.owner).unwrap_err();

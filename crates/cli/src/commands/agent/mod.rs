@@ -380,6 +380,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
         load_config: load,
         config_path: file.clone(),
         open_archive: open,
+        check_pin,
         find_snapshot,
         parse_certificates: rekindle_ops::backup::host_files::certificates_in_file,
         program,
@@ -463,6 +464,15 @@ fn open_pinned(archive: &rekindle_config::Archive, spool: &Path) -> Result<Archi
         is_missing: failure.code == Code::NotFound,
         message: rekindle_os::text::join_lines(&failure.message),
     })
+}
+
+fn check_pin(
+    config: &rekindle_config::Archive,
+    spool: &Path,
+    archive: &Archive,
+) -> Result<(), String> {
+    let checked = KeyPin::check(spool, archive, config.fingerprint);
+    checked.map(drop).map_err(|failure| rekindle_os::text::join_lines(&failure.message))
 }
 
 fn find_snapshot(store: &rekindle_config::Store, file: &str) -> Result<Option<u64>, String> {

@@ -190,7 +190,7 @@ fn contains_directory(location: &str, directory: &Path) -> bool {
     let location = Path::new(location);
     // The staging directory may not exist yet, and either path may contain symbolic links.
     let nearest = directory.ancestors().find_map(|it| it.canonicalize().ok());
-    location.join("archive.json").exists()
+    rekindle_archive::is_archive_directory(location)
         && nearest
             .zip(location.canonicalize().ok())
             .is_some_and(|(it, location)| it.starts_with(location))

@@ -8,6 +8,7 @@ mod away;
 mod chart;
 mod chat;
 mod check;
+mod cleanup;
 mod common_causes;
 mod dashboard;
 mod defragment;

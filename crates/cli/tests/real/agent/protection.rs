@@ -14,16 +14,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-fn view(address: &str) -> Value {
+pub(super) fn get(address: &str, path: &str) -> Value {
     let (mut stream, mut reply) = (TcpStream::connect(address).unwrap(), String::new());
-    write!(stream, "GET /api/v1/clusters HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        .unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     stream.read_to_string(&mut reply).unwrap();
-    serde_json::from_str::<Value>(reply.split_once("\r\n\r\n").unwrap().1).unwrap()[0].take()
+    serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+fn view(address: &str) -> Value {
+    get(address, "/api/v1/clusters")[0].take()
 }
 
 #[track_caller]
-fn wait_until(address: &str, holds: impl Fn(&Value) -> bool) -> Value {
+pub(super) fn wait_until(address: &str, holds: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + DEADLINE;
     loop {
         let view = view(address);
@@ -41,7 +44,7 @@ fn wait_for_state(address: &str, state: &str) -> Value {
     wait_until(address, |view| view["protection"]["state"] == state)
 }
 
-fn alert<'a>(view: &'a Value, name: &str) -> Option<&'a Value> {
+pub(super) fn alert<'a>(view: &'a Value, name: &str) -> Option<&'a Value> {
     view["alarms"].as_array()?.iter().find(|alarm| alarm["name"] == name)
 }
 
@@ -74,7 +77,7 @@ fn start(config: &Path) -> (Guarding, String) {
     (agent, address)
 }
 
-fn in_bucket(bucket: &Bucket, words: &[&str]) -> Command {
+pub(super) fn in_bucket(bucket: &Bucket, words: &[&str]) -> Command {
     let mut command = rekindle(words);
     command.envs(bucket.variables.clone()).env("AWS_ENDPOINT_URL", &bucket.endpoint_url);
     command
@@ -356,6 +359,7 @@ fn lost_keys_and_emptied_files_are_not_restorable() {
     wait_for_state(&other, "until");
 
     fs::write(place.path("s.db"), "").unwrap();
+    fs::remove_dir_all(place.path("sealed/copies")).unwrap();
     fs::rename(place.path("sealed/keys"), place.path("keys")).unwrap();
     wait_for_state(&address, "unknown");
     wait_for_state(&other, "unknown");

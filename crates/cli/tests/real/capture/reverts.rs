@@ -5,6 +5,7 @@
 
 use crate::capture::harness::{Capturing, Place, put, revision_of};
 use crate::harness::{DEADLINE, done, rekindle, told};
+use crate::save::cleanup::write_key;
 use rekindle_archive::{Identity, Journal, now};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{Version, poll_again};
@@ -80,7 +81,7 @@ impl Scene {
         let key = Identity::generate();
         let place = Place::with(&["--recipient", &key.public().to_string()]);
         let identity = place.path().join("identity.txt");
-        fs::write(&identity, key.file_text().as_bytes()).unwrap();
+        write_key(&identity, &key);
         let cluster = Cluster::start(version, Members(1));
         let histories = vec![History::from([(1, BTreeSet::new())])];
         Self { cluster, place, identity, captures: [None, None], histories, writes: 0 }
@@ -154,10 +155,10 @@ impl Scene {
                 let timeline = point["timeline"].as_str().unwrap();
                 let revision = point[field].as_i64().unwrap();
                 let point = self.place.at(format!("{timeline}:{revision}"));
-                let output = self.command(&["keys", &point, "-w=json"]).output().unwrap();
+                let output = self.command(&["keys", &point]).output().unwrap();
                 assert!(output.status.success(), "{point}: {}\n{listed:#}", told(&output));
                 let text = String::from_utf8(output.stdout).unwrap();
-                let keys = text.split('"').filter(|word| word.starts_with("key-"));
+                let keys = text.split_whitespace().filter(|word| word.starts_with("key-"));
                 let history = timelines.entry(timeline.to_owned()).or_default();
                 history.insert(revision, keys.map(str::to_owned).collect());
             }

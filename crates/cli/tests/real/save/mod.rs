@@ -2,6 +2,7 @@
 //! failure leaves behind.
 
 mod archives;
+pub mod cleanup;
 mod clusters;
 mod command;
 mod disk_use;

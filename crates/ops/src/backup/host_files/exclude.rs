@@ -98,7 +98,8 @@ impl Exclusions {
     }
 
     pub(super) fn of_directory(&self, path: &Path) -> Option<Exclusion> {
-        let is_archive = path.join("archive.json").is_file() && path.join("timelines").is_dir();
+        let is_archive =
+            rekindle_archive::is_archive_directory(path) && path.join("timelines").is_dir();
         if self.old_revisions.contains(path) {
             Some(Exclusion::OldRevision)
         } else if self.state_dirs.contains(path) || is_archive {

@@ -58,7 +58,7 @@ pub fn validate_destination(job: &Snapshots, destination: &str) -> Result<(), Fa
     let location = Location::parse(&name)?;
     let is_file = match &location {
         // An archive, whose location has no date, is a valid target for `save`.
-        Location::Directory(path) if path.is_dir() => path.join("archive.json").exists(),
+        Location::Directory(path) if path.is_dir() => rekindle_archive::is_archive_directory(path),
         Location::Directory(path) => path.file_name().is_some(),
         Location::Bucket { .. } => location.split_object().is_some(),
     };

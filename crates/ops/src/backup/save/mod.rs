@@ -13,7 +13,7 @@ mod shared;
 mod tests;
 
 use crate::access::agent::state_owner;
-use crate::access::archive::{ARCHIVE_MARKER, try_open_archive_or_snapshot};
+use crate::access::archive::try_open_archive_or_snapshot;
 use crate::access::cluster::{connect, explain};
 use crate::access::discovery::single_cluster_client;
 use crate::access::host_pins::HostPins;
@@ -356,7 +356,7 @@ fn resolve_target_file(text: &str, named_at: Timestamp) -> Result<PathBuf, Failu
         ));
     }
     let folder = path.parent().unwrap_or(Path::new("."));
-    if folder.join(ARCHIVE_MARKER).exists() {
+    if rekindle_archive::is_archive_directory(folder) {
         let message = format!("cannot save a snapshot file inside archive {}", folder.display());
         return Err(Failure::usage(message)
             .remedy("specify the archive itself, or a file outside the archive"));

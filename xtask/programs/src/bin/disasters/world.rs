@@ -48,7 +48,7 @@ pub struct World {
     history: Mutex<History>,
     is_store_down: AtomicBool,
     /// The directory that all hosts mount at `/var/backups`.
-    share: tempfile::TempDir,
+    pub share: tempfile::TempDir,
 }
 
 pub struct Host {

@@ -24,6 +24,8 @@ pub enum Fault {
     Objects(Damage),
     /// Damage of which there is no copy.
     LostForGood(Damage),
+    /// A cleanup job deletes the files that are older than the newest base backup.
+    CleanedUp(OldFiles),
     StoreStopped,
     StoreHanging,
     StoreReadOnly,
@@ -37,6 +39,15 @@ pub enum Damage {
     SegmentsDeleted,
     LastSegmentDeleted,
     ArchiveDeleted,
+}
+
+/// The kind of files that a cleanup job deletes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum OldFiles {
+    All,
+    Packs,
+    Segments,
+    Keys,
 }
 
 /// Hosts, named by the roles of their agents before the faults.
@@ -81,6 +92,13 @@ impl Choices {
         let faults = candidates.iter().filter(|(part, _)| chosen.contains(part));
         let faults: Vec<_> = faults.map(|(_, fault)| *fault).collect();
         let needs_auth = faults.iter().any(|fault| matches!(fault, Fault::WrongEtcdPassword(_)));
+        let needs_bucket = |fault: &Fault| {
+            use Fault::{StoreHanging, StoreReadOnly, StoreStopped, WrongStorageSecret};
+            matches!(fault, StoreStopped | StoreHanging | StoreReadOnly | WrongStorageSecret(_))
+        };
+        let is_directory = faults.iter().any(|fault| matches!(fault, Fault::CleanedUp(_)))
+            && !faults.iter().any(needs_bucket)
+            && !dice.one_in("bucket", 3);
         let deployment = Deployment {
             voters: HOSTS,
             has_learner: false,
@@ -90,7 +108,7 @@ impl Choices {
             has_raft_snapshots: false,
             supervisor: Supervisor::Kubelet,
             bootstrap: Bootstrap::Static,
-            backup: Backup::S3,
+            backup: if is_directory { Backup::Directory } else { Backup::S3 },
             agents: Agents::All,
             has_service_user: true,
             has_auto_recovery: false,
@@ -100,6 +118,14 @@ impl Choices {
 
     pub fn is_data_lost(&self) -> bool {
         self.faults.iter().any(|fault| matches!(fault, Fault::LostForGood(_)))
+            || self.cleanup().is_some_and(|files| files != OldFiles::Keys)
+    }
+
+    pub fn cleanup(&self) -> Option<OldFiles> {
+        self.faults.iter().find_map(|fault| match fault {
+            Fault::CleanedUp(files) => Some(*files),
+            _ => None,
+        })
     }
 }
 
@@ -126,6 +152,10 @@ fn member_fault(dice: Dice) -> Fault {
 }
 
 fn object_fault(dice: Dice) -> Fault {
+    if dice.one_in("cleanup", 2) {
+        use OldFiles::{All, Keys, Packs, Segments};
+        return Fault::CleanedUp(dice.pick("old files", &[All, All, Packs, Segments, Keys]));
+    }
     let faults = [
         Fault::Objects(Damage::PacksZeroed),
         Fault::Objects(Damage::PacksDeleted),
@@ -146,10 +176,10 @@ fn store_fault(dice: Dice) -> Fault {
 /// Formats the choices as words that `--with` can select.
 impl fmt::Display for Choices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Deployment { version, has_tls, has_auth, .. } = self.deployment;
+        let Deployment { version, has_tls, has_auth, backup, .. } = self.deployment;
         let tls = if has_tls { " Tls" } else { "" };
         let auth = if has_auth { " Auth" } else { "" };
-        write!(f, "{version}{tls}{auth} | faults={}", self.faults.len())?;
+        write!(f, "{version}{tls}{auth} {backup:?} | faults={}", self.faults.len())?;
         self.faults.iter().try_for_each(|fault| write!(f, " {fault:?}"))
     }
 }

@@ -1,6 +1,6 @@
 //! Applies the faults, and repairs them as an administrator would.
 
-use super::choices::{Damage, Fault, HOSTS};
+use super::choices::{Damage, Fault, HOSTS, OldFiles};
 use super::storage::Storage;
 use super::{Rule, Violation, event};
 use crate::world::{PASSWORDS, World};
@@ -66,7 +66,8 @@ impl Incident<'_> {
             }
             Fault::Objects(damage) | Fault::LostForGood(damage) if is_on => storage.damage(damage),
             Fault::Objects(_) => storage.put_back(),
-            Fault::LostForGood(_) => {}
+            Fault::CleanedUp(files) if is_on => storage.clean_up(files),
+            Fault::LostForGood(_) | Fault::CleanedUp(_) => {}
             Fault::StoreStopped => storage.set_stopped(is_on),
             Fault::StoreHanging => storage.set_hanging(is_on),
             Fault::StoreReadOnly => storage.set_read_only(is_on),
@@ -99,6 +100,8 @@ impl Incident<'_> {
     pub fn must_report(&self, host: usize) -> bool {
         self.faults.iter().any(|&fault| match fault {
             Fault::AgentsKilled(_) | Fault::AgentsFrozen(_) => false,
+            // Only the agent that writes the files back reports them.
+            Fault::CleanedUp(OldFiles::Keys) => false,
             Fault::WrongStorageSecret(_) | Fault::WrongEtcdPassword(_) => {
                 self.hosts_of(fault).contains(&host)
             }

@@ -130,6 +130,11 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
     let writer = observer.check_green_at_first()?;
     event(format!("all agents are green, and m{writer} is the writer"));
 
+    if choices.cleanup().is_some() {
+        storage.age();
+        world.write(0, 1);
+        world.node(writer).run("rekindle agent backup-now --wait");
+    }
     let incident = Incident { world, faults: &choices.faults, writer };
     let earlier_bases = storage.base_backups();
     incident.strike(&mut storage);
@@ -147,7 +152,11 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
                 return Err(Rule::Repaired.broken(format!("the loss caused {taken} base backups")));
             }
         }
-        observer.check_chat(&incident, choices.is_data_lost())
+        if let Some(name) = storage.missing_small_file() {
+            return Err(Rule::Repaired.broken(format!("no agent has written back {name}")));
+        }
+        observer.check_chat(&incident, choices.is_data_lost())?;
+        if choices.is_data_lost() { observer.check_loss_accepted() } else { Ok(()) }
     };
     detection.and(check_repair().inspect_err(Violation::log))
 }

@@ -43,6 +43,7 @@ impl<'a> Oracle<'a> {
             (rekindle.to_owned(), "/usr/local/bin/rekindle"),
             (version.binary("etcd"), "/var/lib/pod/etcd"),
             (version.binary("etcdctl"), "/usr/local/bin/etcdctl"),
+            (world.share.path().to_owned(), "/var/backups"),
         ];
         let node = Node::new("admin", &SshKey::generate(), mounts);
         node.write(RECOVERY_KEY, recovery_key);

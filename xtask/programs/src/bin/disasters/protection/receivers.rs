@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 /// The warning that every setup with one archive has.
 pub const EXPECTED_WARNING: &str = "OneDestination";
+/// The warning of the agent that has written back a small file. It lasts for a day.
+pub const HEALED_WARNING: &str = "FilesDeleted";
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Time without a heartbeat after which the heartbeats count as stopped.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(8);

@@ -3,7 +3,7 @@
 use super::choices::HOSTS;
 use super::faults::Incident;
 use super::oracle::{Oracle, Shortfall};
-use super::receivers::{ChatCount, ChatMessage, EXPECTED_WARNING, Receivers};
+use super::receivers::{ChatCount, ChatMessage, EXPECTED_WARNING, HEALED_WARNING, Receivers};
 use super::status::Status;
 use super::{MAX_LAG, Rule, VERIFY_INTERVAL, Violation, event};
 use crate::world::{WAIT_TIMEOUT, World};
@@ -128,6 +128,24 @@ impl<'a> Observer<'a> {
         self.check_new_write(Rule::Repaired)
     }
 
+    /// Runs the command that the alert about lost data prints, which must end the alert.
+    pub fn check_loss_accepted(&mut self) -> Result<(), Violation> {
+        let round = self.observe(&[0])?;
+        let mut alerts = round.statuses().flat_map(|(_, status)| status.alerts());
+        let remedy =
+            alerts.find(|it| it["name"] == "BackupLost").and_then(|it| it["remedy"].as_str());
+        let command =
+            remedy.and_then(|text| text.split('`').find(|it| it.contains("--accept-loss")));
+        let command =
+            command.ok_or_else(|| Rule::Repaired.broken("m0 prints no command for the loss"))?;
+        event(format!("running {command}"));
+        let output = self.world.node(0).shell(&format!("{command} --yes 2>&1")).output().unwrap();
+        if !output.status.success() {
+            return Err(Rule::Repaired.broken(String::from_utf8_lossy(&output.stdout)));
+        }
+        self.check_repaired(false)
+    }
+
     /// Checks the chat messages of the agents that ran throughout.
     pub fn check_chat(&self, incident: &Incident<'_>, is_data_lost: bool) -> Result<(), Violation> {
         let faults = incident.faults.len();
@@ -153,8 +171,10 @@ impl<'a> Observer<'a> {
 
     fn chat_count(&self, host: usize) -> ChatCount {
         let inbox = self.receivers.inbox(host);
-        let counts =
-            |it: &&ChatMessage| self.accepts_warning || !it.title.contains(EXPECTED_WARNING);
+        let counts = |it: &&ChatMessage| {
+            (self.accepts_warning || !it.title.contains(EXPECTED_WARNING))
+                && !it.title.contains(HEALED_WARNING)
+        };
         ChatCount::of(inbox.messages.iter().filter(counts))
     }
 

@@ -1,6 +1,6 @@
 //! What an agent says about its cluster, in its API and its metrics.
 
-use super::receivers::EXPECTED_WARNING;
+use super::receivers::{EXPECTED_WARNING, HEALED_WARNING};
 use crate::world::METRICS_PORT;
 use rekindle_testkit::node::Node;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -60,10 +60,10 @@ impl Status {
         self.view["destinations"][0]["standsBy"] == true
     }
 
-    /// The alerts that are firing, without the expected warning.
+    /// The alerts that are firing, without the expected warnings.
     pub fn alerts(&self) -> impl Iterator<Item = &Value> {
         let alerts = self.view["alarms"].as_array().into_iter().flatten();
-        alerts.filter(|alert| alert["name"] != EXPECTED_WARNING)
+        alerts.filter(|alert| alert["name"] != EXPECTED_WARNING && alert["name"] != HEALED_WARNING)
     }
 
     pub fn has_critical_alert(&self) -> bool {

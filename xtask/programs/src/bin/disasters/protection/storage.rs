@@ -1,6 +1,6 @@
-//! The object storage of a seed, and the damage to its objects.
+//! The bucket or the shared directory of a seed, and the damage to its objects.
 
-use super::choices::Damage;
+use super::choices::{Damage, OldFiles};
 use super::event;
 use crate::network::STORE_ADDRESS;
 use crate::world::World;
@@ -15,50 +15,65 @@ const PREFIX: &str = "etcd";
 const ARCHIVE_FILE: &str = "etcd/archive.json";
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
 
-/// MinIO behind a proxy, through which the hosts and the administrator reach it.
+/// MinIO behind a proxy, through which the hosts and the administrator reach it, or a directory
+/// that all of them have mounted.
 pub struct Storage<'a> {
-    minio: &'a Minio,
-    bucket: &'a Bucket,
+    server: Option<&'a (Minio, Bucket)>,
     proxy: Option<S3Proxy>,
-    /// The test's own access to the bucket, without the proxy.
+    /// The test's own access to the objects, without the proxy.
     objects: Store,
     /// The names and the original contents of the damaged objects.
     copies: Vec<(String, Vec<u8>)>,
+    /// The objects that are old enough for a cleanup job.
+    old: Vec<String>,
 }
 
 impl<'a> Storage<'a> {
     pub fn new(world: &'a World) -> Self {
-        let (minio, bucket) = world.store.as_ref().unwrap();
+        let server = world.store.as_ref();
+        let objects =
+            server.map_or_else(|| Store::directory(world.share.path()).unwrap(), Self::open);
+        let mut storage =
+            Self { server, proxy: None, objects, copies: Vec::new(), old: Vec::new() };
+        if server.is_some() {
+            storage.set_stopped(false);
+        }
+        storage
+    }
+
+    fn minio(&self) -> &'a Minio {
+        &self.server.unwrap().0
+    }
+
+    fn open((minio, bucket): &(Minio, Bucket)) -> Store {
         let options = StoreOptions {
             endpoint_url: Some(format!("http://{}", minio.address())),
             variables: bucket.variables.iter().cloned().collect(),
             ..StoreOptions::default()
         };
         let root = Location::parse(bucket.url("").trim_end_matches('/')).unwrap();
-        let objects = Store::open(&root, &options).unwrap();
-        let mut storage = Self { minio, bucket, proxy: None, objects, copies: Vec::new() };
-        storage.set_stopped(false);
-        storage
+        Store::open(&root, &options).unwrap()
     }
 
     /// The environment variables with which a command reaches the bucket.
     pub fn variables(&self) -> Vec<(String, String)> {
         let endpoint = format!("http://{STORE_ADDRESS}:{PORT}");
-        self.bucket.clone().with("AWS_ENDPOINT_URL", &endpoint).variables
+        let bucket = self.server.map(|(_, bucket)| bucket.clone());
+        bucket.map(|it| it.with("AWS_ENDPOINT_URL", &endpoint).variables).unwrap_or_default()
     }
 
     /// A stopped store refuses connections.
     pub fn set_stopped(&mut self, is_stopped: bool) {
         let listen = SocketAddr::new(STORE_ADDRESS.parse().unwrap(), PORT);
-        self.proxy = (!is_stopped).then(|| S3Proxy::start_at(listen, self.minio.address()));
+        self.proxy = (!is_stopped).then(|| S3Proxy::start_at(listen, self.minio().address()));
     }
 
     /// A hanging store accepts connections, and answers only after the repair.
     pub fn set_hanging(&self, is_hanging: bool) {
         if is_hanging {
-            self.minio.freeze();
+            self.minio().freeze();
         } else {
-            self.minio.thaw();
+            self.minio().thaw();
         }
     }
 
@@ -114,9 +129,36 @@ impl<'a> Storage<'a> {
         event(format!("{} objects are damaged", self.copies.len()));
     }
 
+    /// Makes the present objects old enough for a cleanup job.
+    pub fn age(&mut self) {
+        self.old = self.names("");
+    }
+
+    /// Deletes the old objects of one kind.
+    pub fn clean_up(&mut self, files: OldFiles) {
+        let suffix = match files {
+            OldFiles::All => "",
+            OldFiles::Packs => ".pack",
+            OldFiles::Segments => ".seg",
+            OldFiles::Keys => ".age",
+        };
+        self.old.retain(|name| name.ends_with(suffix));
+        assert!(!self.old.is_empty(), "the archive has no old object for {files:?}");
+        self.old.iter().for_each(|name| self.objects.remove(name).unwrap());
+        event(format!("{} old objects are deleted", self.old.len()));
+    }
+
+    /// A small file that the cleanup has deleted, and that no agent has written back.
+    pub fn missing_small_file(&self) -> Option<&String> {
+        let is_small = |name: &&String| *name == ARCHIVE_FILE || name.starts_with("etcd/keys/");
+        let existing = self.names("");
+        self.old.iter().filter(is_small).find(|name| !existing.contains(name))
+    }
+
     /// Puts back the copies. The archive exists again only when all its other objects do.
     pub fn put_back(&mut self) {
-        self.copies.sort_by_key(|(name, _)| name == ARCHIVE_FILE);
+        self.copies
+            .sort_by_key(|(name, _)| (name.ends_with("/archive.json"), name != ARCHIVE_FILE));
         for (name, contents) in self.copies.drain(..) {
             if name.ends_with(".pack") {
                 self.objects.remove(&name).unwrap();
