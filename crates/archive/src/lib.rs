@@ -82,7 +82,7 @@ pub use read::{BaseRecords, objects_to_read, read_base};
 pub use rekindle_net::tls::CaBundle;
 pub use restore_note::RestoreNote;
 pub use stats::{AgeUsage, KindUsage, Stats, dead, stats};
-pub use store::{HiddenObjects, Omission};
+pub use store::{Expiry, ExpiryCheck, ExpiryStatus, HiddenObjects, Omission};
 pub use store::{
     ListedObject, Location, ObjectReader, Probe, ProbeFinding, Provider, Retention, RetentionMode,
     StorageMode, Store, StoreCapability, StoreError, StoreErrorKind, StoreOptions, Traffic, Upload,

@@ -7,7 +7,7 @@
 use super::error::lacks_error_code;
 use super::keys::object_path;
 use super::{Store, StoreError, StoreErrorKind, StoreInner};
-use object_store::{ObjectMeta, ObjectStoreExt};
+use object_store::{GetOptions, ObjectMeta, ObjectStoreExt};
 
 impl Store {
     /// Whether the store refuses to reveal if this object exists. Amazon S3 denies access to a
@@ -22,11 +22,14 @@ impl StoreInner {
     /// The size and modification time of an object. An error without a code is resolved by a GET.
     pub(super) async fn head(&self, name: &str) -> Result<ObjectMeta, StoreError> {
         let path = object_path(name);
-        let found = match self.store.head(&path).await {
+        let options = GetOptions { head: true, ..GetOptions::default() };
+        let found = match self.store.get_opts(&path, options).await {
             // The body of a successful GET is dropped unread.
-            Err(error) if lacks_error_code(&error) => self.store.get(&path).await.map(|it| it.meta),
+            Err(error) if lacks_error_code(&error) => self.store.get(&path).await,
             found => found,
         };
-        found.map_err(|error| self.error("reading the metadata of", name, &error))
+        let found = found.map_err(|error| self.error("reading the metadata of", name, &error))?;
+        self.record_expiry(name, &found);
+        Ok(found.meta)
     }
 }

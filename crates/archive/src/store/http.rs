@@ -11,7 +11,7 @@ use super::location::Provider;
 pub(super) use super::response::ErrorResponse;
 use super::response::{embedded_error, may_embed_error};
 use super::throttle::RateLimiter;
-use super::{StoreOptions, retry, traffic};
+use super::{StoreOptions, expiry, retry, traffic};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -247,7 +247,8 @@ impl Connector {
         };
         let answer = answer.map_err(|error| route.convert_error(&host, &error))?;
         route.has_responded.store(true, Ordering::Relaxed);
-        let (parts, body) = http::Response::<reqwest::Body>::from(answer).into_parts();
+        let (mut parts, body) = http::Response::<reqwest::Body>::from(answer).into_parts();
+        expiry::attach(&mut parts);
         let body = response_stream(body, self.limiter.clone(), host.clone());
         let answer = if parts.status.is_success() {
             let body = HttpResponseBody::new(StreamBody::new(body));

@@ -11,6 +11,7 @@ mod create;
 mod directory;
 mod endpoint;
 mod error;
+mod expiry;
 mod folders;
 mod gcs;
 mod head;
@@ -41,6 +42,7 @@ pub(crate) mod versions;
 
 pub(crate) use copies::Copies;
 pub use error::{StoreError, StoreErrorKind};
+pub use expiry::{Expiry, ExpiryCheck, ExpiryStatus};
 pub use keys::decode_legacy_name;
 pub use location::{Location, Provider};
 pub(crate) use lock::Lock;
@@ -120,6 +122,8 @@ struct StoreInner {
     view: Option<versions::VersionView>,
     /// The whole bucket, without the prefix, if it is reached through a custom endpoint.
     bucket_at_endpoint: Option<Arc<dyn ObjectStore>>,
+    /// The expiry dates in the latest responses, if the store is a bucket.
+    announcements: Option<Arc<expiry::Announcements>>,
     /// The storage class of new objects, if they cannot be read at once.
     offline_class: Option<Arc<str>>,
     /// The root directory, if the store is a local directory.
@@ -214,6 +218,7 @@ impl Store {
             s3,
             view: None,
             bucket_at_endpoint: None,
+            announcements: None,
             offline_class: None,
             root: None,
             is_single_writer: false,
@@ -431,6 +436,13 @@ impl StoreInner {
         StoreError { cause: redact(&self.secrets, &fault.cause), ..fault }
     }
 
+    /// Keeps what a response announces, so that [`ExpiryCheck`] notices a change without a request.
+    fn record_expiry(&self, name: &str, response: &GetResult) {
+        if let Some(announcements) = &self.announcements {
+            announcements.record(name, response);
+        }
+    }
+
     fn recycle(&self, mut bytes: Bytes) {
         if self.root.is_some() && bytes.is_unique() {
             // Truncate first, so that the conversion to a Vec copies nothing.
@@ -467,6 +479,7 @@ impl StoreInner {
     async fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
         let failed = |error| self.error("reading", name, &error);
         let found = self.store.get(&object_path(name)).await.map_err(failed)?;
+        self.record_expiry(name, &found);
         let size = found.meta.size;
         if size > max_bytes {
             return Err(StoreError {

@@ -153,6 +153,7 @@ impl Store {
         let objects: Arc<dyn ObjectStore> = Arc::new(objects);
         let mut store = Self::new(objects, shown, secrets, s3)?;
         store.inner.bucket_at_endpoint = bucket_at_endpoint;
+        store.inner.announcements = Some(Arc::default());
         store.inner.offline_class = options.new_objects.offline_class(provider).map(Arc::from);
         Ok(store)
     }
