@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 /// The alerts that `alerts.accept` can name: those that are never critical.
 pub const ACCEPTABLE_WARNINGS: &[&str] = &[
     "AnotherHistory",
+    "ArchiveExpires",
     "ArchiveInCluster",
     "AtRestKeysUnsaved",
     "BaseFailed",

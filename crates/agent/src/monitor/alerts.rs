@@ -12,6 +12,7 @@ use crate::state::gaps::GAP_ALERT_DURATION;
 use crate::state::mass_deletion::undo_between;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::{Expiry, ExpiryStatus};
 use rekindle_config::Config;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::revision_range;
@@ -227,6 +228,15 @@ impl AlertEvaluator<'_> {
         }
     }
 
+    fn check_expiry(&mut self, state: &ClusterState) {
+        for (place, checks) in &state.checks {
+            let ExpiryStatus::Announced(expiry) = &checks.expiry else { continue };
+            let since = checks.expiry_since.unwrap_or(self.now);
+            let summary = expiry.describe(place);
+            self.raise(AlertName::ArchiveExpires, place, &summary, Expiry::REMEDY, since);
+        }
+    }
+
     fn check_deletions(&mut self, state: &ClusterState) {
         let is_recent =
             |it: &MassDeletion| self.elapsed_since(it.last) < MASS_DELETION_ALERT_DURATION;
@@ -263,6 +273,7 @@ impl AlertEvaluator<'_> {
             self.check_deletions(state);
         }
         self.check_gaps(state);
+        self.check_expiry(state);
         self.check_certificates(state);
         for it in super::host_files::gap_alerts(state, |name| self.command(name)) {
             self.raise(AlertName::HostFilesIncomplete, it.place, &it.summary, &it.remedy, it.since);

@@ -23,7 +23,7 @@ use alert::Alarm;
 use health::Health;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
-use rekindle_archive::{ArchiveCheck, Loss};
+use rekindle_archive::{ArchiveCheck, ExpiryStatus, Loss};
 use rekindle_config::risks::SetupRisk;
 use rekindle_config::schedule::Schedule;
 use rekindle_config::{Archive, Cluster, Http};
@@ -121,6 +121,10 @@ pub struct ArchiveChecks {
     pub loss: Option<Arc<Loss>>,
     /// Time when the storage last answered, once the verification results have been read.
     pub read_at: Option<Timestamp>,
+    /// The storage's last answer on whether it will delete objects of the archive.
+    pub expiry: ExpiryStatus,
+    /// Time since which an expiry has been announced, if one is.
+    pub expiry_since: Option<Timestamp>,
     /// The last check of the saved host files.
     pub host_files: Option<host_files::CheckedHostFiles>,
     /// Error message, while these cannot be read.

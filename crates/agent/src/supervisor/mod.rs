@@ -8,6 +8,7 @@ mod context;
 mod deletions;
 mod disk;
 mod early_base;
+mod expiry;
 mod gaps;
 mod health;
 mod host_files;

@@ -3,6 +3,7 @@
 //! nothing else.
 
 use super::context::ClusterContext;
+use super::expiry::ExpiryWatch;
 use super::opener::OpenFailure;
 use super::record_sync::{SYNC_LOOKBACK, import_record};
 use super::requests::JobRequest;
@@ -140,6 +141,7 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
         searched_at: None,
         retries: Retries::default(),
     };
+    let mut expiry = ExpiryWatch::default();
     loop {
         let started_at = now();
         let result = watcher.check();
@@ -169,6 +171,9 @@ pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::
                 state.jobs.entry(job.name.clone()).and_modify(|it| it.awaits_shared_runs = false);
             }
         });
+        if let Some((archive, _)) = &watcher.opened {
+            expiry.poll(context, &config.place, archive);
+        }
         if context.stop.wait(RECHECK_INTERVAL) {
             return;
         }

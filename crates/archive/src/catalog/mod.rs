@@ -76,18 +76,12 @@ impl ArchiveFile {
             Err(Error::NoArchive { .. }) => None,
             read => Some(read?),
         };
-        let copies = match Copies::list(&store) {
-            Err(error)
-                if error.is_read_refused()
-                    || matches!(
-                        error.kind,
-                        StoreErrorKind::NotFound | StoreErrorKind::Unmounted
-                    ) =>
-            {
-                Copies::default()
-            }
-            listed => listed?,
-        };
+        let copies = Copies::list(&store).or_else(|error| {
+            use StoreErrorKind::{Throttled, Unavailable, Unreachable};
+            // A host may lack the permission to list. Any other lasting error recurs where it matters.
+            let may_pass = matches!(error.kind, Throttled | Unavailable | Unreachable);
+            if may_pass { Err(error) } else { Ok(Copies::default()) }
+        })?;
         let (store, is_from_copy) = (store.with_copies(copies), original.is_none());
         let (file, id) = original.map_or_else(|| Self::read(&store), Ok)?;
         Ok((store, file, id, is_from_copy))

@@ -121,6 +121,7 @@ fn public_keys_are_repaired_from_copy() {
     desk.run(0, &[&["archive", "init", "a"], &owners[..]].concat(), &[]);
     desk.run(0, &["archive", "rekey", "a", "--remove", &other, "--yes"], &identity);
     desk.run(0, &["archive", "copy", "a", "b"], &identity);
+    fs::remove_dir_all(desk.path("a/copies")).unwrap();
     let file = desk.path("a/keys").join(format!("{:020}.json", 2));
     let whole = fs::read(&file).unwrap();
     let text = String::from_utf8(whole.clone()).unwrap();

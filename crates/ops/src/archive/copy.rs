@@ -2,6 +2,7 @@
 
 use super::init::create_store;
 use super::verify::{open_with_point, required_objects};
+use crate::access::expiry::warn_of_expiry;
 use crate::access::key_files::unlock;
 use crate::access::old_versions::ensure_no_deleted_archive;
 use crate::access::storage_check::check_for_copy;
@@ -97,6 +98,7 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
             ));
         }
     }
+    warn_of_expiry(context, to.store());
     let report = TransferReport { done: &done, verb: "copied", location: to.store().location() };
     let status = ensure_all_copied(&done, from.store());
     Ok(Outcome::new(&report, status))

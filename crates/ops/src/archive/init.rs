@@ -1,5 +1,6 @@
 //! `rekindle archive init`: creates an archive in an empty location.
 
+use crate::access::expiry::warn_of_expiry;
 use crate::access::key_files::{NewKeyFile, generate_identity, read_recipients};
 use crate::access::old_versions::ensure_no_deleted_archive;
 use crate::access::storage_check::{check_for_archive, ensure_empty};
@@ -92,6 +93,7 @@ pub fn run(context: &Context, options: &ArchiveInitOptions) -> Result<Output, Fa
     if let Location::Directory(path) = &location {
         warn_of_open_permissions(context, path);
     }
+    warn_of_expiry(context, archive.store());
     if let [_] = &keys.recipients[..] {
         context.warn(SINGLE_RECIPIENT_WARNING);
     }

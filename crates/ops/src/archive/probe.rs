@@ -1,6 +1,7 @@
 //! `rekindle archive probe`: tests whether a storage location supports the requests that Rekindle
 //! uses.
 
+use crate::access::expiry::expiry_warning;
 use crate::access::storage_check::{ensure_checks_passed, probe_store};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -8,7 +9,7 @@ use crate::runtime::options::StorageOptions;
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Report};
 use crate::runtime::text;
-use rekindle_archive::{Location, Probe, ProbeFinding, StorageMode};
+use rekindle_archive::{Expiry, Location, Probe, ProbeFinding, StorageMode};
 use serde::Serialize;
 
 /// Each storage mode with its label.
@@ -36,13 +37,20 @@ pub fn run(context: &Context, options: &ProbeOptions) -> Result<Outcome, Failure
     let store = storage.open(context, &location)?;
     let probe = probe_store(&store)?;
     let status = ensure_checks_passed(&store, &probe.findings);
-    Ok(Outcome::new(&ProbeReport { location: store.location(), probe: &probe }, status))
+    let location = store.location();
+    let expiry = store.announced_expiry(jiff::Timestamp::now());
+    if let Some(expiry) = &expiry {
+        let warning = expiry_warning(expiry, location);
+        context.warn(format!("{warning}. If you keep only plain snapshots here, the rule is safe"));
+    }
+    Ok(Outcome::new(&ProbeReport { location, probe: &probe, expiry: expiry.as_ref() }, status))
 }
 
 /// The checks that a storage location passed and failed.
 struct ProbeReport<'a> {
     location: &'a str,
     probe: &'a Probe,
+    expiry: Option<&'a Expiry>,
 }
 
 #[derive(Serialize)]
@@ -51,6 +59,8 @@ struct ProbeJson<'a> {
     good: bool,
     findings: Vec<CheckJson<'a>>,
     modes: ModesJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expiry: Option<&'a Expiry>,
 }
 
 #[derive(Serialize)]
@@ -88,6 +98,7 @@ impl Report for ProbeReport<'_> {
                 single_writer_archive: probe.supports(StorageMode::SingleWriterArchive),
                 snapshots: probe.supports(StorageMode::Snapshots),
             },
+            expiry: self.expiry,
         }
     }
 

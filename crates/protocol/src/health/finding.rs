@@ -62,6 +62,8 @@ findings! {
     AmbiguousLatest: Warning, "Newest restore point is unclear";
     /// An archive is inaccessible.
     ArchiveAway: Urgent, "Archive cannot be read";
+    /// The storage has announced that it will delete objects of an archive.
+    ArchiveExpires: Warning, "Storage will delete backup data";
     /// An archive depends on the cluster that it backs up.
     ArchiveInCluster: Warning, "Archive depends on the cluster";
     /// The keys for Kubernetes encryption at rest are not backed up.

@@ -9,7 +9,9 @@ use jiff::Timestamp;
 use rekindle_archive::format::ObjectFacts;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, Position, Selector};
-use rekindle_archive::{Archive, BaseEntry, IDLE_HEARTBEAT_INTERVAL, Loss, VerificationLevel};
+use rekindle_archive::{
+    Archive, BaseEntry, Expiry, IDLE_HEARTBEAT_INTERVAL, Loss, VerificationLevel,
+};
 use rekindle_config::Cluster;
 use rekindle_config::risks::{HostInfo, RiskKind, SetupRisk, find_risks, other_recipients};
 use rekindle_config::schedule::Schedule;
@@ -121,6 +123,10 @@ pub(super) fn check_backups(
             Ok(facts) => facts.newest.is_none(),
             Err(failure) => matches!(failure.code, Code::NotFound | Code::BadData),
         };
+        // A storage that does not answer would only delay the report.
+        if inspected.is_ok() || lacks_objects {
+            findings.extend(expiry_finding(archive));
+        }
         let mut facts = inspected.unwrap_or_else(|failure| ArchiveFacts {
             location: archive.place.clone(),
             is_missing: failure.code == Code::NotFound,
@@ -191,6 +197,11 @@ fn risk_finding(risk: SetupRisk) -> Finding {
         ),
     };
     Finding::new(kind, risk.summary, remedy).about(&risk.subject)
+}
+
+fn expiry_finding(archive: &rekindle_config::Archive) -> Option<Finding> {
+    let message = rekindle_ops::access::expiry::find_configured(archive)?.describe(&archive.place);
+    Some(Finding::new(FindingKind::ArchiveExpires, message, Expiry::REMEDY).about(&archive.place))
 }
 
 fn old_versions_note(context: &Context, archive: &rekindle_config::Archive) -> Option<String> {

@@ -2,7 +2,10 @@
 
 use std::env;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
+use sha2::{Digest, Sha256};
 
 use super::ceph::Ceph;
 use super::garage::Garage;
@@ -100,6 +103,20 @@ impl S3Server {
     ) -> String {
         let (server, credentials) = self.administered();
         signed_request(server, credentials, (method, path), headers, body)
+    }
+
+    /// Replaces the lifecycle configuration of a bucket by these `<Rule>` elements, or removes it if there are none.
+    pub fn set_lifecycle(&self, bucket: &str, rules: &str) {
+        let path = format!("/{bucket}?lifecycle=");
+        if rules.is_empty() {
+            self.signed_request("DELETE", &path, &[], "");
+            return;
+        }
+        let body = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
+        let checksum = BASE64_STANDARD.encode(Sha256::digest(&body));
+        let headers =
+            [("x-amz-sdk-checksum-algorithm", "SHA256"), ("x-amz-checksum-sha256", &checksum)];
+        self.signed_request("PUT", &path, &headers, &body);
     }
 
     /// Tries to delete each version of each object permanently. Returns the number of refusals.

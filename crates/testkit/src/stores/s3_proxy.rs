@@ -26,6 +26,7 @@ pub struct S3Proxy {
 struct Shared {
     server: String,
     rule: Mutex<Rule>,
+    added_header: Mutex<Option<String>>,
     ignores_conditions: AtomicBool,
     denies_missing_keys: AtomicBool,
     stopping: AtomicBool,
@@ -48,6 +49,7 @@ impl S3Proxy {
         let shared = Shared {
             server: address,
             rule: Mutex::new(rule),
+            added_header: Mutex::default(),
             ignores_conditions: false.into(),
             denies_missing_keys: false.into(),
             stopping: false.into(),
@@ -79,6 +81,12 @@ impl S3Proxy {
     /// Answers a read of a missing key with 403, as Amazon S3 does to a host that may not list the bucket.
     pub fn deny_missing_keys(&self) {
         self.shared.denies_missing_keys.store(true, Ordering::SeqCst);
+    }
+
+    /// Adds a header line, such as `name: value`, to each response of the server. It replaces any earlier one.
+    pub fn add_header(&self, line: &str) {
+        *self.shared.added_header.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(line.to_owned());
     }
 
     /// Rejects the requests for which `rule` returns a status and an S3 error code, replacing any earlier rule. The
@@ -118,7 +126,10 @@ impl Shared {
         server.write_all(head.as_bytes())?;
         server.write_all(&body)?;
         let mut from_server = BufReader::new(server);
-        let response = read_head(&mut from_server, &VENDOR_HEADERS)?;
+        let mut response = read_head(&mut from_server, &VENDOR_HEADERS)?;
+        if let Some(line) = &*self.added_header.lock().unwrap_or_else(PoisonError::into_inner) {
+            response = response.replacen("\r\n", &format!("\r\n{line}\r\n"), 1);
+        }
         let is_read = head.starts_with("GET ") || head.starts_with("HEAD ");
         if is_read
             && response.starts_with("HTTP/1.1 404")

@@ -7,6 +7,7 @@ use crate::state::alert::{Alarm, AlertName};
 use crate::state::host_files::HostFilesEvidence;
 use crate::state::{AgentState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::ExpiryStatus;
 
 /// Time after a cluster's start for which any alert may be missing if no evidence is defined for it.
 const WARM_UP_DEFAULT: SignedDuration = SignedDuration::from_secs(15);
@@ -68,6 +69,11 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
         AlertName::BackupLost => {
             let is_configured = config.is_some_and(|it| it.archive(&alarm.subject).is_some());
             is_configured && state.checks.get(&alarm.subject).is_none_or(|it| it.read_at.is_none())
+        }
+        AlertName::ArchiveExpires => {
+            let is_configured = config.is_some_and(|it| it.archive(&alarm.subject).is_some());
+            let checks = state.checks.get(&alarm.subject);
+            is_configured && checks.is_none_or(|it| it.expiry == ExpiryStatus::Unknown)
         }
         AlertName::BaseFailed | AlertName::BaseContradicts | AlertName::MembersDiffer => {
             archive.is_some_and(|it| it.bases == 0)

@@ -4,6 +4,7 @@ mod archives;
 mod command;
 mod destinations;
 mod errors;
+mod expiry;
 mod host_identity;
 mod main_job;
 mod mounts;

@@ -5,6 +5,7 @@ use super::files::{PlannedFile, create_directory};
 use super::plan::{SetupPlan, directory_of, read_key};
 use super::storage::NETWORK_VARIABLES;
 use crate::access::cluster::env_var;
+use crate::access::expiry::warn_of_expiry;
 use crate::access::storage_check::check_for_archive;
 use crate::backup::host_files::{check_configured, gap_advice, local_hostname};
 use crate::local_etcd::{LOCAL_ETCD_VAR, NO_SEARCH};
@@ -13,7 +14,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::options::ReadKeyOptions;
 use crate::runtime::time::now;
 use rekindle_archive::format::Fingerprint;
-use rekindle_archive::{Archive, EncryptionMode, Protection};
+use rekindle_archive::{Archive, EncryptionMode, Expiry, Protection};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use rekindle_protocol::exit::Code;
@@ -28,6 +29,8 @@ pub(super) struct SetupOutcome {
     pub backup: Option<SaveOutput>,
     /// The members whose hosts have saved no files, each with its address.
     pub remaining_hosts: Vec<String>,
+    /// The storage's announcement that it will delete objects of the archive.
+    pub expiry: Option<Expiry>,
 }
 
 /// Part of the JSON output of `rekindle save`.
@@ -87,7 +90,9 @@ pub(super) fn execute(
         &["agent", "--check", "--strict"],
         Stdio::piped(),
     )?;
-    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup, remaining_hosts })
+    // Some storages announce an expiry only for objects that exist.
+    let expiry = plan.expiry.clone().or_else(|| warn_of_expiry(context, archive.store()));
+    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup, remaining_hosts, expiry })
 }
 
 /// Saves this host's files, and fails if what the archive then has of them has a gap. Returns the

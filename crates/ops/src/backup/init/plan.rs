@@ -8,6 +8,7 @@ use super::systemd::{self, InstalledService, ServiceAccess, ServiceSetup};
 use super::{SetupOptions, etcd, storage};
 use crate::access::agent::AgentWriter;
 use crate::access::cluster::env_var;
+use crate::access::expiry::warn_of_expiry;
 use crate::access::host_pins::with_agent_remedy;
 use crate::access::key_files::load_identities;
 use crate::access::key_pin::KeyPin;
@@ -18,7 +19,7 @@ use crate::backup::preflight::{check_dashboard, check_etcd};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::{ReadKeyOptions, StorageOptions};
-use rekindle_archive::{Archive, Error, Identity, Location, Recipient};
+use rekindle_archive::{Archive, Error, Expiry, Identity, Location, Recipient, Store};
 use rekindle_config::{Cluster, Config, EffectiveRetention};
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
@@ -52,6 +53,8 @@ pub(super) struct SetupPlan {
     pub host_files: bool,
     /// Commands that start the agent under systemd. Empty unless `init` runs as root.
     pub service_commands: Vec<String>,
+    /// The storage's announcement that it will delete objects at this location.
+    pub expiry: Option<Expiry>,
 }
 
 impl SetupPlan {
@@ -66,7 +69,8 @@ impl SetupPlan {
         paths.check(directory_of(&location))?;
         let etcd = etcd::resolve(context, &options.connect, &paths)?;
         let cluster_description = check_etcd(&etcd.client)?;
-        let (existing, region) = find_archive(context, &options.store, &location)?;
+        let (existing, store) = find_archive(context, &options.store, &location)?;
+        let region = store.as_ref().and_then(Store::discovered_region);
         let storage = storage::resolve(&options.store, &location, &paths, region)?;
         // Only root can be expected to read the files of an etcd that was not discovered.
         let host_files =
@@ -100,6 +104,7 @@ impl SetupPlan {
             verifies: true,
             retention: config.clusters.iter().flat_map(Cluster::retention).collect(),
             service_commands: Vec::new(),
+            expiry: None,
             paths,
             location,
             host_files: archives(&config).any(|archive| archive.host_files.is_some()),
@@ -116,6 +121,7 @@ impl SetupPlan {
         for warning in &storage.warnings {
             context.warn(warning);
         }
+        plan.expiry = store.and_then(|store| warn_of_expiry(context, &store));
         Ok(plan)
     }
 
@@ -331,12 +337,12 @@ fn check_listen(config: &Config, file: &PlannedFile) -> Result<(), Failure> {
 }
 
 /// Opens the archive at a location. Returns `None` if the location is empty, and refuses one that has other content.
-/// Also returns the bucket's region, if the server has named another one than expected.
+/// Also returns the store, unless its directory does not exist yet.
 fn find_archive(
     context: &Context,
     options: &StorageOptions,
     location: &Location,
-) -> Result<(Option<Archive>, Option<String>), Failure> {
+) -> Result<(Option<Archive>, Option<Store>), Failure> {
     let store = match options.open(context, location) {
         Err(failure) if failure.code == Code::NotFound && directory_of(location).is_some() => {
             return Ok((None, None));
@@ -351,5 +357,5 @@ fn find_archive(
         }
         opened => Some(opened?),
     };
-    Ok((archive, store.discovered_region()))
+    Ok((archive, Some(store)))
 }

@@ -5,6 +5,7 @@ use super::files::{PRIVATE_MODE, PlannedFile};
 use super::plan::SetupPlan;
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text::key_value_lines;
+use rekindle_archive::Expiry;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use serde::Serialize;
@@ -37,6 +38,8 @@ struct SetupJson {
     remaining_hosts: Vec<String>,
     files: Vec<FileJson>,
     systemd_commands: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expiry: Option<Expiry>,
 }
 
 #[derive(Serialize)]
@@ -81,6 +84,7 @@ impl Report for SetupReport<'_> {
             remaining_hosts: outcome.map(|it| it.remaining_hosts.clone()).unwrap_or_default(),
             files: plan.all_files().map(file).collect(),
             systemd_commands: plan.service_commands.clone(),
+            expiry: outcome.map_or(&plan.expiry, |outcome| &outcome.expiry).clone(),
         }
     }
 
@@ -152,12 +156,17 @@ fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
     if plan.host_files {
         backup += ", and saved this host's files";
     }
-    let rows = [
+    let checks = if outcome.expiry.is_some() { "1 warning" } else { "all checks passed" };
+    let mut rows = vec![
         ("archive", plan.location.to_string()),
         ("fingerprint", outcome.fingerprint.to_string()),
         ("backup", backup),
-        ("configuration", format!("{} (all checks passed)", plan.paths.config.display())),
+        ("configuration", format!("{} ({checks})", plan.paths.config.display())),
     ];
+    if let Some(expiry) = &outcome.expiry {
+        let problem = expiry.describe(&plan.location.to_string());
+        rows.push(("warning", format!("{problem}\nwhat to do: {}", Expiry::REMEDY)));
+    }
     let key = match has_recovery_key(plan) {
         true => format!(
             "Move {} off this host, for example into a password manager.",

@@ -2,6 +2,7 @@
 
 mod access;
 mod etcd;
+mod expiry;
 mod host;
 mod host_files;
 mod keys;
@@ -95,8 +96,8 @@ pub fn run(
         checks.into_iter().map(|check| check.finish(deadline)).collect()
     };
     let of_host = start_host_checks(config, path);
-    let of_clusters: Vec<_> =
-        config.clusters.iter().map(|it| start_cluster_checks(context, path, config, it)).collect();
+    let start = |it| (start_cluster_checks(context, path, config, it), expiry::start(config, it));
+    let of_clusters: Vec<_> = config.clusters.iter().map(start).collect();
 
     let of_files: Vec<_> =
         config.clusters.iter().map(|it| host_files::start(context, path, it)).collect();
@@ -110,8 +111,11 @@ pub fn run(
     let mut text = format!("Configuration {} is valid.\n\nThis host\n", path.display());
     text += &format_report(&all, Vec::new());
     let mut conflicts = Vec::new();
-    for ((cluster, checks), files) in config.clusters.iter().zip(of_clusters).zip(of_files) {
-        let checks = finish(checks);
+    for ((cluster, (checks, expiry)), files) in
+        config.clusters.iter().zip(of_clusters).zip(of_files)
+    {
+        let mut checks = finish(checks);
+        checks.extend(expiry.finish(deadline));
         let passed = || checks.iter().filter_map(|check| check.result.as_ref().ok());
         // An archive that could not be opened is assumed to be encrypted, which is the default.
         if passed().filter(|it| it.is_unencrypted_archive).count() < cluster.archives.len() {
