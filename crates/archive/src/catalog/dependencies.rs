@@ -59,6 +59,16 @@ pub(crate) fn find_missing_in(
     Ok(None)
 }
 
+/// Whether the listing has the pack, or the segments of the log range.
+pub(crate) fn is_listed(part: &Part, inventory: &Inventory) -> bool {
+    match part.kind {
+        PartKind::Pack { id, .. } => {
+            inventory.packs.get(&names::pack(part.timeline, id)) == Some(&part.bytes)
+        }
+        PartKind::Log { .. } => inventory.cover(part).is_ok(),
+    }
+}
+
 /// The names of the objects that a base backup's parts (packs and log ranges) need, including every
 /// segment that overlaps a range of the log.
 pub(crate) fn required_objects(parts: &[Part], inventory: &Inventory) -> BTreeSet<String> {

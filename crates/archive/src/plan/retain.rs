@@ -8,6 +8,10 @@
 //! - the newest backup of a timeline that reached a higher revision than all later timelines;
 //! - the newest complete backup, if newer ones lack objects.
 //!
+//! A lost backup never takes the place of an intact one: the rules are applied to all backups, and
+//! again to the intact ones alone. A backup is kept if either result keeps it. A lost backup may
+//! still be repaired, and the unsigned result that calls it lost may be wrong.
+//!
 //! The rules for hours, days, weeks and months count the periods that have a backup. For a cluster
 //! that a restore has replaced, they count all periods.
 
@@ -234,8 +238,10 @@ pub(crate) struct RetentionContext {
     pub continued: BTreeMap<TimelineId, bool>,
     /// The timelines that `capture` may still extend, although a `save` has started a later one.
     pub captured: BTreeSet<TimelineId>,
-    /// The last restorable revision of each timeline.
-    pub last_restorable: BTreeMap<TimelineId, Revision>,
+    /// The last revision that the log reaches from each base backup, by the backup's name.
+    pub last_restorable: BTreeMap<String, Revision>,
+    /// The names of the base backups that lack objects or have failed verification.
+    pub lost: BTreeSet<String>,
     /// The name of each cluster's newest complete base backup.
     pub newest_complete: BTreeSet<String>,
     /// The names of the base backups verified at level `proven`, and of those verified at any
@@ -281,7 +287,33 @@ pub(crate) fn retain(
     known: &RetentionContext,
     now: Moment,
 ) -> Vec<RetentionReason> {
+    let mut reasons = apply_rules(bases, policy, known, now);
+    let is_intact = |base: &BaseEntry| !known.lost.contains(&base.name);
+    let intact: Vec<_> = bases.iter().filter(|base| is_intact(base)).cloned().collect();
+    let slots = bases.iter().zip(&mut reasons).filter(|(base, _)| is_intact(base));
+    for ((_, slot), reason) in slots.zip(apply_rules(&intact, policy, known, now)) {
+        if reason.is_kept() && !slot.is_kept() {
+            let is_newest = reason == RetentionReason::Newest;
+            *slot = if is_newest { RetentionReason::NewestComplete } else { reason };
+        }
+    }
+    reasons
+}
+
+/// Decides as if `bases` were all base backups of the archive.
+fn apply_rules(
+    bases: &[BaseEntry],
+    policy: &RetentionPolicy,
+    known: &RetentionContext,
+    now: Moment,
+) -> Vec<RetentionReason> {
     let mut reasons = vec![RetentionReason::NotRetained; bases.len()];
+    let mut last_restorable = BTreeMap::new();
+    for base in bases {
+        let reached = known.last_restorable.get(&base.name).copied().unwrap_or(base.revision());
+        let highest = last_restorable.entry(base.timeline()).or_insert(reached);
+        *highest = reached.max(*highest);
+    }
     let replaced = find_replacements(bases);
     for (cluster, mut places) in newest_first(bases, &known.current) {
         places.retain(|place| !replaced.contains_key(place));
@@ -320,7 +352,7 @@ pub(crate) fn retain(
             if is_last && known.captured.contains(timeline) && !reason.is_kept() {
                 *reason = RetentionReason::Captured;
             }
-            let reached = known.last_restorable.get(timeline).copied().unwrap_or(*last);
+            let reached = last_restorable.get(timeline).copied().unwrap_or(*last);
             if reached > top && !reason.is_kept() {
                 *reason = RetentionReason::HigherRevision;
             }

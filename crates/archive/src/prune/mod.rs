@@ -63,6 +63,8 @@ pub struct PrunePlan {
     pub bases: Vec<(BaseEntry, RetentionReason)>,
     /// The number of base backups whose deletion is postponed to the next prune.
     pub postponed: usize,
+    /// The number of kept base backups that lack objects or have failed verification.
+    pub kept_lost: usize,
     /// The objects that will be marked for deletion now and deleted after the grace period.
     pub marked: Vec<ListedObject>,
     /// The objects marked for deletion whose grace period has ended, and that will be deleted now.
@@ -173,6 +175,7 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
     let postponed = postpone_excess(&mut reasons, request.max_deletions);
     let bases: Vec<_> = state.bases.iter().cloned().zip(reasons).collect();
     let stays = |name: &String| bases.iter().any(|(base, it)| base.name == *name && it.is_kept());
+    let kept_lost = state.retention.lost.iter().filter(|name| stays(name)).count();
     let needed_later = state.needed(stays);
     let before = state.needed(|_| true);
     // The plan uses this host's clock only. The store's clock is checked on execution.
@@ -206,6 +209,7 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
     Ok(PrunePlan {
         bases,
         postponed,
+        kept_lost,
         marked,
         collected,
         log,

@@ -1,9 +1,10 @@
 //! Determines which objects the base backups and the retained log need.
 
 use super::successors::find_successors;
-use crate::catalog::dependencies::{find_missing_in, required_objects};
+use crate::catalog::dependencies::{find_missing_in, is_listed, required_objects};
 use crate::catalog::inventory::Inventory;
 use crate::catalog::marks::{DeletionMark, age, is_data_name, marks, remove};
+use crate::catalog::verified::VerificationHistory;
 use crate::catalog::{Archive, Listing, object};
 use crate::error::Error;
 use crate::format::base::Part;
@@ -79,14 +80,22 @@ impl PruneState {
         let (mut log, marks) =
             (retained_log(archive, request, (&inventory, &listing.bases))?, marks(archive)?);
         let current = current_timelines(archive, &listing)?;
-        let verified = archive.verified()?;
+        let VerificationHistory { points: verified, loss, .. } = archive.verification_history()?;
         let found = |is_it: &dyn Fn(Option<VerificationLevel>) -> bool| -> BTreeSet<String> {
             let found = verified.iter().filter(|(_, found)| is_it(found.level));
             found.map(|(name, _)| name.clone()).collect()
         };
         let (proven, read) =
             (found(&|it| it == Some(VerificationLevel::HashVerified)), found(&|it| it.is_some()));
-        let lost = found(&|it| it.is_none());
+        let mut lost = found(&|it| it.is_none());
+        for base in &listing.bases {
+            let is_listed = |part| is_listed(part, &inventory);
+            if loss.as_ref().is_some_and(|loss| loss.affects_base(&base.name, base.time()))
+                || !parts.get(&base.name).into_iter().flatten().all(is_listed)
+            {
+                lost.insert(base.name.clone());
+            }
+        }
         let not_lost = |base: &&BaseEntry| !lost.contains(&base.name);
         // Verification results are unsigned, so also keep the backups that would be kept without
         // them.
@@ -95,7 +104,8 @@ impl PruneState {
         };
         let mut whole = complete(&|_| true)?;
         whole.extend(complete(&not_lost)?);
-        let mut tails = tails(&listing.bases, &whole, &current, &inventory);
+        let good: Vec<_> = listing.bases.iter().filter(not_lost).cloned().collect();
+        let mut tails = tails([&listing.bases, &good], &whole, &current, &inventory);
         let is_erased =
             |name: &str| marks.iter().any(|mark| mark.erased && mark.objects.contains(name));
         let logs = tails.values_mut().chain([&mut log]);
@@ -104,16 +114,16 @@ impl PruneState {
         // Determine the retained log's dependencies among the segments that will remain.
         let lives = |it: &&ListedObject| !is_erased(&it.name) && !superseded.contains(&it.name);
         let living = Inventory::from_listing(data.iter().filter(lives).cloned());
-        let good: Vec<_> = listing.bases.iter().filter(not_lost).cloned().collect();
         let mut standing = anchor_log(&listing.bases, &living, &mut log);
         standing.extend(anchor_log(&good, &living, &mut log));
         let all = needs.values_mut().chain(tails.values_mut()).chain([&mut log]);
         all.for_each(|names| names.retain(|name| !superseded.contains(name)));
-        let reached = last_restorable_revisions(&listing.bases, &inventory);
+        let reached = last_restorable_revisions([&listing.bases, &good], &inventory);
         let known = RetentionContext {
             anchors: standing,
             current,
             last_restorable: reached,
+            lost,
             newest_complete: whole,
             verified: [proven, read],
             ..RetentionContext::default()
@@ -344,12 +354,12 @@ fn anchor_log(bases: &[BaseEntry], living: &Inventory, log: &mut BTreeSet<String
     all
 }
 
-/// The names of the segments after each timeline's last base backup and after each backup in
-/// `whole`. `whole` names the newest complete base backups, from which a restore starts if the last
+/// The names of the segments after each timeline's last base backup, its last intact one, and each
+/// backup in `whole`. `whole` names the newest complete base backups, from which a restore starts if the last
 /// one is incomplete. In an abandoned timeline, segments after a gap are excluded, because no
 /// future base backup can make them restorable.
 fn tails(
-    bases: &[BaseEntry],
+    [bases, intact]: [&[BaseEntry]; 2],
     whole: &BTreeSet<String>,
     current: &BTreeSet<TimelineId>,
     inventory: &Inventory,
@@ -366,7 +376,8 @@ fn tails(
         (base.name.clone(), after.map(|segment| segment.name.clone()).collect())
     };
     let whole = bases.iter().filter(|base| whole.contains(&base.name));
-    newest_of_timelines(bases).into_values().chain(whole).map(tail).collect()
+    let newest = [bases, intact].into_iter().flat_map(|it| newest_of_timelines(it).into_values());
+    newest.chain(whole).map(tail).collect()
 }
 
 /// The base backup with the highest revision in each timeline.
@@ -384,13 +395,14 @@ fn last_restorable_from(base: &BaseEntry, inventory: &Inventory) -> Revision {
     reached().unwrap_or(last)
 }
 
-/// The last restorable revision of each timeline.
+/// The last restorable revision after each timeline's last base backup in each set, by the backup's
+/// name.
 fn last_restorable_revisions(
-    bases: &[BaseEntry],
+    sets: [&[BaseEntry]; 2],
     inventory: &Inventory,
-) -> BTreeMap<TimelineId, Revision> {
-    let newest = newest_of_timelines(bases).into_iter();
-    newest.map(|(timeline, base)| (timeline, last_restorable_from(base, inventory))).collect()
+) -> BTreeMap<String, Revision> {
+    let newest = sets.into_iter().flat_map(|bases| newest_of_timelines(bases).into_values());
+    newest.map(|base| (base.name.clone(), last_restorable_from(base, inventory))).collect()
 }
 
 /// The names of the segments within the point-in-time recovery window.

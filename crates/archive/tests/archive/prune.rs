@@ -500,6 +500,42 @@ fn last_hash_verified_base_is_kept() {
     assert_eq!(saving.archive.verified().unwrap().into_keys().collect::<Vec<_>>(), [name(7)]);
 }
 
+/// A lost base backup does not count for any rule or limit, whether a verification or only the
+/// listing shows the loss.
+#[test]
+fn lost_base_takes_no_place_of_an_intact_one() {
+    let none = RetentionPolicy::default;
+    let policies = [
+        last(2),
+        RetentionPolicy { hourly: 2, ..none() },
+        RetentionPolicy { max_bases: Some(2), ..none() },
+    ];
+    for is_verified in [false, true] {
+        let (saving, mut keyspace) = (Saving::new(), Keyspace::new());
+        let store = saving.archive.store();
+        let mut packs = Vec::new();
+        for _ in 0..4 {
+            keyspace.write(&[("/key", false)], 100);
+            let before = store.list("timelines").unwrap();
+            saving.try_save(&keyspace, None).unwrap();
+            packs = store.list("timelines").unwrap();
+            packs.retain(|it| it.name.ends_with(".pack") && !before.contains(it));
+            advance(HOUR);
+        }
+        store.remove(&packs[0].name).unwrap();
+        if is_verified {
+            store.create(&packs[0].name, vec![0; packs[0].bytes as usize]).unwrap();
+            let bases = saving.archive.list().unwrap().bases;
+            verify(&saving, &[&bases[3]], VerificationLevel::Read);
+        }
+        for policy in policies.clone() {
+            let plan = plan_prune(&saving.archive, &request(policy)).unwrap();
+            let kept: Vec<_> = plan.bases.iter().map(|(_, reason)| reason.is_kept()).collect();
+            assert_eq!((kept, plan.kept_lost), (vec![false, true, true, true], 1), "{plan:?}");
+        }
+    }
+}
+
 /// A base backup that was deleted other than by a prune is reported as missing.
 #[test]
 fn missing_base_is_reported_unless_pruned() {
