@@ -19,6 +19,7 @@ mod copy;
 mod error;
 mod forget;
 pub mod format;
+mod give_up;
 mod history;
 mod history_reader;
 mod json;
@@ -56,6 +57,7 @@ pub use copy::{SkippedObject, Transfer, TransferItem, TransferSummary};
 pub use error::{Contradiction, ContradictionKind, Error, KeyUnavailableReason, RekeyError};
 pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, KeySelector, plan_forget};
 pub use format::segment::{RevisionAtTime, last_monotonic_index};
+pub use give_up::{GiveUpPlan, LostKind, LostObject, Obstacle, plan_give_up};
 pub use history::{Histories, TimelineLink};
 pub use history_reader::HistoryReader;
 pub use keys::{

@@ -98,7 +98,7 @@ pub struct Verification<'a> {
     /// The objects to read, by name. Excludes base backups, which were already read.
     pub(crate) checks: BTreeMap<Arc<str>, ObjectCheck>,
     /// The size of every listed object in bytes, by name.
-    listed: BTreeMap<String, u64>,
+    pub(crate) listed: BTreeMap<String, u64>,
     /// The listed packs and segments.
     pub(crate) inventory: Inventory,
     /// The segment slices that restore points need, each with the index of its restore point.
@@ -106,8 +106,8 @@ pub struct Verification<'a> {
     /// The log ranges still to verify, by restore point index. Their digests must be checked,
     /// because a substitute segment from another epoch may hold different records.
     log: BTreeMap<usize, Vec<Part>>,
-    /// The indices of the restore points whose HashKV was verified.
-    hash_verified: BTreeSet<usize>,
+    /// The names of the base backups whose HashKV was verified.
+    pub(crate) hash_verified: BTreeSet<String>,
     /// Whether only selected restore points are verified.
     is_partial: bool,
     /// All base backups, including those that are not verified.
@@ -319,6 +319,33 @@ impl<'a> Verification<'a> {
     /// [`Error::Interrupted`]; a local failure, such as a missing key. Also fails on formats of a later
     /// release.
     pub fn run(mut self, progress: VerifyProgress<'_>) -> Result<Verdict, Error> {
+        let mut verdict = self.find_losses(progress)?;
+        if self.level >= VerificationLevel::Read {
+            verdict.findings.extend(self.find_forks(progress)?);
+            verdict.sort();
+            consistency::compare(self.archive, &self.bases, &mut verdict, progress)?;
+        }
+        if self.level == VerificationLevel::HashVerified {
+            witness::compare(self.archive, &mut verdict, progress)?;
+        }
+        Ok(verdict)
+    }
+
+    /// Takes all other objects and base backups for verified, if the listing shows no problem.
+    pub(crate) fn read_only_these(&mut self, suspects: &BTreeSet<String>) {
+        for (name, check) in &mut self.checks {
+            check.is_verified |= !suspects.contains(&**name);
+        }
+        for (place, point) in self.observed.points.iter().enumerate() {
+            if self.is_intact(place) && !suspects.contains(&point.entry.name) {
+                self.hash_verified.insert(point.entry.name.clone());
+            }
+        }
+    }
+
+    /// Finds the missing, corrupt and unavailable objects. Does not compare intact objects with each
+    /// other.
+    pub(crate) fn find_losses(&mut self, progress: VerifyProgress<'_>) -> Result<Verdict, Error> {
         while self.level >= VerificationLevel::Read {
             match self.level {
                 VerificationLevel::HashVerified => self.verify_hashes(progress)?,
@@ -331,25 +358,17 @@ impl<'a> Verification<'a> {
             }
             self.check_required()?;
         }
-        let forks = match self.level {
-            VerificationLevel::Listed => Vec::new(),
-            VerificationLevel::Read | VerificationLevel::HashVerified => {
-                self.find_forks(progress)?
-            }
-        };
         self.ignore_pruned()?;
         if !self.is_partial {
             self.report_tail_gaps();
         }
         let mut verdict = derive_verdict(self.level, &self.observed);
         verdict.whole_archive_level = (!self.is_partial).then_some(self.level);
-        verdict.findings.extend(forks);
         let missed = if self.is_partial { Vec::new() } else { self.archive.find_lost_bases()? };
         verdict.findings.extend(missed.into_iter().map(|(object, at)| Finding {
             kind: FindingKind::Lost,
             reason: format!(
-                "this base backup is missing. It existed at {}, and no prune deleted it. To \
-                 accept the loss, delete the archive's verified/ directory",
+                "this base backup is missing. It existed at {}, and no prune deleted it",
                 format_time(at)
             ),
             revisions: None,
@@ -358,12 +377,6 @@ impl<'a> Verification<'a> {
             is_gap: false,
         }));
         verdict.sort();
-        if self.level >= VerificationLevel::Read {
-            consistency::compare(self.archive, &self.bases, &mut verdict, progress)?;
-        }
-        if self.level == VerificationLevel::HashVerified {
-            witness::compare(self.archive, &mut verdict, progress)?;
-        }
         Ok(verdict)
     }
 
@@ -393,7 +406,9 @@ impl<'a> Verification<'a> {
                     .is_some_and(|timeline| name == names::timeline(timeline))
         };
         objects.retain(|name, state| {
-            !is_bad(state) || existing.contains(&**name) || needed.contains(name) || stays(name)
+            // A pack matters only to the base backups that need it.
+            let exists = existing.contains(&**name) && !name.ends_with(".pack");
+            !is_bad(state) || exists || needed.contains(name) || stays(name)
         });
         Ok(())
     }
@@ -468,11 +483,11 @@ impl<'a> Verification<'a> {
     /// Verifies the HashKV of each restore point that has no known problem, once per point.
     fn verify_hashes(&mut self, progress: VerifyProgress<'_>) -> Result<(), Error> {
         for place in 0..self.observed.points.len() {
-            if self.is_intact(place) && !self.hash_verified.contains(&place) {
-                let entry = &self.observed.points[place].entry;
+            let entry = &self.observed.points[place].entry;
+            if self.is_intact(place) && !self.hash_verified.contains(&entry.name) {
                 let proven = proof::verify_hash(self.archive, entry, progress)?;
                 if self.record_result(place, proven) {
-                    self.hash_verified.insert(place);
+                    self.hash_verified.insert(self.observed.points[place].entry.name.clone());
                     for name in &self.observed.points[place].needs {
                         self.checks
                             .entry(Arc::clone(name))

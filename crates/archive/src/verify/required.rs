@@ -134,18 +134,10 @@ impl Verification<'_> {
             let check = ObjectCheck { is_verified: true, ..ObjectCheck::new(kind, bytes) };
             let name = self.require(name, || check);
             let mut state = object_state(checked)?;
-            if let ObjectState::Lost(reason) = &mut state {
-                reason.push_str(match names::parse_point_name(&name) {
-                    Some(_) => {
-                        ". If you have no copy of the archive, remove the name with rekindle \
-                         archive remove-name"
-                    }
-                    None => {
-                        ". If the archive has several histories, a restore must name one. If you \
-                         have no copy of the archive, back up the cluster, then delete this history \
-                         marker"
-                    }
-                });
+            if let ObjectState::Lost(reason) = &mut state
+                && names::is_history_record(&name)
+            {
+                reason.push_str(". If the archive has several histories, a restore must name one");
             }
             self.observed.objects.insert(name, state);
         }

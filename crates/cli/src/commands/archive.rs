@@ -141,10 +141,11 @@ pub(crate) struct CopyArgs {
     pub output: OutputArgs,
 }
 
-/// Replace an archive's missing or corrupt objects from a copy.
+/// Replace an archive's missing or corrupt objects from a copy, or give up what is lost.
 ///
-/// The archive is verified first. A corrupt object is removed only after its replacement has been
-/// read and verified.
+/// The archive is verified first. With --from, a corrupt object is removed only after its
+/// replacement has been read and verified. With --accept-loss, the restore points that cannot be
+/// restored are deleted, so that the archive passes verification again.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RepairArgs {
     #[command(flatten)]

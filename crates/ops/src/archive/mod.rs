@@ -1,5 +1,6 @@
 //! The workflows that create, inspect and maintain archives.
 
+mod accept_loss;
 pub mod copy;
 pub mod export;
 pub mod forget;

@@ -16,6 +16,7 @@ use rekindle_archive::{
     PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
 };
 use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{
@@ -71,6 +72,15 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
              keep them for 7 days, add --pitr-window 7d",
         );
     }
+    if plan.kept_lost > 0 {
+        let repair = ShellCommand::rekindle("archive repair").location(archive.store().location());
+        context.warn(format!(
+            "the prune keeps {} that cannot be restored, in addition to the intact ones. If no \
+             copy of the archive has the lost data, run `{}`",
+            text::count(plan.kept_lost, "base backup"),
+            context.suggest(repair.arg("--accept-loss"))
+        ));
+    }
     let planned = PrunePlanReport { plan: &plan, keeps_log: options.rules.keep_log.is_some() };
     if options.dry_run {
         return Ok(Outcome::new(&planned, Ok(())));
@@ -113,12 +123,16 @@ fn planning_error(error: Error) -> Failure {
     let is_name = matches!(&error, Error::Json { object, .. } if split_name_file(object).is_some());
     let mut failure = Failure::from(error);
     failure.message = format!("prune failed, and nothing was deleted. Cause: {}", failure.message);
-    match failure.code {
-        Code::BadData if !is_name => failure.remedy(advice!(
+    let give_up = advice!("give up what is lost with ", suggest::accept_loss());
+    match (failure.code, failure.remedy.clone()) {
+        (Code::BadData, Some(remedy)) if is_name => {
+            failure.remedy(advice!(remedy, "\n  - If backups are lost too, ", give_up))
+        }
+        (Code::BadData, _) => failure.remedy(advice!(
             "repair the archive from a copy with ",
             suggest::repair_archive(),
-            ". If there is no copy, delete the unreadable object. A prune may then delete \
-                 the data that only this object needs"
+            ". If there is no copy, ",
+            give_up
         )),
         _ => failure,
     }

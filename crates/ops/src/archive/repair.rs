@@ -21,16 +21,22 @@ use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The options of `rekindle archive repair`.
 #[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("method").required(true).args(["from", "accept_loss"]))]
 pub struct RepairOptions {
     /// Archive to repair.
     pub archive: String,
     /// Copy of the archive to take objects from.
     #[arg(long, value_name = "ARCHIVE")]
-    pub from: String,
+    pub from: Option<String>,
+    /// Give up the restore points that are lost, and keep all others. Needs no copy, and always
+    /// verifies at the level proven.
+    #[arg(long, conflicts_with_all = ["level", "erased_there", "old_versions", "versions_before"])]
+    pub accept_loss: bool,
     /// Verification level.
     #[arg(long, value_enum, default_value_t = VerifyLevel::Read)]
     pub level: VerifyLevel,
@@ -41,9 +47,13 @@ pub struct RepairOptions {
     /// Print the plan and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask for confirmation before replacing a corrupt object.
+    /// Do not ask for confirmation before replacing or deleting an object.
     #[arg(long)]
     pub yes: bool,
+    /// Signing key file, if --accept-loss must write to an archive that accepts only
+    /// signed objects [default: REKINDLE_SIGNING_KEY]
+    #[arg(long, value_name = "FILE", help_heading = "Keys")]
+    pub signing_key: Option<PathBuf>,
     /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
@@ -57,9 +67,9 @@ pub struct RepairOptions {
 
 /// Verifies and repairs the archive. The status is an error if an object was skipped.
 pub fn run(context: &Context, options: &RepairOptions) -> Result<Outcome, Failure> {
+    let Some(from) = &options.from else { return super::accept_loss::run(context, options) };
     let storage = &options.store;
-    let other =
-        open_archive(context, &options.from, &storage.for_second(&options.other).read_only())?;
+    let other = open_archive(context, from, &storage.for_second(&options.other).read_only())?;
     let archive = open_and_repair_keys(context, &other, options)?;
     ensure_same_archive(&archive, &other)?;
     // The encrypted key files may be among the lost objects, so those of either side unlock both.

@@ -72,15 +72,7 @@ pub fn run(context: &Context, options: &VerifyOptions) -> Result<Outcome, Failur
     let only =
         point.as_ref().map(|point| required_objects(context, &archive, point)).transpose()?;
     let request = VerifyRequest { level, only, now: now() };
-    let stop = context.stop_flag()?;
-    let verification = Verification::begin(&archive, &request)?;
-    let (done, total) = (AtomicU64::new(0), verification.bytes());
-    let progress = VerifyProgress { done: &done, stop: &stop };
-    // `done` counts complete objects, too rarely to move the bar on a slow link.
-    let start = Traffic::total();
-    let position = || done.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
-    let mut verdict =
-        context.with_progress("verifying", Some(total), position, || verification.run(progress))?;
+    let mut verdict = run_verification(context, &archive, &request)?;
     if let Some(point) = point.filter(|_| level >= VerificationLevel::Read) {
         let catalog = Catalog::read(&archive)?;
         let resolved = resolve_point(context, &catalog, &point)?;
@@ -100,22 +92,42 @@ pub fn run(context: &Context, options: &VerifyOptions) -> Result<Outcome, Failur
     };
 
     let status = ensure_intact(&verdict).map_err(|failure| {
-        // An object in Glacier or without permission is not a temporary failure.
         let delayed = verdict.findings.iter().find(|it| it.kind == FindingKind::Unavailable);
-        let delayed = delayed.filter(|_| failure.code == Code::Transient);
-        match delayed.and_then(|found| archive.store().read_refusal(&found.object)) {
-            Some(refusal) => {
-                let message = format!("{}: {refusal}", failure.message);
-                Failure { message, ..refusal.into() }
-            }
+        match delayed.filter(|_| failure.code == Code::Transient) {
+            Some(found) => unreadable_failure(&archive, found, failure.message),
             None => failure,
         }
     });
     Ok(Outcome::new(&VerifyReport { verdict: &verdict, level, log }, status))
 }
 
+/// Runs a verification, and shows its progress.
+pub(super) fn run_verification(
+    context: &Context,
+    archive: &Archive,
+    request: &VerifyRequest,
+) -> Result<Verdict, Failure> {
+    let stop = context.stop_flag()?;
+    let verification = Verification::begin(archive, request)?;
+    let (done, total) = (AtomicU64::new(0), verification.bytes());
+    let progress = VerifyProgress { done: &done, stop: &stop };
+    // `done` counts complete objects, too rarely to move the bar on a slow link.
+    let start = Traffic::total();
+    let position = || done.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
+    Ok(context.with_progress("verifying", Some(total), position, || verification.run(progress))?)
+}
+
+/// The failure for an object that the storage did not return. It is temporary, unless the object is
+/// in Glacier or needs a permission.
+pub(super) fn unreadable_failure(archive: &Archive, found: &Finding, message: String) -> Failure {
+    match archive.store().read_refusal(&found.object) {
+        Some(refusal) => Failure { message: format!("{message}: {refusal}"), ..refusal.into() },
+        None => Failure::new(Code::Transient, message),
+    }
+}
+
 /// Stores the result for each restore point, and whether the whole archive has passed.
-fn save_result(
+pub(super) fn save_result(
     archive: &Archive,
     request: &VerifyRequest,
     verdict: &Verdict,
@@ -373,7 +385,7 @@ fn verified_point(point: &RestorePoint) -> VerifiedPoint {
     }
 }
 
-fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
+pub(super) fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
     let count =
         |word: FindingKind| verdict.findings.iter().filter(|found| found.kind == word).count();
     match worst_finding(verdict) {
@@ -389,17 +401,17 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
                 suggest::repair_archive()
             );
             let mut lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
-            let remedy = match lost.all(Finding::is_name_or_record) {
-                true => repair.then(
-                    "\n  - If you have no copy, follow the advice for each problem in the report",
-                ),
-                false => advice!(
+            let remedy = if lost.all(Finding::is_name_or_record) {
+                advice!(repair, "\n  - If you have no copy, give up what is lost with ")
+            } else {
+                advice!(
                     repair,
                     "\n  - If you have no copy, take a new backup with ",
                     suggest::save_base_backup(),
-                    ". The new backup will not depend on the damaged files"
-                ),
+                    ". Then give up what is lost with "
+                )
             };
+            let remedy = remedy.then(suggest::accept_loss());
             Err(Failure::new(Code::BadData, message)
                 .of_kind(FailureKind::CorruptArchive)
                 .remedy(remedy))

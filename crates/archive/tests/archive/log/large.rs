@@ -2,11 +2,12 @@
 
 use super::following::{Following, follow_and_merge, merge_due, of_level, segments};
 use crate::keyspaces::{
-    HOST, Saving, a_spool, advance, cut, now, now_is, read_back, read_up_to, revision, verdict,
+    HOST, Saving, a_spool, advance, cut, now, now_is, read_back, read_up_to, revision, unwatched,
+    verdict,
 };
 use rekindle_archive::{
     Archive, EncryptionMode, Error, Identity, MergeScheduler, Protection, SigningKey, Store,
-    read_base,
+    plan_give_up, read_base,
 };
 use rekindle_testkit::fault_store::{FaultStore, Op};
 use std::sync::Arc;
@@ -180,6 +181,25 @@ fn verification_reads_unreferenced_slices() {
     day.check(7).expect("what lies before the damage comes back");
     let findings = format!("{:?}", verdict(day.archive(), now_is()).unwrap().findings);
     assert!(findings.contains(&day.name), "{findings}");
+}
+
+/// Giving up a corrupt segment keeps the revisions and the base backups that need only its other
+/// blocks.
+#[test]
+fn intact_slices_are_not_given_up() {
+    let day = Day::new(Kept::Sealed);
+    day.remove_parts();
+    day.flip(15_000_000);
+    day.following.writer.claim_handle().release("here", now()).unwrap();
+    let archive = day.archive();
+    let plan = plan_give_up(archive, now_is(), unwatched()).unwrap();
+    let done = plan.execute(archive, now_is(), unwatched()).unwrap();
+    assert_eq!((&done.obstacle, done.objects.len(), done.intact_bases), (&None, 1, 2));
+    let found = verdict(archive, now_is()).unwrap();
+    assert_eq!((found.findings, found.points.len()), (Vec::new(), 2));
+    let behind = done.newest.unwrap().get() - day.base;
+    assert!((45..50).contains(&behind), "{behind}");
+    day.check(behind).unwrap();
 }
 
 /// Anyone can encrypt a body, and the signature covers only the digest of the whole body.

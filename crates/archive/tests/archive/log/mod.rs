@@ -8,6 +8,7 @@ mod damaged;
 mod following;
 mod forgotten;
 mod forks;
+mod give_up;
 mod journal;
 mod large;
 mod lost;

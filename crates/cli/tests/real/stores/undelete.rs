@@ -95,6 +95,31 @@ fn json(command: &mut Command) -> Value {
     serde_json::from_str(&done(command.arg("-w=json"))).unwrap()
 }
 
+/// Giving up a loss works under object lock, and an undelete recovers the data afterwards.
+#[test]
+fn undelete_recovers_what_was_given_up() {
+    let setup = Setup::start();
+    let identity = setup.path("identity");
+    let mut init = setup.command(&["archive", "init", ARCHIVE, LOCK, "--generate-keys", &identity]);
+    done(init.args(setup.server.ignores_conditions_if_versioned().then_some("--single-writer")));
+    setup.cluster.etcdctl(["put", "a", "2"]);
+    done(setup.writer(&["save", ARCHIVE, "--name=first"]));
+    for pack in setup.keys().iter().filter(|key| key.ends_with(".pack")) {
+        setup.server.signed_request("DELETE", &format!("/locked/{pack}"), &[], "");
+    }
+    setup.cluster.etcdctl(["put", "a", "3"]);
+    done(setup.writer(&["save", ARCHIVE, "--full"]));
+
+    let result = json(&mut setup.reader(&["archive", "repair", ARCHIVE, "--accept-loss", "--yes"]));
+    assert_eq!((&result["objects"], &result["sources"][0]["objects"]), (&2.into(), &1.into()));
+    let verify = || json(&mut setup.reader(&["archive", "verify", ARCHIVE, "--level=proven"]));
+    assert_eq!(verify()["restorePointsGood"], 1);
+    let argv = result["sources"][0]["command"]["argv"].as_array().unwrap();
+    done(with_bucket(&setup.bucket).args(argv[1..].iter().flat_map(Value::as_str)).arg("--yes"));
+    assert_eq!(verify()["restorePointsGood"], 2);
+    done(setup.reader(&["keys", &format!("{ARCHIVE}@first")]));
+}
+
 #[test]
 fn deleted_and_overwritten_archive_is_read_and_undeleted() {
     let setup = Setup::start();

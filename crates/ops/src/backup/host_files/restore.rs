@@ -122,7 +122,12 @@ fn ensure_all_readable(unreadable: &[String]) -> Result<(), Failure> {
             Code::BadData,
             format!("corrupt backups of host files found: {count}"),
         )
-        .remedy(advice!("repair the archive from a copy with ", suggest::repair_archive()))),
+        .remedy(advice!(
+            "repair the archive from a copy with ",
+            suggest::repair_archive(),
+            ". If there is no copy, give up the corrupt backups with ",
+            suggest::accept_loss()
+        ))),
     }
 }
 

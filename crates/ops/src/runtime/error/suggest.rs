@@ -43,6 +43,11 @@ pub(crate) fn repair_archive() -> Suggestion {
         .purpose("repair the archive from a copy")
 }
 
+/// `rekindle archive repair --accept-loss`.
+pub(crate) fn accept_loss() -> Suggestion {
+    on_archive("archive repair").arg("--accept-loss").purpose("give up the lost restore points")
+}
+
 /// `rekindle archive init`, for another archive than the one in use.
 pub fn create_archive() -> Suggestion {
     ShellCommand::rekindle("archive init")
