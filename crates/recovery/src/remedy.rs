@@ -138,6 +138,7 @@ actions! {
     BackupNow: "make the agent take a backup",
     Save: "back up the cluster to the archive",
     KeepData: "keep the cluster's current data, and give up the lost writes",
+    AcceptLoss: "give up the lost restore points",
     ArchiveImport: "add the copy of the member's data to the archive",
     ArchiveInit: "create the archive",
     ArchiveList: "list the restore points",

@@ -119,7 +119,8 @@ alerts! {
          continuous backup, has been missing or could not be read.";
     BackupLost: FailedJob, [Critical], "Backup data is lost",
         "An agent or a verification found missing or corrupt data in an archive. The alert names the \
-         affected period. Resolves when a verification of the whole archive finds no loss.";
+         affected period. Resolves when a verification of the whole archive finds no loss, or after \
+         `rekindle archive repair --accept-loss`.";
     FilesDeleted: Event, [Warning], "Something else deletes files of an archive",
         "`archive.json`, a key file or another small file was deleted from an archive, but no backup \
          data is lost yet. The agent writes the file back. Resolves after a day.";

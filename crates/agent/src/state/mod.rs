@@ -401,9 +401,8 @@ impl ClusterState {
 
     /// Returns the error and remedy if `job` is a prune that must not run now.
     ///
-    /// Retention rules count a lost restore point like an intact one, so pruning a corrupt archive
-    /// could delete the last intact ones. Pruning resumes after 30 days regardless: a repair is
-    /// unlikely by then, and the archive keeps growing.
+    /// A prune could delete lost restore points that a copy can still repair. Pruning resumes after
+    /// 30 days regardless: a repair is unlikely by then, and the archive keeps growing.
     pub(crate) fn prune_blocker(
         &self,
         job: &Job,
@@ -414,16 +413,29 @@ impl ClusterState {
         let archive = archives.iter().find(|archive| archive.place == job.location)?;
         let (at, place) = (self.data_loss_since(archive)?, &archive.place);
         let until = at.checked_add(PRUNE_SUSPENSION_MAX).ok().filter(|until| now < *until)?;
-        let repair = ShellCommand::rekindle("archive repair").location(place);
-        let repair = repair.input_flag("--from", Input::COPY).args(config_args);
-        let verify = ShellCommand::rekindle("archive verify").location(place);
-        let verify = verify.flag("--level", "proven").args(config_args);
+        let repair = ShellCommand::rekindle("archive repair").args(config_args);
         Some(format!(
             "pruning is suspended: the verification at {at} found missing or corrupt data in \
-             archive {place}\n{REMEDY_PREFIX}run `{repair}`, where COPY is a copy of the archive. \
-             Pruning resumes when `{verify}` or the next scheduled verification passes. Without a \
-             repair, pruning resumes at {until}"
+             archive {place}\n{REMEDY_PREFIX}{}. Pruning resumes when a verification finds no loss, \
+             or at {until}",
+            self.advise_on_loss(repair, place)
         ))
+    }
+
+    /// The advice that ends the loss of data in the archive at `place`. `repair` is
+    /// `rekindle archive repair` with the flags that select the configuration.
+    pub(crate) fn advise_on_loss(&self, repair: ShellCommand, place: &str) -> String {
+        let mut accept = repair.clone().location(place).arg("--accept-loss");
+        let mut restore = repair.location(place).input_flag("--from", Input::COPY);
+        let archive = self.cluster.as_ref().and_then(|cluster| cluster.archive(place));
+        if archive.is_some_and(|archive| self.lacks_key_for(archive)) {
+            accept = accept.input_flag("--identity", Input::IDENTITY_FILE);
+            restore = restore.input_flag("--identity", Input::IDENTITY_FILE);
+        }
+        format!(
+            "run `{accept}`. It shows what is lost, and gives that up after you confirm. If you have \
+             a copy of the archive (COPY), first run `{restore}`"
+        )
     }
 
     /// Applies a status line from the capture process.

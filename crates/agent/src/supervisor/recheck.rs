@@ -213,8 +213,11 @@ impl ArchiveWatcher<'_> {
             self.import_runs(&archive, &awaited)?;
         }
         let is_due = self.results_read_at.is_none_or(|at| at.elapsed() >= BUCKET_RESULTS_INTERVAL);
-        let reads_results =
-            is_free || is_due || awaited.iter().any(|job| job.lane == Lane::Maintenance);
+        let has_loss = context.with_state(|state| state.data_loss_since(self.config).is_some());
+        let reads_results = is_free
+            || is_due
+            || has_loss
+            || awaited.iter().any(|job| job.lane == Lane::Maintenance);
         if reads_results {
             let history = self.unless_stopped(archive.verification_history())?;
             self.results_read_at = Some(Instant::now());

@@ -112,6 +112,7 @@ impl Advisor<'_> {
                 let location = topic.subject.and_then(|point| Some(point.rsplit_once('@')?.0));
                 self.connected("save").input(self.archive(location)).arg("--allow-history-loss")
             }
+            Action::AcceptLoss => reading("archive repair").arg("--accept-loss"),
             Action::ArchiveImport => ShellCommand::rekindle("archive import")
                 .input(input::DATA_COPY)
                 .input(archive)

@@ -42,7 +42,7 @@ impl AlertEvaluator<'_> {
                 self.raise_for(AlertName::BackupUnavailable, &destination, state, since);
             }
             if destination.protection.verification == CheckResult::Failed {
-                self.raise_loss(&destination.place, state);
+                self.raise_loss(&destination, state);
             } else {
                 self.raise_deleted_file(&destination.place, state);
             }
@@ -86,10 +86,7 @@ impl AlertEvaluator<'_> {
             }
         };
         let (remedy, cause) = if has_lost_data {
-            let backup = self.command("agent backup-now --wait");
-            let verify = self.command("archive verify").location(place);
-            let remedy = format!("run `{backup}`, then `{verify}` to find out what is lost");
-            (remedy, lost_data(place))
+            (self.loss_remedy(destination, state), lost_data(place))
         } else if state
             .checks
             .get(place)
@@ -128,7 +125,8 @@ impl AlertEvaluator<'_> {
             Some(lost_data(place));
     }
 
-    fn raise_loss(&mut self, place: &str, state: &ClusterState) {
+    fn raise_loss(&mut self, destination: &Destination, state: &ClusterState) {
+        let place = &*destination.place;
         let archive = state.cluster.as_ref().and_then(|cluster| cluster.archive(place));
         let Some(since) = archive.and_then(|archive| state.data_loss_since(archive)) else {
             return;
@@ -140,15 +138,21 @@ impl AlertEvaluator<'_> {
         } else {
             format!("archive {place} has missing or corrupt data{period}")
         };
-        let verify = self.command("archive verify").location(place).flag("--level", "proven");
-        let repair =
-            self.command("archive repair").location(place).input_flag("--from", Input::COPY);
-        let remedy = format!(
-            "run `{verify}` to list what is lost. If you have a copy of the archive, run `{repair}`, \
-             and verify again. Otherwise delete the lost restore points with `rekindle archive prune`"
-        );
+        let remedy = self.loss_remedy(destination, state);
         self.raise(AlertName::BackupLost, place, &summary, &remedy, since).cause =
             Some(lost_data(place));
+    }
+
+    /// The advice for an archive with missing or corrupt data.
+    fn loss_remedy(&self, destination: &Destination, state: &ClusterState) -> String {
+        let advice = state.advise_on_loss(self.command("archive repair"), &destination.place);
+        let listing = state.listings.get(&destination.place);
+        if destination.protection.is_protected
+            && listing.is_none_or(|it| it.incomplete_since.is_none())
+        {
+            return advice;
+        }
+        format!("run `{}`. Then {advice}", self.command("agent backup-now --wait"))
     }
 }
 

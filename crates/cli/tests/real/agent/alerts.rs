@@ -25,13 +25,13 @@ pub(super) fn get(address: &str, path: &str) -> String {
     response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
-fn cluster_view(address: &str) -> Value {
+pub(super) fn cluster_view(address: &str) -> Value {
     serde_json::from_str(&get(address, "/api/v1/clusters/prod")).unwrap()
 }
 
 /// Waits until exactly these alerts are firing, apart from `OneDestination`.
 #[track_caller]
-fn wait_for_alerts(address: &str, within: Duration, want: &[&str]) {
+pub(super) fn wait_for_alerts(address: &str, within: Duration, want: &[&str]) {
     let deadline = Instant::now() + within;
     loop {
         let page = Guarding::metrics(address);
@@ -47,7 +47,7 @@ fn wait_for_alerts(address: &str, within: Duration, want: &[&str]) {
 }
 
 /// Asks the agent to run a job that is not due, and waits for its result.
-fn run_job(agent: &mut Guarding, place: &Place, job: &str, result: &str) {
+pub(super) fn run_job(agent: &mut Guarding, place: &Place, job: &str, result: &str) {
     let asked = jiff::Timestamp::now();
     let request = rekindle_agent::supervisor::JobRequest {
         asked,
@@ -58,7 +58,7 @@ fn run_job(agent: &mut Guarding, place: &Place, job: &str, result: &str) {
     agent.wait_for(&format!("{job}: job {result}"));
 }
 
-fn packs(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn packs(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let files = entries.flat_map(|path| if path.is_dir() { packs(&path) } else { vec![path] });
     files.filter(|path| path.extension().is_some_and(|it| it == "pack")).collect()

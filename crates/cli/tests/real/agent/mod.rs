@@ -1,6 +1,7 @@
 //! Tests of `rekindle agent` against real servers: each scheduled job runs once and is reported and
 //! recorded, even if processes are killed.
 
+mod accept_loss;
 mod alert_hosts;
 mod alerts;
 mod at_rest;

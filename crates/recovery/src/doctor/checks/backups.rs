@@ -159,19 +159,15 @@ pub(crate) fn check_archive(
 /// Reports missing or corrupt data. It is a warning once a new backup protects the cluster.
 fn check_loss(archive: &ArchiveFacts, protection: &Protection) -> Option<Finding> {
     let (message, place) = (archive.loss.clone()?, &archive.location);
+    let give_up = " to see what is lost and whether a copy has it. It gives up the lost restore \
+                   points after you confirm";
     let (severity, remedy) = if protection.is_protected {
-        (Severity::Warning, remedy!["run ", Action::ArchiveVerify, " to list what is lost"])
+        (Severity::Warning, remedy!["run ", Action::AcceptLoss, give_up])
     } else {
-        let verify = Action::ArchiveVerify;
+        let backup = "take a new backup now: ";
         (
             Severity::Urgent,
-            remedy![
-                "take a new backup now: ",
-                Action::Save,
-                ". Then ",
-                verify,
-                " lists what is lost"
-            ],
+            remedy![backup, Action::Save, ". Then run ", Action::AcceptLoss, give_up],
         )
     };
     Some(Finding {
