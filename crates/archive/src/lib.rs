@@ -16,6 +16,7 @@ mod buffer_pool;
 mod catalog;
 mod conflict;
 mod copy;
+mod coverage;
 mod error;
 mod forget;
 pub mod format;
@@ -76,7 +77,7 @@ pub use prune::{
     PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason, plan_prune, store_time,
 };
 pub use read::auth::{UsersDrift, UsersSource};
-pub use read::log_tail::{LogAfterBase, LogRange, Tail};
+pub use read::log_tail::{BaseRevisions, LogAfterBase, LogRange, Tail};
 pub use read::lookup::{FoundRecord, KeyVersions, WriteTime};
 pub use read::past_revision::TruncatedBase;
 pub use read::survey::{LogCursor, Survey};

@@ -9,7 +9,7 @@ use crate::jobs::records::{self, Outcome, Record};
 use crate::monitor::overview::{self, ClusterView, Standing};
 use crate::state::alert::Alarm;
 use crate::state::gaps::GapReason;
-use crate::state::restore_points::{ArchivePoints, Restorable, Span, Stored};
+use crate::state::restore_points::{ArchivePoints, GapPeriod, Restorable, Span, Stored};
 use crate::state::usage::DailyUsage;
 use crate::state::{ClusterState, JobState};
 use crate::supervisor::JobRequest;
@@ -65,7 +65,7 @@ pub(super) struct PointsView {
     pub newest: Option<Restorable>,
     /// Time ranges in which the cluster can be restored to any second.
     pub spans: Vec<Span>,
-    /// Gaps between those time ranges.
+    /// Revisions that cannot be restored, as `rekindle archive list` shows them.
     pub gaps: Vec<Gap>,
     /// Base backups in the requested time range, oldest first.
     pub bases: Vec<BaseView>,
@@ -73,13 +73,17 @@ pub(super) struct PointsView {
     pub more: bool,
 }
 
-/// A time range without a change log. Only its base backups can be restored.
+/// A range of revisions that neither the change log nor a base backup contains.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Gap {
     /// Last restorable time before the gap.
     pub from: Timestamp,
     /// First restorable time after the gap.
     pub to: Timestamp,
+    /// First missing revision.
+    pub first: i64,
+    /// Last missing revision.
+    pub last: i64,
     /// Why the change log is missing.
     pub reason: GapReason,
 }
@@ -352,14 +356,14 @@ pub(super) fn points(server: &Server, req: &ApiRequest) -> ApiResult {
         new_bytes: it.new_bytes,
         erased: it.erased,
     };
+    let gap = |&GapPeriod { from, to, first, last }: &GapPeriod| {
+        Gap { from, to, first, last, reason: GapReason::of(&archive, to, req.now) }
+    };
     let is_within = |span: &&Span| span.to >= from && span.from <= to;
     Ok(Reply::json(&PointsView {
         newest: points.newest(),
         spans: points.spans.iter().filter(is_within).copied().collect(),
-        gaps: points
-            .gaps()
-            .map(|(from, to)| Gap { from, to, reason: GapReason::of(&archive, to, req.now) })
-            .collect(),
+        gaps: points.gaps.iter().map(gap).collect(),
         bases: shown.iter().map(base).collect(),
         more: shown.len() < within.len(),
         archive: archive.name,

@@ -194,7 +194,7 @@ pub(super) const ROUTES: &[Route] = &[
     api_route(
         "/api/v1/clusters/{cluster}/points",
         "List an archive's base backups, the time ranges that allow point-in-time recovery, and \
-         the gaps between those ranges.",
+         the gaps.",
         &["archive", "from", "to", "limit"],
         schema::<api::PointsView>,
         Handler::Immediate(api::points),

@@ -3,6 +3,7 @@
 
 pub mod activity;
 pub mod alert;
+pub mod awaited_log;
 pub mod cause;
 pub mod deletions;
 pub mod disk;
@@ -142,6 +143,8 @@ pub struct ArchiveListing {
     pub points: Option<(Timestamp, Arc<ArchivePoints>)>,
     /// Start time and latest error message, while listing fails.
     pub failure: Option<(Timestamp, String)>,
+    /// Set if the listed change log had not reached the newest base backup.
+    pub awaited_log: Option<awaited_log::AwaitedLog>,
     /// The lost data that `points` leaves out.
     pub loss: Option<Arc<Loss>>,
     /// Time since which the newest restore point has lacked revisions that the archive had.

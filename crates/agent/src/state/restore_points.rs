@@ -11,9 +11,11 @@ use std::sync::Arc;
 pub struct ArchivePoints {
     /// Base backups, oldest first.
     pub bases: Arc<Vec<BasePoint>>,
-    /// Continuously restorable ranges, oldest first. Between two ranges, only base backups can be
-    /// restored.
+    /// Time ranges in which any second can be restored, oldest first. The time between two ranges
+    /// need not be a gap: a base backup may have its revisions, or another history may follow.
     pub spans: Vec<Span>,
+    /// The gaps that `rekindle archive list` shows, oldest first.
+    pub gaps: Vec<GapPeriod>,
     /// The names of base backups, each with the object name of its backup.
     pub names: Vec<rekindle_archive::NamedPoint>,
     /// Stored bytes of the archive, by object type.
@@ -52,6 +54,19 @@ pub struct Span {
     /// Revision at the start of the time range.
     pub first: i64,
     /// Revision at the end of the time range.
+    pub last: i64,
+}
+
+/// Revisions that cannot be restored, and the time in which they were written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GapPeriod {
+    /// Last restorable time before the gap.
+    pub from: Timestamp,
+    /// Time of the first base backup after the gap.
+    pub to: Timestamp,
+    /// First missing revision.
+    pub first: i64,
+    /// Last missing revision.
     pub last: i64,
 }
 
@@ -187,13 +202,6 @@ impl ArchivePoints {
         (before, after.map(|(_, at)| at).min())
     }
 
-    /// Returns the gaps between the continuous ranges. Within a gap, only base backups can be
-    /// restored.
-    pub fn gaps(&self) -> impl Iterator<Item = (Timestamp, Timestamp)> {
-        let pairs = self.spans.iter().zip(self.spans.iter().skip(1));
-        pairs.filter(|(one, next)| one.to < next.from).map(|(one, next)| (one.to, next.from))
-    }
-
     /// Divides a time range into `columns` equal columns, and returns the inclusive runs of columns
     /// that contain base backups.
     pub fn columns(&self, from: Timestamp, to: Timestamp, columns: u32) -> Vec<(u32, u32)> {
@@ -310,12 +318,6 @@ mod tests {
         assert_eq!(newest(only(9).extended_to(9, at(700))), Some((at(700), 9)));
         assert_eq!(newest(only(9).extended_to(8, at(700))), Some((at(5), 9)));
         assert_eq!(newest(ArchivePoints::default().extended_to(8, at(700))), None);
-    }
-
-    #[test]
-    fn finds_gaps_between_spans() {
-        assert_eq!(points().gaps().collect::<Vec<_>>(), [(at(350), at(500))]);
-        assert_eq!(ArchivePoints::default().gaps().count(), 0);
     }
 
     /// The number of drawn shapes is bounded by the number of columns, however many base backups

@@ -18,7 +18,9 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, BaseEntry, Error, ListedObject, LogCursor, LogRange, Loss};
+use rekindle_archive::{
+    Archive, BaseEntry, BaseRevisions, Error, ListedObject, LogCursor, LogRange, Loss,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -84,7 +86,10 @@ impl Doubt {
         let has_bases = listing.points.as_ref().is_some_and(|(_, it)| !it.bases.is_empty());
         if listing.failure.is_some() {
             Some(Self::Failing)
-        } else if listing.loss.as_ref() != loss || listing.deletions.has_failed_probe {
+        } else if listing.loss.as_ref() != loss
+            || listing.deletions.has_failed_probe
+            || state.is_log_wait_over(place, now())
+        {
             Some(Self::Outdated)
         } else {
             (listing.incomplete_since.is_some()
@@ -180,8 +185,8 @@ struct ListingCache {
     range_ends: BTreeMap<(TimelineId, i64), Timestamp>,
     restarts: Restarts,
     deletions: DeletionWatch,
-    /// The oldest revision that each base backup can restore, by [`BasePoint::id`].
-    first_revisions: BTreeMap<u64, i64>,
+    /// The revisions that each base backup can restore, by [`BasePoint::id`].
+    base_revisions: BTreeMap<u64, BaseRevisions>,
     /// `None` while the archive has no base backup or cannot be listed.
     log: Option<FollowedLog>,
     /// Number of objects in the last listing, if the storage charges for them.
@@ -235,6 +240,7 @@ fn refresh_listing(
         let stored = state.archives.get(place).and_then(|it| it.stored_revision);
         (stored, state.checks.get(place).and_then(|checks| checks.loss.clone()))
     });
+    let progress = context.with_state(|state| state.log_progress(place, started_at));
     let opened = context.archives.open(archive);
     let target = Target { context, config: archive };
     if opened.is_err() {
@@ -260,7 +266,8 @@ fn refresh_listing(
     context.with_state(|state| {
         let listing: &mut ArchiveListing = state.listings.entry(place.clone()).or_default();
         match found {
-            Ok(Listed { points, lacks_data, has_lost_objects, .. }) => {
+            Ok(Listed { mut points, lacks_data, has_lost_objects, .. }) => {
+                listing.awaited_log = progress.and_then(|it| it.await_log(&mut points));
                 let ends = points.spans.iter().map(|span| span.last);
                 let highest = ends.chain(points.bases.iter().map(|base| base.revision)).max();
                 let is_incomplete =
@@ -341,10 +348,9 @@ fn list_restore_points(
     let new = names.iter().filter(|(id, _)| !known.contains(id)).map(|(_, found)| found.clone());
     let new = archive.read_base_headers(new.collect())?;
     bases.extend(new.bases.iter().map(point_of));
-    looked.first_revisions.retain(|id, _| names.contains_key(id));
+    looked.base_revisions.retain(|id, _| names.contains_key(id));
     for base in &new.bases {
-        let first = base.header.facts.compact.unwrap_or_default().get();
-        looked.first_revisions.insert(id_of(&base.name, base.bytes), first);
+        looked.base_revisions.insert(id_of(&base.name, base.bytes), BaseRevisions::of(base));
     }
     bases.sort_by_key(|base| (base.at, base.revision));
     let name_of = |base: &BasePoint| names.get(&base.id).map(|object| &*object.name);
@@ -373,7 +379,9 @@ fn list_restore_points(
         let span = Span { from: first.at, to, first: first.revision, last: revision };
         spans.push((range.timeline, span));
     }
-    let spans = looked.restarts.join(&timelines, spans);
+    let missing = looked.restarts.gaps(&survey, &timelines, &looked.base_revisions);
+    let gaps = looked.restarts.date(&missing, &timelines, &spans);
+    let spans = looked.restarts.join(&timelines, spans, &missing);
     looked.range_ends = ends;
     let newest_base = bases.last().and_then(name_of);
     let cursor = newest_base.and_then(|base| survey.cursor_after(base));
@@ -394,6 +402,7 @@ fn list_restore_points(
     });
     let points = ArchivePoints {
         spans,
+        gaps,
         names: archive.named_points().unwrap_or_default(),
         stored,
         unreadable: new.unreadable.len(),
@@ -416,7 +425,8 @@ fn extents(
     }
     for (timeline, bases) in timelines {
         for base in bases {
-            let first = cache.first_revisions.get(&base.id).copied().unwrap_or_default();
+            let compact = cache.base_revisions.get(&base.id).and_then(|base| base.compact);
+            let first = compact.unwrap_or_default().get();
             extents
                 .push((*timeline, Extent { first, last: base.revision, base_at: Some(base.at) }));
         }

@@ -1,9 +1,10 @@
-//! Joins the restorable time ranges of timelines that only a restart of capture separates.
+//! Treats timelines that only a restart of capture separates as one history: joins their restorable
+//! time ranges, and finds their gaps.
 
-use crate::state::restore_points::{BasePoint, Span};
+use crate::state::restore_points::{BasePoint, GapPeriod, Span};
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::points::Catalog;
-use rekindle_archive::{Archive, Error, Histories, ListedObject};
+use rekindle_archive::{Archive, BaseRevisions, Error, Histories, ListedObject, LogRange, Survey};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The base backups of each timeline, oldest first.
@@ -44,8 +45,13 @@ impl Restarts {
         timelines: &BasesByTimeline,
         objects: &BTreeMap<u64, ListedObject>,
     ) -> Result<(), Error> {
-        let first_bases = timelines.values().filter_map(|bases| Some(bases.first()?.id)).collect();
-        if first_bases == self.first_bases || timelines.len() < 2 {
+        let first_bases: Vec<_> =
+            timelines.values().filter_map(|bases| Some(bases.first()?.id)).collect();
+        if timelines.len() < 2 {
+            *self = Self::default();
+            return Ok(());
+        }
+        if first_bases == self.first_bases {
             return Ok(());
         }
         let ends = timelines.values().flat_map(|bases| [bases.first(), bases.last()]).flatten();
@@ -68,17 +74,57 @@ impl Restarts {
         groups.into_values().collect()
     }
 
+    /// The archive's gaps. `bases` has the revisions of the base backups in `timelines`.
+    pub(super) fn gaps(
+        &self,
+        survey: &Survey<'_>,
+        timelines: &BasesByTimeline,
+        bases: &BTreeMap<u64, BaseRevisions>,
+    ) -> Vec<LogRange> {
+        let usable = timelines.values().flatten().filter_map(|base| bases.get(&base.id));
+        survey.gaps(usable.copied().collect(), &self.histories)
+    }
+
+    /// Dates each gap by the restore points around it in its own history. The result is sorted.
+    pub(super) fn date(
+        &self,
+        gaps: &[LogRange],
+        timelines: &BasesByTimeline,
+        spans: &[(TimelineId, Span)],
+    ) -> Vec<GapPeriod> {
+        let date = |gap: &LogRange| {
+            let (first, last) = (gap.first.get(), gap.last.get());
+            let history = self.histories.timelines_of(gap.timeline);
+            let bases = history.iter().filter_map(|timeline| timelines.get(timeline)).flatten();
+            let bases = bases.map(|base| (base.revision, base.at));
+            let spans = spans.iter().filter(|(timeline, _)| history.contains(timeline));
+            let ends = bases.clone().chain(spans.map(|(_, span)| (span.last, span.to)));
+            let (_, from) = ends.filter(|(revision, _)| *revision < first).max()?;
+            let (_, to) = bases.filter(|(revision, _)| *revision > last).min()?;
+            Some(GapPeriod { from: from.min(to), to, first, last })
+        };
+        let mut periods: Vec<_> = gaps.iter().filter_map(date).collect();
+        periods.sort_by_key(|gap| (gap.from, gap.first));
+        periods.dedup();
+        periods
+    }
+
     /// Joins the spans of timelines that continue each other without a gap. The result is sorted.
     pub(super) fn join(
         &self,
         timelines: &BasesByTimeline,
         mut spans: Vec<(TimelineId, Span)>,
+        gaps: &[LogRange],
     ) -> Vec<Span> {
         let logged: BTreeSet<_> = spans.iter().map(|(timeline, _)| *timeline).collect();
-        let after_gap: BTreeSet<_> = self.histories.gaps().iter().map(|it| it.timeline).collect();
         let bridge = |(timeline, bases): (&TimelineId, &Vec<BasePoint>)| {
-            let link = self.histories.link(*timeline).filter(|_| !after_gap.contains(timeline))?;
+            let link = self.histories.link(*timeline)?;
             let (before, after) = (timelines.get(&link.previous)?.last()?, bases.first()?);
+            let history = self.histories.newest_of(*timeline);
+            let has_gap = gaps.iter().any(|gap| {
+                self.histories.newest_of(gap.timeline) == history
+                    && (before.revision..=after.revision).contains(&gap.first.get())
+            });
             // Otherwise the change log was pruned, and only the base backups remain.
             let is_covered = logged.contains(&link.previous)
                 || logged.contains(timeline)
@@ -89,7 +135,7 @@ impl Restarts {
                 first: before.revision,
                 last: after.revision,
             };
-            (is_covered && span.from <= span.to).then_some((*timeline, span))
+            (is_covered && !has_gap && span.from <= span.to).then_some((*timeline, span))
         };
         spans.extend(timelines.iter().filter_map(bridge));
         merge(spans.into_iter().map(|(it, span)| (self.histories.newest_of(it), span)).collect())

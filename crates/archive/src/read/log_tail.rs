@@ -26,6 +26,25 @@ use rekindle_etcd::schema::{self, is_kubernetes_record};
 use rekindle_etcd::{KeyValue, Lease, RecordKey, Revision};
 use std::collections::BTreeSet;
 
+/// The revisions that one base backup contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BaseRevisions {
+    /// The timeline of the base backup.
+    pub timeline: TimelineId,
+    /// The oldest revision, if etcd had compacted the earlier ones.
+    pub compact: Option<Revision>,
+    /// The revision of the base backup.
+    pub last: Revision,
+}
+
+impl BaseRevisions {
+    /// The revisions of a listed base backup.
+    pub fn of(base: &BaseEntry) -> Self {
+        let facts = &base.header.facts;
+        Self { timeline: facts.timeline, compact: facts.compact, last: facts.last }
+    }
+}
+
 /// A contiguous range of revisions in a timeline's change log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRange {
@@ -147,17 +166,8 @@ impl Archive {
             marked => marked?,
         };
         let inventory = self.live_inventory(&ErasedObjects::listed(self)?, &going)?;
-        let mut ranges = Vec::new();
-        for timeline in inventory.timelines() {
-            let bases = listing.bases.iter().map(|base| &base.header.facts);
-            let own = bases.filter(|facts| facts.timeline == timeline);
-            let own: Vec<_> = own.map(|facts| (facts.compact, facts.last)).collect();
-            let log: Vec<_> = contiguous_ranges(inventory.log(timeline)).collect();
-            let lost = subtract_ranges(&log, &restorable_revisions(inventory.log(timeline), &own));
-            let left = subtract_ranges(&log, &lost).into_iter();
-            ranges.extend(left.map(|(first, last)| LogRange { timeline, first, last }));
-        }
-        Ok(ranges)
+        let bases: Vec<_> = listing.bases.iter().map(BaseRevisions::of).collect();
+        Ok(restorable_ranges_of(&inventory, &bases))
     }
 
     /// A condensed listing of the packs and segments, except erased ones and those in `going`.
@@ -199,6 +209,23 @@ pub(super) fn ranges_of(inventory: &Inventory) -> Vec<LogRange> {
         log.map(move |(first, last)| LogRange { timeline, first, last })
     };
     inventory.timelines().flat_map(of_timeline).collect()
+}
+
+/// The parts of [`ranges_of`] that one of `bases` leads to.
+pub(super) fn restorable_ranges_of(
+    inventory: &Inventory,
+    bases: &[BaseRevisions],
+) -> Vec<LogRange> {
+    let mut ranges = Vec::new();
+    for timeline in inventory.timelines() {
+        let own = bases.iter().filter(|base| base.timeline == timeline);
+        let own: Vec<_> = own.map(|base| (base.compact, base.last)).collect();
+        let log: Vec<_> = contiguous_ranges(inventory.log(timeline)).collect();
+        let lost = subtract_ranges(&log, &restorable_revisions(inventory.log(timeline), &own));
+        let left = subtract_ranges(&log, &lost).into_iter();
+        ranges.extend(left.map(|(first, last)| LogRange { timeline, first, last }));
+    }
+    ranges
 }
 
 /// The objects that contain erased records and await deletion. They must never be restored.

@@ -1,7 +1,7 @@
 //! Surveys an archive for periodic monitoring with few requests. A day's change log fills about 20
 //! pages of a listing, and object storage charges for each.
 
-use super::log_tail::{ErasedObjects, LogRange, last_current_time};
+use super::log_tail::{BaseRevisions, ErasedObjects, LogRange, last_current_time};
 use crate::catalog::Archive;
 use crate::catalog::inventory::Inventory;
 use crate::catalog::loss::Loss;
@@ -98,6 +98,11 @@ impl Survey<'_> {
     /// As [`Archive::log_ranges`], without a request.
     pub fn log_ranges(&self) -> Vec<LogRange> {
         super::log_tail::ranges_of(&self.inventory)
+    }
+
+    /// The parts of [`Self::log_ranges`] that one of `bases` leads to.
+    pub(crate) fn restorable_ranges(&self, bases: &[BaseRevisions]) -> Vec<LogRange> {
+        super::log_tail::restorable_ranges_of(&self.inventory, bases)
     }
 
     /// The latest time at which the range's last revision is known to have been current.

@@ -271,10 +271,10 @@ impl TimeAxis<'_> {
         }
     }
 
-    /// The periods in view that have no change log, each with its reason.
+    /// The gaps in view, each with its reason.
     fn gaps(&self) -> impl Iterator<Item = (Timestamp, Timestamp, GapReason)> {
-        let seen = self.points.gaps().filter(|(from, to)| *to >= self.from && *from <= self.to);
-        seen.map(|(from, to)| (from, to, GapReason::of(self.archive, to, self.request.now)))
+        let seen = self.points.gaps.iter().filter(|gap| gap.to >= self.from && gap.from <= self.to);
+        seen.map(|gap| (gap.from, gap.to, GapReason::of(self.archive, gap.to, self.request.now)))
     }
 
     fn legend(&self, chart: &ActivityChart<'_>, has_failed: bool) -> Markup {

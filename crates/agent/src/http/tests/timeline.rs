@@ -1,7 +1,7 @@
 //! Tests of the write activity on the Restore points page and in the API.
 
 use super::{TestServer, minutes_ago, send_request, serve};
-use crate::state::restore_points::Span;
+use crate::state::restore_points::{GapPeriod, Span};
 use rekindle_protocol::capture::{ActivityLine, FirstDeleteLine, IncidentLine};
 use std::sync::Arc;
 
@@ -64,23 +64,23 @@ fn api_lists_deletions_and_unobserved_time() {
 #[test]
 fn only_changes_that_were_never_captured_are_red() {
     let (served, days_ago) = (serve("{}"), |days: i64| minutes_ago(days * 24 * 60));
-    let set_spans = |periods: &[(i64, i64)]| {
+    let set_gaps = |periods: &[(i64, i64)]| {
         served.shared.with_cluster("prod", |state| {
             let yaml = "clusters: [{name: prod, endpoints: ['h:1'], archives: [{url: /backup, prune: {}}]}]";
             state.cluster = Some(Arc::new(rekindle_config::Config::parse(yaml).unwrap().clusters.remove(0)));
             let (_, points) = state.listings.get_mut("/backup").unwrap().points.as_mut().unwrap();
-            let span = |&(from, to): &(i64, i64)| Span { from: days_ago(from), to: days_ago(to), first: 1, last: 2 };
-            Arc::make_mut(points).spans = periods.iter().map(span).collect();
+            let gap = |&(from, to): &(i64, i64)| GapPeriod { from: days_ago(from), to: days_ago(to), first: 1, last: 2 };
+            Arc::make_mut(points).gaps = periods.iter().map(gap).collect();
         });
         let range = format!("?from={}&to={}", days_ago(30), days_ago(0));
         ["/clusters/prod/points", "/api/v1/clusters/prod/points"]
             .map(|path| get(&served, &format!("{path}{range}")))
     };
-    let [page, api] = set_spans(&[(28, 28), (21, 21), (14, 14), (8, 0)]);
+    let [page, api] = set_gaps(&[(28, 21), (21, 14), (14, 8)]);
     assert!(
         page.contains("was pruned") && !page.contains("\"gap\"") && !api.contains("notCaptured"),
         "{page}"
     );
-    let [page, api] = set_spans(&[(14, 14), (8, 3), (2, 0)]);
+    let [page, api] = set_gaps(&[(14, 8), (3, 2)]);
     assert!(page.contains("were never backed up") && api.contains("notCaptured"), "{page}");
 }

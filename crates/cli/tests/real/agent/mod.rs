@@ -18,6 +18,7 @@ mod drill_binary;
 mod drills;
 mod files;
 mod fleet;
+mod gaps;
 pub mod harness;
 mod hour;
 mod idle;

@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::http::{ServerSettings, start};
 use rekindle_agent::jobs::records::{AgentIdentity, JobRun, Outcome, Record, put};
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
-use rekindle_agent::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
+use rekindle_agent::state::restore_points::{ArchivePoints, BasePoint, GapPeriod, Span, Stored};
 use rekindle_agent::state::usage::DayUse;
 use rekindle_agent::state::{
     AgentState, ArchiveListing, ArchiveState, CaptureState, ClusterState, JobState, SharedState,
@@ -52,9 +52,17 @@ fn points() -> ArchivePoints {
         first: 1000 + 120 * (MINUTES - from),
         last: 1000 + 120 * (MINUTES - to),
     };
+    let (before, after) = (span(7 * 1440, 800), span(700, 0));
+    let gap = GapPeriod {
+        from: before.to,
+        to: after.from,
+        first: before.last + 1,
+        last: after.first - 1,
+    };
     ArchivePoints {
         bases: Arc::new((0..MINUTES).map(base).collect()),
-        spans: vec![span(7 * 1440, 800), span(700, 0)],
+        spans: vec![before, after],
+        gaps: vec![gap],
         stored: Stored { packs: 300 << 20, log: 2 << 30, bases: 40 << 20, others: 1 << 20 },
         ..ArchivePoints::default()
     }
