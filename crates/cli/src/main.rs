@@ -26,6 +26,7 @@ mod commands;
 mod compatibility;
 #[cfg(test)]
 mod documented;
+mod local_agent;
 mod logging;
 mod manual;
 mod operator_node;
@@ -130,6 +131,9 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
     let context = match (&command, config) {
         // `init` creates the configuration, and the others work with all of its clusters.
         (Command::Init(_) | Command::Agent(_) | Command::Top(_), _) => context,
+        (Command::Doctor(args), Some(path)) => {
+            commands::doctor::with_config(&context, args, path, cluster)?
+        }
         (_, Some(path)) => context.with_config(path, cluster)?,
         (_, None) if cluster.is_some() => {
             return Err(Failure::usage("--config-cluster requires --config"));
@@ -176,7 +180,9 @@ fn dispatch(
         Command::Runbook(args) => commands::runbook::run(context, &args),
         Command::Convert(args) => commands::convert::run(context, &args),
         Command::Check(args) => commands::check::run(context, &args),
-        Command::Doctor(args) => commands::doctor::run(context, &args),
+        Command::Doctor(args) => {
+            commands::doctor::run(context, &args, config, &command_line::host_configs())
+        }
         Command::Replace(args) => commands::replace::run(context, &args),
         Command::Reconfigure(args) => commands::reconfigure::run(context, &args),
         Command::Rebuild(args) => commands::rebuild::run(context, &args),

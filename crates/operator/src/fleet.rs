@@ -78,15 +78,31 @@ fn cluster_view(
             agent.poll_error.is_some(),
         ))
     });
+    let reachable = of_group().filter(|(_, agent)| agent.poll_error.is_none());
+    let reports = reachable.filter_map(|(node, agent)| Some((node, agent.clusters.get(&name)?)));
+    let agent_alerts: Vec<_> =
+        reports.flat_map(|(node, report)| alerts_about_agent(node, &report.view)).collect();
     // Prefer a reachable agent, because an unreachable agent's view is stale.
     let worst = views.min_by_key(|(view, _, is_silent)| (*is_silent, view.standing));
     let worst = worst.map(|(mut view, agent, is_silent)| {
+        view.alarms.retain(|alarm| !alarm.is_about_agent());
+        view.add_alerts(&agent_alerts);
         if is_silent {
             view.mark_unknown(view.protection.time);
         }
         (view, agent)
     });
     worst.unwrap_or_else(|| (unreported_view(&name, configuration.status.as_ref()), None))
+}
+
+/// The alerts about the agent on `node`, labelled with that node.
+fn alerts_about_agent(node: &str, view: &ClusterView) -> Vec<Alarm> {
+    let label = |alarm: &Alarm| Alarm {
+        subject: node.to_owned(),
+        summary: format!("agent on {node}: {}", alarm.summary),
+        ..alarm.clone()
+    };
+    view.alarms.iter().filter(|alarm| alarm.is_about_agent()).map(label).collect()
 }
 
 /// The alerts that no agent can raise. `is_overdue` says that none has reported in time.
@@ -139,9 +155,10 @@ fn raise_alert(
     let (cluster, subject, muted) = (view.name.clone(), String::new(), false);
     let alert =
         Alarm { name, severity, cluster, subject, summary, remedy, since, muted, cause: None };
-    view.alarms.insert(0, alert.clone());
-    let worst = if view.newest.is_some() { Standing::Urgent } else { Standing::Lost };
-    view.standing = view.standing.min(worst);
+    view.add_alerts(std::slice::from_ref(&alert));
+    if view.newest.is_none() {
+        view.standing = Standing::Lost;
+    }
     alert
 }
 
@@ -255,6 +272,21 @@ mod tests {
                 "two Urgent a cannot reach the agent on a: refused",
             ]
         );
+    }
+
+    #[test]
+    fn shows_the_alerts_about_every_agent_with_its_node() {
+        let disk = |statuses: &mut AgentStatuses, _: &mut DesiredState| {
+            let mut unused = ClusterView::default();
+            let name = AlertName::StateDiskFailing;
+            let alert = raise_alert(&mut unused, name, "disk full".to_owned(), at(0));
+            for (node, agent) in statuses {
+                let view = &mut agent.clusters.get_mut("one").unwrap().view;
+                view.standing = Standing::Urgent;
+                view.alarms.extend((node == "b").then(|| alert.clone()));
+            }
+        };
+        assert_eq!(overview_lines(1, disk)[0], "one Urgent a agent on b: disk full");
     }
 
     #[test]

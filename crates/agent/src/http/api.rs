@@ -315,13 +315,13 @@ pub(super) fn status(server: &Server, req: &ApiRequest) -> ApiResult {
     for view in server.clusters(req) {
         *clusters.entry(view.standing).or_default() += 1;
     }
-    let agent_state = server.shared.lock();
+    let began = server.shared.lock().started_at;
     Ok(Reply::json(&Status {
         version: env!("CARGO_PKG_VERSION"),
         host: server.settings.host.clone(),
-        began: agent_state.started_at,
+        began,
         clusters,
-        alarms: agent_state.alerts.clone(),
+        alarms: server.alerts(),
     }))
 }
 
@@ -356,8 +356,12 @@ pub(super) fn points(server: &Server, req: &ApiRequest) -> ApiResult {
         new_bytes: it.new_bytes,
         erased: it.erased,
     };
-    let gap = |&GapPeriod { from, to, first, last }: &GapPeriod| {
-        Gap { from, to, first, last, reason: GapReason::of(&archive, to, req.now) }
+    let gap = |&GapPeriod { from, to, first, last }: &GapPeriod| Gap {
+        from,
+        to,
+        first,
+        last,
+        reason: GapReason::of(&archive, to, req.now),
     };
     let is_within = |span: &&Span| span.to >= from && span.from <= to;
     Ok(Reply::json(&PointsView {

@@ -9,9 +9,11 @@ use super::response::Reply;
 use super::routes::{Handler, Route};
 use super::{Server, live};
 use crate::monitor::overview::{ClusterView, overview};
+use crate::state::alert::Alarm;
 use axum::body::Bytes;
 use axum::http::Request;
 use axum::response::Response;
+use std::collections::BTreeSet;
 use std::pin::Pin;
 
 /// A set of remote agents and their clusters.
@@ -67,5 +69,15 @@ impl Server {
             Some(others) => others.clusters(),
             None => overview(&self.shared.lock(), req.now),
         }
+    }
+
+    /// Returns every firing alert that this server shows, once.
+    pub(super) fn alerts(&self) -> Vec<Alarm> {
+        let Some(others) = &self.settings.remote_agents else {
+            return self.shared.lock().alerts.clone();
+        };
+        let mut seen = BTreeSet::new();
+        let alerts = others.clusters().into_iter().flat_map(|view| view.alarms);
+        alerts.filter(|alarm| seen.insert(alarm.key())).collect()
     }
 }

@@ -14,6 +14,8 @@ use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Expiry, ExpiryStatus};
 use rekindle_config::Config;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::revision_range;
 use rekindle_protocol::capture::MassDeletion;
@@ -75,8 +77,6 @@ pub(crate) fn firing_alerts(
         alerts: Vec::new(),
     };
     if let Some((since, fault)) = &agent_state.config_error {
-        let check =
-            ShellCommand::rekindle("agent --check").flag("--config", files.original.display());
         judge.raise(
             AlertName::ConfigurationBad,
             "",
@@ -85,9 +85,7 @@ pub(crate) fn firing_alerts(
                  configuration for {}: {fault}",
                 name_clusters(config)
             ),
-            &format!(
-                "run `{check}` to list the errors, and correct them. The agent will then reload the file"
-            ),
+            &configuration_remedy(files.original).to_string(),
             *since,
         );
     }
@@ -98,10 +96,7 @@ pub(crate) fn firing_alerts(
             "cannot write to the state directory, so backups of {} may fail: {cause}",
             name_clusters(config)
         );
-        let space = ShellCommand::new("df").arg("-h").location(config.state.display());
-        let remedy = format!(
-            "free space on the disk (`{space}` shows its use), or repair the disk or its permissions"
-        );
+        let remedy = state_disk_remedy(&config.state).to_string();
         judge.raise(AlertName::StateDiskFailing, "", &summary, &remedy, since).cause =
             Some(Cause::new(Component::StateDirectory, "", FailureKind::Unknown));
     }
@@ -121,6 +116,26 @@ pub(crate) fn firing_alerts(
     let outages = judge.alerts.iter_mut().filter_map(|alert| alert.cause.as_mut()?.outage.as_mut());
     outages.for_each(|outage| outage.error = sanitize(&outage.error));
     judge.alerts
+}
+
+/// The remedy for `ConfigurationBad`. `path` is the file that the user edits.
+pub fn configuration_remedy(path: &Path) -> Advice {
+    let check = ShellCommand::rekindle("agent --check").flag("--config", path.display());
+    advice!(
+        "run ",
+        check.purpose("list the errors in the configuration"),
+        " to list the errors, and correct them. The agent will then reload the file"
+    )
+}
+
+/// The remedy for `StateDiskFailing`.
+pub fn state_disk_remedy(state_dir: &Path) -> Advice {
+    let space = ShellCommand::new("df").arg("-h").location(state_dir.display());
+    advice!(
+        "free space on the disk (",
+        space.purpose("show the free space of the state directory's disk"),
+        " shows its use), or repair the disk or its permissions"
+    )
 }
 
 /// Removes the warnings that the configuration accepts from `alerts`, and returns them.

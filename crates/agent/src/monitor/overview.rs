@@ -89,7 +89,8 @@ pub struct ClusterView {
     pub members: Option<Voters>,
     /// Reason for the pause, if scheduled jobs are paused.
     pub paused: Option<String>,
-    /// Alerts that are firing for the cluster, critical alerts first.
+    /// Alerts that are firing for the cluster or for its agent, critical alerts first. An alert about
+    /// the agent has an empty `cluster`.
     pub alarms: Vec<Alarm>,
     /// Warnings that do not fire, because `alerts.accept` names them.
     #[serde(default)]
@@ -102,6 +103,15 @@ impl ClusterView {
         self.protection = Protection::unknown(since);
         self.standing = self.standing.min(Standing::Begins);
         self.verdict = verdict(&self.protection, &[]);
+    }
+
+    /// Adds alerts from another source, and updates the status and the verdict.
+    pub fn add_alerts(&mut self, alerts: &[Alarm]) {
+        let Some(severity) = alerts.iter().map(|alarm| alarm.severity).min() else { return };
+        self.alarms.splice(..0, alerts.iter().cloned());
+        self.alarms.sort_by_key(display_order);
+        self.standing = self.standing.min(Standing::of(&self.protection, Some(severity)));
+        self.verdict = verdict(&self.protection, &self.alarms);
     }
 }
 
@@ -199,9 +209,8 @@ pub fn view(
     agent_state: &AgentState,
     now: Timestamp,
 ) -> ClusterView {
-    let mut alarms: Vec<_> =
-        agent_state.alerts.iter().filter(|alarm| alarm.cluster == name).cloned().collect();
-    alarms.sort_by_key(|alarm| (alarm.severity, alarm.since));
+    let mut alarms = affecting(name, &agent_state.alerts);
+    alarms.sort_by_key(|alarm| (display_order(alarm), alarm.since));
     let Backups { protection, destinations } = Backups::of(state, agent_state, now);
     let newest = destinations.iter().filter_map(|it| it.newest.clone()).max_by_key(|it| it.at);
     let health = &state.health;
@@ -214,11 +223,8 @@ pub fn view(
         && protection.verification != CheckResult::Failed
         && now.duration_since(agent_state.started_at) < STARTUP_GRACE_PERIOD
         && destinations.iter().all(|it| it.failure.is_none());
-    let standing = if awaits_first {
-        Standing::Begins
-    } else {
-        Standing::of(&protection, alarms.first().map(|alarm| alarm.severity))
-    };
+    let known = if awaits_first { Protection::unknown(None) } else { protection };
+    let standing = Standing::of(&known, alarms.first().map(|alarm| alarm.severity));
     let drilled = state.jobs.iter().filter(|(name, _)| name.starts_with("drill-"));
     let drilled =
         drilled.filter_map(|(_, job)| successful_run(job)).max_by_key(|record| record.ended);
@@ -234,8 +240,19 @@ pub fn view(
         members,
         paused: state.paused.clone(),
         alarms,
-        accepted: agent_state.accepted.iter().filter(|it| it.cluster == name).cloned().collect(),
+        accepted: affecting(name, &agent_state.accepted),
     }
+}
+
+/// The alerts that affect a cluster: its own, and those about the agent that backs it up.
+fn affecting(cluster: &str, alerts: &[Alarm]) -> Vec<Alarm> {
+    let affects = |alarm: &&Alarm| alarm.cluster == cluster || alarm.is_about_agent();
+    alerts.iter().filter(affects).cloned().collect()
+}
+
+/// Critical alerts come first, and within a severity those that differ between clusters.
+fn display_order(alarm: &Alarm) -> (Severity, bool) {
+    (alarm.severity, alarm.is_about_agent())
 }
 
 /// The verdict as a sentence. Alerts only add to it.
@@ -472,6 +489,22 @@ mod tests {
         broken.listings.get_mut("/a").unwrap().incomplete_since = Some(at(50));
         let old = "Only restorable up to 1970-01-12 13:46:41 UTC.";
         check(&broken, &[], 301, (Standing::Urgent, old));
+    }
+
+    #[test]
+    fn an_alert_about_the_agent_affects_every_cluster() {
+        let disk = alarm(AlertName::StateDiskFailing, Severity::Critical);
+        let disk = [Alarm { cluster: String::new(), ..disk }];
+        let mut agent_state = AgentState::new(at(0));
+        agent_state.clusters = [("a".to_owned(), written()), ("b".to_owned(), written())].into();
+        let mut completed = overview(&agent_state, at(100));
+        completed.iter_mut().for_each(|view| view.add_alerts(&disk));
+        agent_state.alerts = disk.to_vec();
+        let views = overview(&agent_state, at(100));
+        assert!(views.iter().all(|view| view.standing == Standing::Urgent && view.alarms == disk));
+        assert_eq!(views, completed);
+        // The wait for the first backup does not hide the alert.
+        assert_eq!(view("a", &empty(), &agent_state, at(59)).standing, Standing::Urgent);
     }
 
     #[test]

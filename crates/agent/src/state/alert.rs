@@ -296,6 +296,11 @@ impl Alarm {
         (self.name.clone(), self.cluster.clone(), self.subject.clone())
     }
 
+    /// Whether the alert is about the agent itself, and so affects all of its clusters.
+    pub fn is_about_agent(&self) -> bool {
+        self.cluster.is_empty()
+    }
+
     /// The title of a message for people.
     pub fn title(&self) -> &'static str {
         match self.finding() {

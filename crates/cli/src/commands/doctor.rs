@@ -1,15 +1,25 @@
 //! `rekindle doctor`: diagnoses the cluster, this host's member and the backups.
 
 use crate::args::OutputArgs;
-use crate::output;
+use crate::{local_agent, output};
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::jobs::records::{self, Outcome};
+use rekindle_agent::monitor::alerts::{configuration_remedy, state_disk_remedy};
+use rekindle_agent::state::alert::{Alarm, AlertName, Severity as AlertSeverity};
+use rekindle_agent::supervisor::saved_config_path;
 use rekindle_archive::Store;
+use rekindle_config::Config;
+use rekindle_ops::access::cluster::{env_var, etcdctl_var};
+use rekindle_ops::backup::preflight::is_agent_running;
+use rekindle_ops::local_etcd::LOCAL_ETCD_VAR;
+use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_protocol::health::Severity;
 use rekindle_protocol::jobs::JobOutput;
-use rekindle_recovery::doctor::{DoctorOptions, diagnose};
+use rekindle_recovery::doctor::{AgentAlert, AgentAnswer, DoctorOptions, diagnose};
+use std::path::Path;
 
 /// Diagnose problems with the cluster, this host's member, certificates and backups
 ///
@@ -18,7 +28,8 @@ use rekindle_recovery::doctor::{DoctorOptions, diagnose};
 /// small temporary file next to the data directory to measure disk latency, and changes nothing
 /// else. On a healthy cluster, it uses ssh to test that a recovery could reach the other members'
 /// hosts. If a distribution manages etcd and a recovery is needed, the command prints that
-/// distribution's own procedure.
+/// distribution's own procedure. The findings include the alerts of this host's agent that belong to
+/// no cluster, such as a full state disk.
 ///
 /// Exit codes: 0 no critical problem; 10 at least one critical problem.
 #[derive(Debug, ClapArgs)]
@@ -29,10 +40,86 @@ pub(crate) struct DoctorArgs {
     pub output: OutputArgs,
 }
 
-pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
-    let options = DoctorOptions { last_snapshot: last_snapshot(context), ..args.options.clone() };
+/// `config` is the value of `--config`. `host_configs` are the usual files of this host's agent.
+pub(crate) fn run(
+    context: &Context,
+    args: &DoctorArgs,
+    config: Option<&Path>,
+    host_configs: &[&str],
+) -> Result<(), Failure> {
+    let path = config.or_else(|| host_config(&args.options, host_configs));
+    let agent = path.map(|path| ask_agent(context, &args.options, path)).transpose()?;
+    let options = DoctorOptions {
+        last_snapshot: last_snapshot(context),
+        agent: agent.unwrap_or_default(),
+        ..args.options.clone()
+    };
     let diagnosis = diagnose(context, &options, &last_verified)?;
     output::print_verdict(&diagnosis, args.output.format(), diagnosis.exit_status())
+}
+
+/// Loads the configuration. While the agent has an alert for an invalid file, loads the copy that
+/// the agent still uses, so that the diagnosis can report that alert.
+pub(crate) fn with_config(
+    context: &Context,
+    args: &DoctorArgs,
+    path: &Path,
+    cluster: Option<&str>,
+) -> Result<Context, Failure> {
+    context.with_config(path, cluster).or_else(|failure| {
+        if configured::read(path).is_ok() {
+            return Err(failure);
+        }
+        let Ok(config) = local_agent::read_config(path) else { return Err(failure) };
+        let alerts = fetch_alerts(context, &args.options, &config)?.unwrap_or_default();
+        let is_reported = alerts.iter().any(|alarm| alarm.name == AlertName::ConfigurationBad);
+        let copy = is_reported.then(|| saved_config_path(&config.state));
+        copy.and_then(|copy| context.with_config(&copy, cluster).ok()).ok_or(failure)
+    })
+}
+
+/// The configuration of this host's agent, unless the user may mean a cluster elsewhere. The agent's
+/// alerts also matter if that file is invalid or has several clusters, and so is not used otherwise.
+fn host_config<'a>(options: &DoctorOptions, paths: &[&'a str]) -> Option<&'a Path> {
+    let is_elsewhere = options.connect.endpoints.is_some()
+        || etcdctl_var(&env_var, "ENDPOINTS").is_some()
+        || env_var(LOCAL_ETCD_VAR).is_some_and(|which| which == "none");
+    paths.iter().copied().map(Path::new).find(|path| !is_elsewhere && path.exists())
+}
+
+fn fetch_alerts(
+    context: &Context,
+    options: &DoctorOptions,
+    config: &Config,
+) -> Result<Option<Vec<Alarm>>, Failure> {
+    let alerts = local_agent::fetch_alerts(config, options.timeout);
+    context.calls()?.wait(async { Ok::<_, Failure>(alerts.await) })
+}
+
+/// Asks the agent that has the configuration file `path` for the alerts about itself.
+fn ask_agent(
+    context: &Context,
+    options: &DoctorOptions,
+    path: &Path,
+) -> Result<AgentAnswer, Failure> {
+    let Ok(config) = local_agent::read_config(path) else { return Ok(AgentAnswer::NoAgent) };
+    let describe = |alarm: Alarm| AgentAlert {
+        severity: match alarm.severity {
+            AlertSeverity::Critical => Severity::Urgent,
+            AlertSeverity::Warning => Severity::Warning,
+        },
+        what: format!("{}: {}", alarm.name.label(&alarm.subject), alarm.summary),
+        remedy: match alarm.name {
+            AlertName::ConfigurationBad => configuration_remedy(path),
+            AlertName::StateDiskFailing => state_disk_remedy(&config.state),
+            _ => alarm.remedy.into(),
+        },
+    };
+    Ok(match fetch_alerts(context, options, &config)? {
+        Some(alerts) => AgentAnswer::Alerts(alerts.into_iter().map(describe).collect()),
+        None if is_agent_running(&config) => AgentAnswer::Silent,
+        None => AgentAnswer::NoAgent,
+    })
 }
 
 /// File and revision of the snapshot that this host's last save recommends, for a cluster without

@@ -2,17 +2,18 @@
 //! dashboard's first page.
 
 use crate::color;
-use crate::output::{print, print_verbatim};
+use crate::local_agent::{self, AgentStatus};
+use crate::output::{print, print_json, print_verbatim};
 use crate::screen::{Screen, quit_flag};
-use clap::Args as ClapArgs;
+use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
-use rekindle_agent::monitor::overview::{Standing, headline};
+use rekindle_agent::monitor::overview::{ClusterView, Standing, headline};
+use rekindle_agent::state::alert::{Alarm, Severity};
 use rekindle_agent::text::{format_age, format_utc};
 use rekindle_config::parse_duration;
 use rekindle_net::proxy::{Proxies, is_loopback};
 use rekindle_net::tls::{Authorities, CaBundle, Verifier};
 use rekindle_ops::runtime::calls::CallRunner;
-use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::report::Tone;
 use rekindle_os::advice;
@@ -20,8 +21,8 @@ use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use reqwest::{Client, StatusCode};
-use serde::Deserialize;
-use std::net::SocketAddr;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Show a live view of an agent's clusters, worst status first
 ///
-/// Polls the agent's API. Press q or Ctrl-C to quit. If the output is not a terminal, the table is
+/// Polls the agent's API. Alerts about the agent itself are shown above the table. Press q or Ctrl-C to quit. If the output is not a terminal, the table is
 /// printed once.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TopArgs {
@@ -53,35 +54,44 @@ pub(crate) struct TopArgs {
     #[arg(long = "interval", alias = "every", value_name = "DURATION")]
     #[arg(value_parser = parse_duration, default_value = "2s")]
     pub every: Duration,
+    /// Output format. JSON is printed once
+    #[arg(short = 'w', long = "write-out", value_enum, value_name = "FORMAT")]
+    #[arg(default_value = "table", help_heading = "Output")]
+    pub format: TopFormat,
 }
 
-/// The displayed subset of a cluster in the API's response.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ClusterSummary {
-    name: String,
-    standing: Standing,
+/// The output formats of `top`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TopFormat {
+    Table,
+    Json,
+}
+
+/// What `top` shows.
+#[derive(Debug, Serialize)]
+struct Overview {
+    /// The state of all clusters as a sentence.
     verdict: String,
-    newest: Option<PointSummary>,
-    proofs: Vec<PointSummary>,
-    restore_seconds: Option<f64>,
-    destinations: Vec<DestinationSummary>,
-    alarms: Vec<AlertSummary>,
+    /// The alerts about the agent itself.
+    alarms: Vec<Alarm>,
+    clusters: Vec<ClusterView>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
-struct PointSummary {
-    at: Timestamp,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct DestinationSummary {
-    failure: Option<String>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct AlertSummary {
-    summary: String,
+impl Overview {
+    /// `alarms` are the alerts about the agent. An agent of version 0.3 or older leaves them out of
+    /// its clusters.
+    fn new(alarms: Vec<Alarm>, mut clusters: Vec<ClusterView>) -> Self {
+        if !clusters.iter().flat_map(|view| &view.alarms).any(Alarm::is_about_agent) {
+            for view in &mut clusters {
+                view.add_alerts(&alarms);
+            }
+        }
+        let verdict = match &*clusters {
+            [only] => only.verdict.clone(),
+            all => headline(&Vec::from_iter(all.iter().map(|view| view.standing))),
+        };
+        Self { verdict, alarms, clusters }
+    }
 }
 
 /// An error response of the API.
@@ -95,16 +105,19 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
     let agent = AgentClient::new(args, config)?;
     let quit = quit_flag()?;
     let calls = CallRunner::new(Arc::clone(&quit))?;
-    let mut clusters = calls.wait(agent.fetch_clusters())?;
+    let mut overview = calls.wait(agent.fetch_overview())?;
+    if args.format == TopFormat::Json {
+        return print_json(&(serde_json::to_string(&overview).unwrap_or_default() + "\n"));
+    }
     if !color::is_capable(&std::io::stdout()) {
         let size = TerminalSize { columns: usize::MAX, rows: usize::MAX };
-        return print(&(render_screen(&clusters, Timestamp::now(), size).join("\n") + "\n"));
+        return print(&(render_screen(&overview, Timestamp::now(), size).join("\n") + "\n"));
     }
     let _screen = Screen::enter(quit)?;
     let mut lost: Option<(Timestamp, Failure)> = None;
     loop {
         let now = Timestamp::now();
-        let mut lines = render_screen(&clusters, now, TerminalSize::detect());
+        let mut lines = render_screen(&overview, now, TerminalSize::detect());
         if color::is_enabled(&std::io::stdout()) {
             lines = lines.iter().map(|line| highlight(line)).collect();
         }
@@ -120,13 +133,13 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
         print_verbatim(&format!("\x1b[H{}\x1b[J", shown.trim_end()))?;
         let asked = calls.wait(async {
             tokio::time::sleep(args.every).await;
-            Ok::<_, Failure>(agent.fetch_clusters().await)
+            Ok::<_, Failure>(agent.fetch_overview().await)
         });
         match asked {
-            Ok(Ok(found)) => (clusters, lost) = (found, None),
+            Ok(Ok(found)) => (overview, lost) = (found, None),
             Ok(Err(failure)) => {
                 lost = Some((lost.map_or(now, |(since, _)| since), failure));
-                for cluster in &mut clusters {
+                for cluster in &mut overview.clusters {
                     cluster.standing = cluster.standing.min(Standing::Begins);
                 }
             }
@@ -185,7 +198,12 @@ impl AgentClient {
         Ok(Self { client, url: url.trim_end_matches('/').to_owned(), token_file })
     }
 
-    async fn fetch_clusters(&self) -> Result<Vec<ClusterSummary>, Failure> {
+    async fn fetch_overview(&self) -> Result<Overview, Failure> {
+        let status: AgentStatus = self.fetch("status").await?;
+        Ok(Overview::new(status.into_agent_alerts(), self.fetch("clusters").await?))
+    }
+
+    async fn fetch<T: DeserializeOwned>(&self, resource: &str) -> Result<T, Failure> {
         let unreachable = |error: reqwest::Error| {
             let mut cause: &dyn std::error::Error = &error;
             while let Some(inner) = cause.source() {
@@ -203,7 +221,7 @@ impl AgentClient {
                 "), or set its address with --url"
             ))
         };
-        let mut request = self.client.get(format!("{}/api/v1/clusters", self.url));
+        let mut request = self.client.get(format!("{}/api/v1/{resource}", self.url));
         let token = self.token_file.as_deref().map(read_token).transpose()?;
         if let Some(token) = token.or_else(|| std::env::var(TOKEN_VARIABLE).ok()) {
             request = request.bearer_auth(token.trim());
@@ -212,9 +230,9 @@ impl AgentClient {
         let status = answer.status();
         let body = answer.bytes().await.map_err(unreachable)?;
         if status == StatusCode::OK
-            && let Ok(clusters) = serde_json::from_slice(&body)
+            && let Ok(parsed) = serde_json::from_slice(&body)
         {
-            return Ok(clusters);
+            return Ok(parsed);
         }
         Err(match serde_json::from_slice::<ApiError>(&body) {
             Ok(fault) if status == StatusCode::UNAUTHORIZED => Failure::refused(fault.error)
@@ -252,19 +270,13 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 
 /// The URL of the local agent, according to its configuration.
 fn configured_url(path: &Path) -> Result<String, Failure> {
-    let config = configured::read(path)?;
-    let scheme = if config.http.tls.is_some() { "https" } else { "http" };
-    match config.listen().map_err(Failure::usage)? {
-        Some(listen) if listen.ip().is_unspecified() => {
-            Ok(format!("{scheme}://{}", SocketAddr::from(([127, 0, 0, 1], listen.port()))))
-        }
-        Some(listen) => Ok(format!("{scheme}://{listen}")),
-        None => Err(Failure::usage(format!(
-            "the agent's API is disabled: {} sets listen: off",
-            path.display()
-        ))
-        .remedy("set a listen address in the configuration, or specify another agent with --url")),
-    }
+    let config = local_agent::read_config(path)?;
+    local_agent::url(&config)?.ok_or_else(|| {
+        Failure::usage(format!("the agent's API is disabled: {} sets listen: off", path.display()))
+            .remedy(
+                "set a listen address in the configuration, or specify another agent with --url",
+            )
+    })
 }
 
 /// Terminal size in characters.
@@ -286,26 +298,27 @@ impl TerminalSize {
 }
 
 /// Renders the lines of the display.
-fn render_screen(clusters: &[ClusterSummary], now: Timestamp, size: TerminalSize) -> Vec<String> {
-    let standings: Vec<_> = clusters.iter().map(|it| it.standing).collect();
+fn render_screen(overview: &Overview, now: Timestamp, size: TerminalSize) -> Vec<String> {
+    let clusters = &overview.clusters;
     let width = clusters.iter().map(|it| it.name.chars().count()).max().unwrap_or(0).clamp(7, 32);
     let row = |name: &str, state: &str, newest: &str, proven: &str, takes: &str, wrong: &str| {
         format!("{name:<width$}  {state:<13}  {newest:<11}  {proven:<9}  {takes:>13}  {wrong}")
     };
     let head = row("CLUSTER", "STATUS", "LAST BACKUP", "VERIFIED", "RESTORE TAKES", "PROBLEM");
-    let verdict = match clusters {
-        [only] => only.verdict.clone(),
-        _ => headline(&standings),
-    };
-    let mut lines = vec![verdict, format!("{} UTC", format_utc(now)), String::new(), head];
+    let mut lines = vec![overview.verdict.clone(), format!("{} UTC", format_utc(now))];
+    // At least half of the remaining lines are left for the table.
+    let alert_room = size.rows.saturating_sub(lines.len() + 2) / 2;
+    lines.extend(overview.alarms.iter().flat_map(alert_lines).take(alert_room));
+    lines.extend([String::new(), head]);
     let room = size.rows.saturating_sub(lines.len() + 1);
     lines.extend(clusters.iter().take(room).map(|it| {
-        let age = |point: Option<&PointSummary>, missing: &str| {
-            point.map_or(missing.to_owned(), |it| format_age(it.at, now))
+        let age = |at: Option<Timestamp>, missing: &str| {
+            at.map_or(missing.to_owned(), |at| format_age(at, now))
         };
         let takes = it.restore_seconds.map_or("unknown".to_owned(), |time| format!("{time:.1} s"));
-        let (newest, proven) = (age(it.newest.as_ref(), "none"), age(it.proofs.first(), "not yet"));
-        row(&it.name, it.standing.label(), &newest, &proven, &takes, &it.worst_problem())
+        let newest = age(it.newest.as_ref().map(|newest| newest.at), "none");
+        let proven = age(it.proofs.first().map(|proof| proof.at), "not yet");
+        row(&it.name, it.standing.label(), &newest, &proven, &takes, &worst_problem(it))
     }));
     if clusters.len() > room {
         lines.push(format!("and {} more", clusters.len() - room));
@@ -316,20 +329,30 @@ fn render_screen(clusters: &[ClusterSummary], now: Timestamp, size: TerminalSize
     lines.into_iter().map(cut).collect()
 }
 
-impl ClusterSummary {
-    /// The cluster's most severe problem, on one line and with control characters escaped.
-    fn worst_problem(&self) -> String {
-        let failure = || self.destinations.iter().find_map(|it| it.failure.as_deref());
-        let first = match self.alarms.first() {
-            Some(alarm) => &alarm.summary,
-            None if self.standing <= Standing::Begins => failure().unwrap_or(&self.verdict),
-            None => "",
-        };
-        let text = escape_controls(&first.replace('\n', " ")).into_owned();
-        match self.alarms.len() {
-            0 | 1 => text,
-            all => format!("{text} (and {} more)", all - 1),
-        }
+/// The lines of an alert about the agent.
+fn alert_lines(alarm: &Alarm) -> [String; 3] {
+    let severity = if alarm.severity == Severity::Critical { "Critical" } else { "Warning" };
+    [
+        format!("{severity}: {}", alarm.name.label(&alarm.subject)),
+        format!("  {}", alarm.summary),
+        format!("  What to do: {}", alarm.remedy),
+    ]
+}
+
+/// The cluster's most severe problem, on one line and with control characters escaped.
+fn worst_problem(view: &ClusterView) -> String {
+    let failure = || view.destinations.iter().find_map(|it| it.failure.as_deref());
+    let first = match view.alarms.first() {
+        // The lines above the table have the details.
+        Some(alarm) if alarm.is_about_agent() => alarm.name.title(),
+        Some(alarm) => &alarm.summary,
+        None if view.standing <= Standing::Begins => failure().unwrap_or(&view.verdict),
+        None => "",
+    };
+    let text = escape_controls(&first.replace('\n', " ")).into_owned();
+    match view.alarms.len() {
+        0 | 1 => text,
+        all => format!("{text} (and {} more)", all - 1),
     }
 }
 
@@ -338,20 +361,49 @@ mod tests {
     use super::*;
 
     const CLUSTERS: &str = r#"[
-{"name": "b", "standing": "lost", "verdict": "", "newest": null, "proofs": [], "restoreSeconds": null,
- "destinations": [{"failure": "access\u001b[2J denied"}], "alarms": []},
-{"name": "prod", "standing": "warned", "verdict": "", "newest": {"at": "2026-12-18T10:00:00Z"}, "proofs": [{"at": "2026-12-18T08:00:00Z"}],
- "restoreSeconds": 6.31, "destinations": [], "alarms": [{"summary": "one place"}, {"summary": "other"}]},
-{"name": "z", "standing": "well", "verdict": "", "newest": {"at": "2026-12-18T10:00:00Z"}, "proofs": [], "restoreSeconds": null,
- "destinations": [], "alarms": []}]"#;
+{"name": "b", "standing": "lost", "verdict": "", "proofs": [], "alarms": [],
+ "destinations": [{"name": "", "place": "", "isArchive": true, "standsBy": false, "failure": "access\u001b[2J denied"}]},
+{"name": "prod", "standing": "warned", "verdict": "", "newest": {"at": "2026-12-18T10:00:00Z", "place": ""},
+ "proofs": [{"how": "read", "at": "2026-12-18T08:00:00Z", "place": "", "words": ""}], "restoreSeconds": 6.31, "destinations": [], "alarms": []},
+{"name": "z", "standing": "well", "verdict": "Restorable up to now, with no alerts.", "newest": {"at": "2026-12-18T10:00:00Z", "place": ""},
+ "protection": {"state": "current", "protected": true, "verification": "passed", "hostFiles": "passed"},
+ "proofs": [], "destinations": [], "alarms": []}]"#;
 
-    fn render(columns: usize, rows: usize) -> Vec<String> {
-        let clusters: Vec<ClusterSummary> = serde_json::from_str(CLUSTERS).unwrap();
-        render_screen(
-            &clusters,
-            "2026-12-18T10:00:09Z".parse().unwrap(),
-            TerminalSize { columns, rows },
-        )
+    fn alert(name: &str, severity: &str, cluster: &str, summary: &str) -> Alarm {
+        let alarm = serde_json::json!({
+            "name": name, "severity": severity, "cluster": cluster, "subject": "",
+            "summary": summary, "remedy": "fix it", "since": "2026-12-18T10:00:00Z",
+        });
+        serde_json::from_value(alarm).unwrap()
+    }
+
+    fn clusters() -> Vec<ClusterView> {
+        let mut clusters: Vec<ClusterView> = serde_json::from_str(CLUSTERS).unwrap();
+        let warning = |summary| alert("OneDestination", "warning", "prod", summary);
+        clusters[1].alarms = vec![warning("one place"), warning("other")];
+        clusters
+    }
+
+    fn render(overview: &Overview, columns: usize, rows: usize) -> Vec<String> {
+        let now = "2026-12-18T10:00:09Z".parse().unwrap();
+        render_screen(overview, now, TerminalSize { columns, rows })
+    }
+
+    #[test]
+    fn shows_an_alert_about_the_agent_that_its_clusters_lack() {
+        let alarms = vec![alert("StateDiskFailing", "critical", "", "disk\x1b full")];
+        let old = Overview::new(alarms.clone(), clusters().split_off(2));
+        assert_eq!(
+            (old.clusters[0].standing, &old.clusters[0].alarms),
+            (Standing::Urgent, &alarms)
+        );
+        let new = Overview::new(alarms.clone(), old.clusters.clone());
+        assert_eq!(new.clusters, old.clusters);
+        for overview in [old, Overview::new(alarms, Vec::new())] {
+            let screen = render(&overview, 200, 24).join("\n");
+            assert!(screen.contains(r"disk\x1b full") && !screen.contains("no alerts"), "{screen}");
+            assert!(render(&overview, 200, 6).len() <= 6);
+        }
     }
 
     #[test]
@@ -365,7 +417,7 @@ mod tests {
             "prod     Warning        9 s ago      2 h ago            6.3 s  one place (and 1 more)",
             "z        Healthy        9 s ago      not yet          unknown",
         ];
-        assert_eq!(render(200, 24), want);
+        assert_eq!(render(&Overview::new(Vec::new(), clusters()), 200, 24), want);
     }
 
     #[test]
@@ -379,7 +431,7 @@ mod tests {
 
     #[test]
     fn counts_clusters_that_do_not_fit() {
-        let shown = render(20, 6);
+        let shown = render(&Overview::new(Vec::new(), clusters()), 20, 6);
         assert_eq!(shown.len(), 6);
         assert_eq!(shown[4..], ["b        No backup", "and 2 more"]);
         assert!(shown.iter().all(|line| line.len() <= 20));

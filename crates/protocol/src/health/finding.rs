@@ -56,6 +56,8 @@ macro_rules! findings {
 }
 
 findings! {
+    /// This host's agent has an alert about itself.
+    AgentAlert: Urgent, "Agent has an alert";
     /// The agent's user cannot use a file that the agent needs.
     AgentFiles: Urgent, "Agent cannot use its files";
     /// An archive has several candidates for the newest restore point.

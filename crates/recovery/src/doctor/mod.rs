@@ -1,5 +1,6 @@
 //! Diagnoses the cluster, this host's member and the backups.
 
+mod agent_alerts;
 mod backups;
 pub(crate) mod checks;
 mod full_database;
@@ -22,6 +23,7 @@ use crate::health::{
 use crate::member::{LocalMember, MemberOptions, data_dir, evidence, recorded_peers};
 use crate::remedy::Action;
 use crate::runbook::default_procedure_values;
+pub use agent_alerts::{AgentAlert, AgentAnswer};
 use checks::{Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude};
 use clap::Args;
 use histories::RunningCluster;
@@ -78,6 +80,9 @@ pub struct DoctorOptions {
     /// File and revision of the agent's last snapshot. It reveals lost data if there is no archive.
     #[arg(skip)]
     pub last_snapshot: Option<(String, i64)>,
+    /// The answer of this host's agent.
+    #[arg(skip)]
+    pub agent: AgentAnswer,
 }
 
 /// Returns when the archive in a store was last verified for the named cluster. The caller supplies
@@ -181,6 +186,7 @@ pub fn diagnose(
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
     examination.check_agent_files(context);
+    examination.add_agent_alerts(&options.agent);
     examination.note_accepted_warnings(context);
     Ok(examination.advise(context, options, &observed, procedure))
 }

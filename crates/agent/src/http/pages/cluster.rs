@@ -19,7 +19,7 @@ use rekindle_os::command::ShellCommand;
 use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
 use std::sync::Arc;
 
-/// Names of the alerts that the Members page shows.
+/// Names of the cluster's alerts that the Members page shows.
 const MEMBER_ALERTS: [AlertName; 6] = [
     AlertName::NoQuorum,
     AlertName::MemberUnwell,
@@ -208,7 +208,7 @@ pub(in super::super) fn members(server: &Server, request: &ApiRequest) -> Result
     let findings = api::cluster_view(server, request)?;
     let card = outage::card(server, request, &findings)?;
     let mut wrong = findings.alarms;
-    wrong.retain(|alarm| MEMBER_ALERTS.contains(&alarm.name));
+    wrong.retain(|alarm| alarm.is_about_agent() || MEMBER_ALERTS.contains(&alarm.name));
     let alarms = match card {
         Some(_) => outage::collapsed_alerts(&wrong, request.rendered_at),
         None => alert_list(&wrong, request.rendered_at),

@@ -19,8 +19,7 @@ pub(in super::super) fn index(server: &Server, request: &ApiRequest) -> Result<P
     {
         return Err(Reply::redirect(&format!("/clusters/{}", only.name)));
     }
-    let of_agent = |alarm: &&Alarm| alarm.cluster.is_empty();
-    let own: Vec<_> = server.shared.lock().alerts.iter().filter(of_agent).cloned().collect();
+    let own: Vec<_> = server.alerts().into_iter().filter(Alarm::is_about_agent).collect();
     let parts = vec![
         Part { id: "agent", html: alert_list(&own, request.rendered_at) },
         Part { id: "summary", html: summary(&views, is_remote) },

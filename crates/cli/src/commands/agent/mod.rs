@@ -180,9 +180,7 @@ pub(crate) fn config_reference() -> String {
 /// is the agent's copy of the last valid one.
 fn load_effective_config(context: &Context, path: &Path) -> Result<Config, Failure> {
     configured::read(path).or_else(|failure| {
-        let text = rekindle_os::fs::read_small_text(path).unwrap_or_default();
-        let kept = supervisor::saved_config_path(&Config::state_dir_from_text(&text));
-        let before = configured::read(&kept).ok().filter(is_agent_running).ok_or(failure)?;
+        let before = crate::local_agent::previous_config(path).ok_or(failure)?;
         context.warn(format!(
             "{} is invalid; the running agent still uses its previous configuration",
             path.display()

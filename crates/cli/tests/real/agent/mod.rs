@@ -26,6 +26,7 @@ mod init;
 mod inside;
 mod logging;
 mod one_cause;
+mod own_alerts;
 mod protection;
 mod repair;
 mod requests;

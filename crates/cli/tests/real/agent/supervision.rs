@@ -7,7 +7,7 @@ use rekindle_testkit::etcd::{Cluster, Members};
 use std::process::Command;
 
 /// Runs the first command of a logged alert in a shell.
-fn follow_advice(line: &str) {
+pub(super) fn follow_advice(line: &str) {
     let (_, advice) = line.split_once("What to do: ").unwrap();
     let script = format!("rekindle() {{ \"$0\" \"$@\"; }}; {}", advice.split('`').nth(1).unwrap());
     let output = Command::new("sh").args(["-c", &script, BINARY]).output().unwrap();
