@@ -28,6 +28,7 @@ mod keys;
 mod locks;
 mod log;
 mod names;
+mod needs;
 mod plan;
 pub mod points;
 pub mod position;
@@ -47,7 +48,6 @@ pub use catalog::history_record::{
 pub use catalog::host_files::HostFilesEntry;
 pub use catalog::loss::Loss;
 pub use catalog::marks::GRACE_PERIOD_MS;
-pub use catalog::needs::BaseNeeds;
 pub use catalog::point_names::NamedPoint;
 pub use catalog::small_files::{SmallFiles, is_archive_directory};
 pub use catalog::verified::{ArchiveCheck, VerificationHistory, VerificationRecord};
@@ -72,6 +72,7 @@ pub use log::{
     WriterActivity, WriterLink, WrittenSegment,
 };
 pub use names::{Epoch, is_archive_folder};
+pub use needs::BaseNeeds;
 pub use plan::entry::BaseEntry;
 pub use prune::{
     PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason, plan_prune, store_time,

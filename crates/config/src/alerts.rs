@@ -12,6 +12,7 @@ pub const ACCEPTABLE_WARNINGS: &[&str] = &[
     "ArchiveInCluster",
     "AtRestKeysUnsaved",
     "BaseFailed",
+    "FilesDeleted",
     "HostFilesIncomplete",
     "IdentitiesOnHost",
     "LogGap",

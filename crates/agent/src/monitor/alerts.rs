@@ -291,7 +291,16 @@ impl AlertEvaluator<'_> {
         self.check_expiry(state);
         self.check_certificates(state);
         for it in super::host_files::gap_alerts(state, |name| self.command(name)) {
-            self.raise(AlertName::HostFilesIncomplete, it.place, &it.summary, &it.remedy, it.since);
+            let is_deleted =
+                state.listings.get(it.place).is_some_and(|it| it.deletions.is_noticed());
+            self.raise(
+                AlertName::HostFilesIncomplete,
+                it.place,
+                &it.summary,
+                &it.remedy,
+                it.since,
+            )
+            .cause = is_deleted.then(|| backups::lost_data(it.place));
         }
         self.check_snapshot_timelines(state);
         self.is_muted = state.paused.is_some();

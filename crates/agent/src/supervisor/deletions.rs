@@ -84,10 +84,12 @@ impl DeletionWatch {
         };
         let missing_files = archive.missing_small_files(&self.files, &survey.objects)?;
         self.follow_newest_base(target, listing)?;
-        let lacks_data = has_hole
-            || self.newest.as_ref().is_some_and(|(needs, _)| {
-                listing.newest_base.is_none() || needs.find_missing(&survey.objects).is_some()
-            });
+        let newest = self.newest.as_ref().map(|(needs, _)| needs);
+        let lacks_objects =
+            newest.is_some_and(|needs| needs.find_missing(&survey.objects).is_some());
+        target.update(|it| it.lacks_objects = lacks_objects || !missing_files.is_empty());
+        let lacks_data =
+            has_hole || lacks_objects || newest.is_some() && listing.newest_base.is_none();
         if lacks_data {
             self.record_loss(target, archive);
         }
@@ -193,7 +195,7 @@ impl DeletionWatch {
                 save_host_files(context, config);
             }
             Err(error) => {
-                target.warn(&format!("cannot write back the deleted file {name}: {error}"))
+                target.warn(&format!("cannot write back the deleted file {name}: {error}"));
             }
         }
         Ok(())

@@ -145,6 +145,13 @@ impl Watcher<'_> {
         self.opened = opened;
         let objects: Vec<_> = newest.into_values().map(|object| object.name).collect();
         let is_news = objects != known.check.objects && self.listed.as_ref() != Some(&objects);
+        // A prune keeps each host's newest files, so something else has deleted them.
+        if is_news && objects.len() < known.check.objects.len() {
+            self.context.with_state(|state| {
+                let listing = state.listings.entry(self.archive.place.clone()).or_default();
+                listing.deletions.has_failed_probe = true;
+            });
+        }
         self.listed = Some(objects);
         if is_news {
             let recent = self.last_change.filter(|(at, pause)| at.elapsed() < *pause + QUIET_TIME);

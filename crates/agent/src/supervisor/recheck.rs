@@ -25,6 +25,8 @@ use std::time::{Duration, Instant};
 
 /// Interval for reading the keys in object storage while no alert depends on them.
 const BUCKET_KEYS_INTERVAL: Duration = Duration::from_secs(3600);
+/// The same while the warning about private keys fires, which may be for months.
+const KEY_ALERT_INTERVAL: Duration = Duration::from_secs(15);
 /// How long before the last search for job runs the next one starts. A run is stored when it ends,
 /// but under its scheduled time.
 const SEARCH_OVERLAP: SignedDuration = SignedDuration::from_hours(1);
@@ -314,8 +316,9 @@ impl ArchiveWatcher<'_> {
                 || state.listings.get(place).is_some_and(|it| it.failure.is_some())
                 || state.checks.get(place).is_some_and(|it| it.key_failure.is_some())
         });
-        let is_due = is_free || has_key_alert || is_failing || context.archives.is_skipped(place);
-        let is_current = |(_, at): &&(_, Instant)| !is_due && at.elapsed() < BUCKET_KEYS_INTERVAL;
+        let is_due = is_free || is_failing || context.archives.is_skipped(place);
+        let interval = if has_key_alert { KEY_ALERT_INTERVAL } else { BUCKET_KEYS_INTERVAL };
+        let is_current = |(_, at): &&(_, Instant)| !is_due && at.elapsed() < interval;
         if let Some((archive, _)) = self.opened.as_ref().filter(is_current) {
             return Ok(archive.clone());
         }

@@ -10,7 +10,6 @@ pub(crate) mod index;
 pub(crate) mod inventory;
 pub(crate) mod loss;
 pub(crate) mod marks;
-pub(crate) mod needs;
 pub(crate) mod object;
 mod old_versions;
 pub(crate) mod point_names;

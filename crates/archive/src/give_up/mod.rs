@@ -122,7 +122,7 @@ impl GiveUpPlan {
         !self.prefixes.is_empty() || !self.slices.is_empty()
     }
 
-    /// Whether an intact object with this name, from a copy or an old version, would bring back lost
+    /// Whether an intact object with this name, from a copy or an old version, would restore lost
     /// data.
     pub fn lacks(&self, name: &str) -> bool {
         let fills = |hole: &LogRange| {

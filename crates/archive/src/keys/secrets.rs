@@ -62,14 +62,16 @@ impl Secrets {
             };
             // Skip a key file left by a writer that was killed while creating a generation.
             let Some(public) = publics.get(&generation) else { continue };
-            secrets.with_key_file.insert(generation);
             let object = store.full_name(&name);
             let secret = match store.read(&name, MAX_KEY_FILE_BYTES) {
+                // The file was listed for a copy that has been deleted since.
+                Err(fault) if fault.kind == StoreErrorKind::NotFound => continue,
                 Err(fault) if fault.kind == StoreErrorKind::TooLarge => {
                     Err(Error::InvalidKeyFile { object, fault: fault.cause })
                 }
                 sealed => read_key_file(&object, &sealed?, public, identities),
             };
+            secrets.with_key_file.insert(generation);
             match secret {
                 Ok(Some(secret)) => secrets.add(generation, secret),
                 Ok(None) => {}

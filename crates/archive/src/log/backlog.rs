@@ -220,8 +220,8 @@ impl Search<'_> {
         // A timeline that a rollback started can end in the past of an earlier journal.
         let may_be_own = self.link.names(end.timeline)
             || self.link.timeline().is_some() && !run.had_passed(end.last, end.time());
-        let is_continued =
-            has_observed || may_be_own && self.comparison(run).is_same_at(end.last)? == Some(true);
+        let is_continued = (has_observed || may_be_own)
+            && self.comparison(run).is_same_at(end.last)?.unwrap_or(has_observed);
         let limit = self.link.writer_of(end.timeline).and_then(|link| link.until);
         Ok(is_continued.then_some(limit.unwrap_or(Revision::MAX)))
     }

@@ -185,8 +185,11 @@ impl Branch {
             let stored = archive.store().read(name, bytes)?;
             let opened = object::open(archive, &archive.store().full_name(name), kind, stored)?;
             let id = object::random_id()?;
-            let facts = ObjectFacts { timeline, id, new_bytes: 0, ..opened.header.facts };
+            let mut facts = ObjectFacts { timeline, id, new_bytes: 0, ..opened.header.facts };
             let name = if kind == ObjectKind::Base {
+                // Timelines are ordered by their base backups, and this one follows its parent's end.
+                facts.state_at = Moment(self.began.0.saturating_sub(1));
+                facts.ended_at = facts.state_at;
                 names::base(timeline, facts.last, facts.index, id)
             } else {
                 let (first, last) = (facts.first, facts.last);

@@ -1,4 +1,4 @@
-//! Decides, without decrypting anything, whether a journal continues the present end of a timeline.
+//! Decides whether a journal continues the present end of a timeline.
 //!
 //! A host may have returned to an earlier state, together with etcd. Its journal then reaches the
 //! timeline's last revision again, with other changes. Equal revision numbers therefore show nothing,
@@ -9,7 +9,10 @@
 //!   revisions to both at the same times, with equal record counts in between. A rolled-back cluster
 //!   does not reach the same revision again within seconds.
 //! - The writer found the cluster at the last revision while this host found it there too.
+//!
+//! None of this needs the private key. With it, key versions that differ overrule similar times.
 
+use super::branch::Comparison;
 use super::digest_row::ValueHasher;
 use super::{JournalEntry, JournalView, LogEnd, LogSource, ReadableLogRange, WatchedPeriod};
 use crate::catalog::Archive;
@@ -73,10 +76,23 @@ impl JournalView {
 
 impl Archive {
     /// Whether this host observed the present end of a timeline at the same time as its writer, so
-    /// that the journal continues it.
-    pub fn has_observed_log_end(&self, log: &JournalView) -> Result<bool, Error> {
-        let end = self.timeline_end(&self.list()?, log.timeline)?;
-        end.map_or(Ok(false), |end| self.has_observed_end(log, &end))
+    /// that the journal continues it. `unlock` adds the private key, if this host has it.
+    pub fn has_observed_log_end(
+        &self,
+        log: &JournalView,
+        unlock: &dyn Fn(Self) -> Self,
+    ) -> Result<bool, Error> {
+        let listing = self.list()?;
+        let Some(end) = self.timeline_end(&listing, log.timeline)? else { return Ok(false) };
+        if !self.has_observed_end(log, &end)? {
+            return Ok(false);
+        }
+        // A process that was watching at that time has not been reverted since.
+        if log.watched.is_some_and(|it| it.since.0.saturating_add(MIN_SPAN_MS) <= end.time().0) {
+            return Ok(true);
+        }
+        let comparison = Comparison { archive: &unlock(self.clone()), listing: &listing, run: log };
+        Ok(comparison.is_same_at(end.last)? != Some(false))
     }
 
     /// Whether this host observed `end` at the same time as its writer.

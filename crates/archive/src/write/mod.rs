@@ -102,6 +102,9 @@ pub struct BaseRequest<'a> {
     /// Set by a writer that does not watch the cluster: the snapshot then joins a timeline only with evidence that it continues
     /// the timeline's log.
     pub continuity: Option<ContinuityOptions<'a>>,
+    /// Adds the private key to the archive, if this host has it. Called only if nothing else shows
+    /// whether the snapshot continues the newest base backup.
+    pub unlock: &'a (dyn Fn(Archive) -> Archive + Sync),
     /// The result of [`Archive::log_ranges`] from before the snapshot was requested. A cluster
     /// below the end of these ranges was rolled back.
     pub prior_log: &'a [LogRange],
@@ -138,6 +141,7 @@ impl<'a> BaseRequest<'a> {
             abandoned: leaves,
             is_continuous: followed,
             continuity: None,
+            unlock: &std::convert::identity,
             prior_log: logged,
             expects_first: first,
             full,
@@ -314,7 +318,7 @@ fn is_followed(request: &BaseRequest<'_>, choice: &TimelineChoice) -> Result<boo
     let TimelineChoice::Continue(timeline) = *choice else { return Ok(false) };
     let log = request.journal.filter(|_| request.abandoned != Some(timeline));
     let log = log.filter(|log| log.timeline == timeline);
-    log.map_or(Ok(false), |log| request.archive.has_observed_log_end(log))
+    log.map_or(Ok(false), |log| request.archive.has_observed_log_end(log, request.unlock))
 }
 
 /// The error for a timeline that another host started first.
@@ -404,10 +408,13 @@ fn relate_to_timeline<S: ReadAt>(
     } else if let Some(newest) = newest
         && (from.is_none() || !followed && from < Some(newest.revision()))
     {
-        has_diverged |= !log_reuse::continues_base(request.archive, newest, backend)?;
-        goes_on &= followed
-            || request.archive.can_decrypt()
-            || !timeline::may_have_restarted_before(request, newest, &backend.facts()?)?;
+        let is_in_doubt = goes_on
+            && !followed
+            && timeline::may_have_restarted_before(request, newest, &backend.facts()?)?;
+        let reader = request.archive.clone();
+        let reader = if is_in_doubt { (request.unlock)(reader) } else { reader };
+        has_diverged |= !log_reuse::continues_base(&reader, newest, backend)?;
+        goes_on &= !is_in_doubt || reader.can_decrypt();
     }
     Ok(match (has_diverged, goes_on) {
         (true, _) => TimelineRelation::Leaves(tail, TimelineChoice::abandon(timeline)),

@@ -142,7 +142,7 @@ pub(super) fn choose(
 }
 
 /// Whether etcd may have restarted from a state before `base`, and then reached its revision again.
-/// Such a restart causes an election. This is the only evidence if the records cannot be compared.
+/// Such a restart causes an election.
 pub(super) fn may_have_restarted_before(
     request: &BaseRequest<'_>,
     base: &BaseEntry,

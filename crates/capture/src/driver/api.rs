@@ -14,8 +14,8 @@ use std::sync::atomic::AtomicBool;
 /// failure, so one broken archive does not block the others.
 pub type ArchiveOpener = Box<dyn FnMut() -> Result<Archive, String> + Send>;
 
-/// Adds the private key to an archive if this host has it. Only old journals are compared with it.
-pub type ArchiveUnlocker = Box<dyn Fn(Archive) -> Archive + Send>;
+/// Adds the private key to an archive if this host has it. It is used only to tell two histories apart.
+pub type ArchiveUnlocker = Arc<dyn Fn(Archive) -> Archive + Send + Sync>;
 
 /// The parameters of a continuous backup.
 pub struct Capture {

@@ -1,5 +1,6 @@
 //! Takes snapshots and writes base backups from them.
 
+use super::api::ArchiveUnlocker;
 use super::members::MemberTracker;
 use super::memory;
 use super::shared::{ReportSender, WorkerReport};
@@ -271,6 +272,7 @@ pub(super) struct PriorArchiveState {
 
 /// Shared context for writing base backups.
 pub(super) struct BaseSpawner {
+    pub unlock: ArchiveUnlocker,
     pub members: Arc<MemberTracker>,
     pub spool: PathBuf,
     pub now: fn() -> Moment,
@@ -287,7 +289,7 @@ impl BaseSpawner {
         reports: ReportSender,
     ) -> io::Result<()> {
         let (archive, spool, now) = (archive.clone(), self.spool.clone(), self.now);
-        let members = Arc::clone(&self.members);
+        let (members, unlock) = (Arc::clone(&self.members), Arc::clone(&self.unlock));
         let thread = std::thread::Builder::new().name(format!("base {number}"));
         thread.spawn(move || {
             lower_priority();
@@ -297,7 +299,7 @@ impl BaseSpawner {
                     .send(WorkerReport::Emit(CaptureEvent::Unreadable { archive: number, cause }));
             };
             let (archive, snapshot, members, spool) = (&archive, &*snapshot, &*members, &*spool);
-            let base = BaseTask { archive, snapshot, members, spool, prior: before, now };
+            let base = BaseTask { archive, snapshot, members, spool, prior: before, unlock, now };
             let made = || {
                 let _turn = memory::base_turn();
                 base.write(unreadable)
@@ -317,6 +319,7 @@ struct BaseTask<'a> {
     members: &'a MemberTracker,
     spool: &'a Path,
     prior: PriorArchiveState,
+    unlock: ArchiveUnlocker,
     now: fn() -> Moment,
 }
 
@@ -346,6 +349,7 @@ impl BaseTask<'_> {
             abandoned: *leaves,
             is_continuous: *followed,
             expects_first: *first,
+            unlock: &*self.unlock,
             // An unwatched cluster may have been restored. If it has other members, a second
             // snapshot must confirm that first.
             allows_fork: leaves.is_some()

@@ -177,6 +177,7 @@ impl CaptureContext {
                 credential_files: FileWatch::new(self.credential_files.clone()),
                 cluster: current.clone(),
                 abandoned: Arc::clone(&abandoned),
+                unlock: Arc::clone(&unlock),
                 writer,
                 host: self.host.clone(),
                 settings: self.settings,
@@ -191,14 +192,18 @@ impl CaptureContext {
             journal_max: self.journal_max,
             own: (journal.directory().to_owned(), journal.contents()?),
             openers,
-            unlock,
+            unlock: Arc::clone(&unlock),
             settings: self.settings,
             host: self.host.clone(),
             now: self.now,
             reports: reports.clone(),
         };
-        let bases =
-            BaseSpawner { members: Arc::clone(&members), spool: self.spool.clone(), now: self.now };
+        let bases = BaseSpawner {
+            unlock,
+            members: Arc::clone(&members),
+            spool: self.spool.clone(),
+            now: self.now,
+        };
         let watcher =
             Watcher::new(members, self.settings.max_lag_revisions, message, reports.clone());
         let driver = Driver {

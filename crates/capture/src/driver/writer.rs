@@ -1,5 +1,6 @@
 //! The thread that writes the change log of one archive.
 
+use super::api::ArchiveUnlocker;
 use super::merger::BackgroundMerger;
 use super::shared::{
     AbandonedTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport, WriterId,
@@ -63,6 +64,7 @@ pub(super) struct WriterThread {
     pub credential_files: FileWatch,
     pub cluster: SharedClusterId,
     pub abandoned: AbandonedTimelines,
+    pub unlock: ArchiveUnlocker,
     pub writer: WriterId,
     pub host: String,
     pub settings: CaptureSettings,
@@ -444,7 +446,7 @@ impl WriterThread {
     /// Reports whether the journal continues the archive's change log.
     fn compare_log(&self, archive: &Archive, log: &JournalView) {
         // If the check fails, a base backup decides.
-        let is_continued = archive.has_observed_log_end(log).unwrap_or_default();
+        let is_continued = archive.has_observed_log_end(log, &*self.unlock).unwrap_or_default();
         let _ = self.reports.send(WorkerReport::LogCompared { archive: self.index, is_continued });
     }
 
@@ -617,6 +619,7 @@ mod tests {
         WriterThread {
             index: 0,
             abandoned: Arc::default(),
+            unlock: Arc::new(|archive| archive),
             credential_files: FileWatch::new([]),
             cluster: SharedClusterId::new(ClusterId(1)),
             writer: ObjectId([2; 16]),

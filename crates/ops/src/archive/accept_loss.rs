@@ -65,6 +65,7 @@ pub(super) fn run(context: &Context, options: &RepairOptions) -> Result<Outcome,
         return Ok(Outcome::new(&report, ensure_complete(&archive, &report.plan)));
     }
     report.is_executed = true;
+    super::repair::write_back_small_files(context, &archive)?;
     let status = verify_and_record(context, &archive, &report.plan);
     Ok(Outcome::new(&report, status))
 }
@@ -343,7 +344,11 @@ impl Report for LossReport {
             format!("{revisions} of timeline {}\n", range.timeline)
         });
         let ranges: String = ranges.collect();
-        let lost = if ranges.is_empty() { "no revision".to_owned() } else { ranges };
+        let lost = if ranges.is_empty() {
+            "no revision that another backup does not have".to_owned()
+        } else {
+            ranges
+        };
         let mut rows = vec![("lost", lost)];
         rows.extend(self.object_rows());
         for revision in plan.new_bases() {

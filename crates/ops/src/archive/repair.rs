@@ -98,11 +98,22 @@ pub fn run(context: &Context, options: &RepairOptions) -> Result<Outcome, Failur
         context.confirm("Corrupt objects will be replaced with those from the copy.")?;
     }
     let repaired = run_transfer(context, "repairing", transfer)?;
+    write_back_small_files(context, &archive)?;
     let status = ensure_all_copied(&repaired, other.store());
     Ok(Outcome::new(
         &TransferReport { done: &repaired, verb: "repaired", location: archive.store().location() },
         status,
     ))
+}
+
+/// Writes back the missing small files that the archive has its own copies of.
+pub(super) fn write_back_small_files(context: &Context, archive: &Archive) -> Result<(), Failure> {
+    let count = archive.write_back_from_copies()?;
+    if count > 0 {
+        let files = text::count(count, "missing file");
+        context.info(format!("wrote back {files} from the archive's folder copies/"));
+    }
+    Ok(())
 }
 
 /// Opens the archive. If its public key files are missing or corrupt, restores them from the copy

@@ -128,7 +128,7 @@ impl ArchiveConnector {
     /// Returns a function that adds this host's private key to an archive, if it has one.
     pub fn unlocker(&self) -> ArchiveUnlocker {
         let context = self.context.clone();
-        Box::new(move |archive| {
+        Arc::new(move |archive| {
             with_optional_identities(&context, archive, &ReadKeyOptions::default())
         })
     }

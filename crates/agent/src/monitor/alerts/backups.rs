@@ -133,12 +133,15 @@ impl AlertEvaluator<'_> {
         };
         let loss = state.checks.get(place).and_then(|checks| checks.loss.as_deref());
         let period = loss.map(|loss| describe_period(loss, place, state)).unwrap_or_default();
-        let summary = if state.listings.get(place).is_some_and(|it| it.deletions.has_lost_objects) {
-            format!("archive {place} has missing data, because {OTHER_DELETER}{period}")
-        } else {
-            format!("archive {place} has missing or corrupt data{period}")
-        };
         let remedy = self.loss_remedy(destination, state);
+        let is_deleted = state.listings.get(place).is_some_and(|it| it.deletions.is_confirmed());
+        let (summary, remedy) = if is_deleted {
+            let summary =
+                format!("archive {place} has missing data, because {OTHER_DELETER}{period}");
+            (summary, format!("exclude the archive from that cleanup. Then {remedy}"))
+        } else {
+            (format!("archive {place} has missing or corrupt data{period}"), remedy)
+        };
         self.raise(AlertName::BackupLost, place, &summary, &remedy, since).cause =
             Some(lost_data(place));
     }
@@ -156,7 +159,7 @@ impl AlertEvaluator<'_> {
     }
 }
 
-fn lost_data(place: &str) -> Cause {
+pub(super) fn lost_data(place: &str) -> Cause {
     Cause::new(Component::ArchiveData, place, FailureKind::CorruptArchive)
 }
 

@@ -1,7 +1,8 @@
 //! Tests of delivering a journal without a capture.
 
 use super::following::Following;
-use crate::keyspaces::{Keyspace, advance, cut, now, now_is, revision};
+use crate::keyspaces::{Keyspace, advance, cut, cut_at, now, now_is, revision};
+use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Backlog, Error, GRACE_PERIOD_MS, Journal};
 
 /// The journal of a standby that has received `ranges` of `keyspace`, long after the writer.
@@ -59,4 +60,30 @@ fn a_standbys_journal_is_delivered_only_if_it_continues_the_log() {
     let reached = backlog.deliver(&following.saving.archive, "there", now).unwrap();
     assert_eq!(reached, revision(base + 10));
     assert!(find(&following, &journal).is_none());
+}
+
+/// A cluster was reverted so fast that it reached the same revisions at almost the same times.
+#[test]
+fn different_key_versions_overrule_equal_times() {
+    let mut following = Following::new();
+    let (mut other, end, start) = (following.keyspace.clone(), following.end, now_is().0);
+    let entry = |keyspace: &Keyspace, number: i64| {
+        cut_at(keyspace, end + number, end + number, |_| Moment(start + number * 5000))
+    };
+    for _ in 0..3 {
+        following.keyspace.write(&[("/one", false)], 100);
+        other.write(&[("/two", false)], 100);
+    }
+    for number in [1, 2] {
+        following.writer.append(&entry(&following.keyspace, number), now()).unwrap();
+    }
+    let (archive, timeline) = (&following.saving.archive, following.writer.timeline());
+    for (keyspace, is_same) in [(&other, false), (&following.keyspace, true)] {
+        let mut journal = standby(&following, keyspace, &[]);
+        (1..=3).for_each(|number| _ = journal.add(&entry(keyspace, number)).unwrap());
+        let view = journal.view(timeline, revision(end + 2));
+        assert_eq!(archive.has_observed_log_end(&view, &|it| it).unwrap(), is_same);
+        let backlog = find(&following, &journal).filter(|it| it.timeline() == timeline);
+        assert_eq!(backlog.is_some_and(|it| it.is_deliverable()), is_same);
+    }
 }

@@ -463,7 +463,7 @@ fn standby_continues_timeline_after_idle_period() {
         for last in [first, first + 1] {
             let view = journal.view(following.writer.timeline(), revision(last));
             assert_eq!(
-                following.saving.archive.has_observed_log_end(&view).unwrap(),
+                following.saving.archive.has_observed_log_end(&view, &|it| it).unwrap(),
                 want,
                 "{went_on}"
             );
@@ -499,8 +499,10 @@ fn heartbeat_during_the_watch_shows_one_history() {
             until: Moment(heartbeat + until),
         };
         let view = journal.view(following.writer.timeline(), revision(end));
-        let found =
-            following.saving.archive.has_observed_log_end(&view.with_watched(Some(watched)));
+        let found = following
+            .saving
+            .archive
+            .has_observed_log_end(&view.with_watched(Some(watched)), &|it| it);
         assert_eq!(found.unwrap(), want, "{case}");
     };
     check("idle throughout", end, (-5000, 1000), None, true);

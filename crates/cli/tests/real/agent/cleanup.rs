@@ -26,7 +26,7 @@ struct Scene {
 }
 
 impl Scene {
-    fn start(url: &str, command: impl Fn(&[&str]) -> Command) -> Self {
+    fn start(url: &str, has_key: bool, command: impl Fn(&[&str]) -> Command) -> Self {
         let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
         let (key, recovery_key) = (place.path("key.txt"), place.path("recovery-key.txt"));
         let archive = url.replace("HERE/", &place.path(""));
@@ -40,6 +40,7 @@ impl Scene {
             &recovery_key,
         ]));
         fs::write(place.path("ca.crt"), "certificate").unwrap();
+        let key = if has_key { &key } else { "" };
         let fields = format!(
             "  archives: [{{url: '{archive}', identityFiles: [{key}], hostFiles: {{host: node, paths: [HERE/ca.crt]}}}}]\n  \
              capture: {{flushInterval: 1s, baseBackupSchedule: '@yearly'}}\n"
@@ -55,7 +56,7 @@ impl Scene {
     }
 
     fn in_directory() -> Self {
-        let scene = Self::start("HERE/sealed", |words| rekindle(words));
+        let scene = Self::start("HERE/sealed", true, |words| rekindle(words));
         scene.wait_for_files("sealed/host");
         scene
     }
@@ -126,6 +127,19 @@ fn a_cleanup_by_age_is_reported_and_healed() {
     assert_eq!(fs::read(scene.place.path("sealed/archive.json")).unwrap(), original);
     // An agent of an earlier release reads no copies.
     fs::remove_dir_all(scene.place.path("sealed/copies")).unwrap();
+    scene.check_restore("healed");
+    scene.agent.stop();
+}
+
+/// The agent knows the packs of its last base backup only, and the one before shares them.
+#[test]
+fn an_agent_without_a_private_key_heals_too() {
+    let mut scene = Scene::start("HERE/sealed", false, |words| rekindle(words));
+    scene.take_backup();
+    scene.put("two");
+    scene.take_backup();
+    delete(scene.files("sealed").iter().filter(|it| it.extension().is_some_and(|it| it == "pack")));
+    scene.wait_until_healed();
     scene.check_restore("healed");
     scene.agent.stop();
 }
@@ -206,7 +220,7 @@ fn keys_that_are_older_than_the_pin_are_not_used() {
 fn a_bucket_is_healed_and_its_old_versions_can_still_be_undeleted() {
     let server = S3Server::start();
     let bucket = server.locked_bucket("backup");
-    let mut scene = Scene::start("s3://backup/etcd", |words| in_bucket(&bucket, words));
+    let mut scene = Scene::start("s3://backup/etcd", true, |words| in_bucket(&bucket, words));
     let options = StoreOptions {
         endpoint_url: Some(bucket.endpoint_url.clone()),
         variables: bucket.variables.iter().cloned().collect(),

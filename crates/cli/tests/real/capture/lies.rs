@@ -42,7 +42,7 @@ impl Scene {
         let spool = place.path().join("spool");
         std::fs::create_dir(&spool).unwrap();
         let capture = Capture {
-            unlock: Box::new(|archive| archive),
+            unlock: Arc::new(|archive| archive),
             credential_files: Vec::new(),
             cluster: Arc::new(Client::new(Config::new([proxy.url()])).unwrap()),
             archives: vec![Box::new(move || Ok(Archive::open(store.clone()).unwrap()))],

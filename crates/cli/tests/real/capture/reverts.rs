@@ -116,7 +116,7 @@ impl Scene {
         self.captures[host].take().unwrap().kill();
     }
 
-    /// Writes and deletes keys of equal length, and waits until both journals have the changes.
+    /// Writes and deletes keys of equal length, and waits until the running captures have the changes.
     fn write(&mut self, count: usize) {
         let history = self.histories.last_mut().unwrap();
         for _ in 0..count {
@@ -132,7 +132,8 @@ impl Scene {
             history.insert(revision, keys);
         }
         let (last, deadline) = (*history.last_key_value().unwrap().0, Instant::now() + DEADLINE);
-        for host in HOSTS {
+        let running = HOSTS.into_iter().zip(&self.captures).filter(|(_, it)| it.is_some());
+        for (host, _) in running {
             let has_last = || {
                 let journals = fs::read_dir(self.path(host)).unwrap().map(|it| it.unwrap().path());
                 let mut journals = journals.filter(|path| path.extension().is_none());
@@ -265,7 +266,7 @@ fn run(plan: Plan) {
     }
     scene.check();
     let archive = scene.place.archive().display().to_string();
-    done(&mut scene.command(&["archive", "verify", &archive, "--level=proven"]));
+    done(scene.command(&["archive", "verify", &archive, "--level=proven"]));
 }
 
 const ALL: Plan = Plan {
@@ -293,6 +294,37 @@ fn a_reverted_writer_does_not_extend_the_old_timeline() {
 #[test]
 fn a_journal_that_continues_no_timeline_starts_one() {
     run(Plan { has_outage: true, has_loss: true, ..ALL });
+}
+
+/// While capture is stopped, another host saves a base backup, and then etcd restarts. It continues
+/// that backup, or else it has returned to the past and passed the backup's revision again.
+#[test]
+fn a_restart_after_another_hosts_backup_starts_a_timeline_only_after_a_revert() {
+    for is_reverted in [false, true] {
+        let mut scene = Scene::new(Version::LATEST);
+        scene.start(0, &["writing to archive"]);
+        scene.start(1, &["standing by"]);
+        scene.write(3);
+        scene.check();
+        scene.take_images();
+        let past = scene.histories[0].clone();
+        [1, 0].into_iter().for_each(|host| _ = scene.captures[host].take().unwrap().stop());
+        scene.write(2);
+        let (archive, endpoints) = (scene.place.archive(), scene.cluster.client_urls().join(","));
+        let mut save = scene.command(&["save", "--endpoints", &endpoints]);
+        done(save.arg(archive).arg("--spool").arg(scene.path("other")));
+        if is_reverted {
+            scene.revert_etcd("etcd.image", past);
+        } else {
+            scene.cluster.member(0).stop();
+            scene.cluster.member(0).start();
+        }
+        scene.write(5);
+        scene.start(0, &[]);
+        scene.write(1);
+        scene.check();
+        assert_eq!(scene.archived().len(), 1 + usize::from(is_reverted));
+    }
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub fn files_in(directory: &Path) -> BTreeSet<PathBuf> {
 
 /// Deletes those of the files that still exist.
 pub fn delete<'a>(files: impl IntoIterator<Item = &'a PathBuf>) {
-    files.into_iter().for_each(|path| _ = rekindle_os::fs::remove_if_exists(path).unwrap());
+    files.into_iter().for_each(|path| rekindle_os::fs::remove_if_exists(path).unwrap());
 }
 
 /// Writes a private key to a file that only its owner can read.
@@ -128,6 +128,11 @@ fn a_complete_backup_needs_no_older_file() {
     let archive = scene.path("archive");
     done(scene.elsewhere(&["archive", "verify", &archive, "--level=proven"]));
     done(scene.elsewhere(&["restore", &archive, "--data-dir", &scene.path("restored")]));
+
+    assert!(scene.files("archive/keys").is_empty());
+    done(scene.on_host(&["archive", "repair"], &["--accept-loss", "--yes"]));
+    assert_eq!(fs::read(scene.path("archive/archive.json")).unwrap(), original);
+    assert!(!scene.files("archive/keys").is_empty());
 
     done(scene.elsewhere(&["archive", "copy", &archive, &scene.path("copy")]));
     fs::remove_file(scene.path("copy/archive.json")).unwrap();

@@ -3,8 +3,8 @@
 //! The complete check needs only a listing. Between listings, a few objects stand for the rest: a
 //! cleanup by age deletes the oldest one first.
 
-use super::Archive;
-use super::inventory::Inventory;
+use crate::catalog::Archive;
+use crate::catalog::inventory::Inventory;
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
 use crate::format::header::Moment;
@@ -91,7 +91,7 @@ impl Archive {
         let mut dated = Vec::new();
         let single = [names::ARCHIVE.to_owned(), needs.base.clone()];
         for name in single.into_iter().chain(needs.first_segment(timelines)) {
-            match self.store.modified(&name) {
+            match self.store().modified(&name) {
                 Err(error) if error.kind == StoreErrorKind::NotFound => {}
                 time => dated.push((time?, name)),
             }
@@ -101,18 +101,19 @@ impl Archive {
                 Some(KeyName::Secret(generation, _)) => generation == self.generation(),
                 key => key.is_some(),
             };
-            let oldest = self.store.oldest(names::KEYS, is_needed)?;
+            let oldest = self.store().oldest(names::KEYS, is_needed)?;
             // A host that only saves may not ask for a key file.
-            dated.extend(oldest.filter(|(_, name)| self.store.read_refusal(name).is_none()));
+            dated.extend(oldest.filter(|(_, name)| self.store().read_refusal(name).is_none()));
         }
         let packs = needs.packs();
         let folders: BTreeSet<_> = packs.iter().filter_map(|it| names::timeline_of(it)).collect();
         let mut oldest = Vec::new();
         for timeline in folders {
-            oldest.extend(self.store.oldest(&names::packs(timeline), |name| packs.contains(name))?);
+            oldest
+                .extend(self.store().oldest(&names::packs(timeline), |name| packs.contains(name))?);
         }
         let oldest = oldest.into_iter().min();
-        dated.extend(oldest.filter(|(_, name)| self.store.read_refusal(name).is_none()));
+        dated.extend(oldest.filter(|(_, name)| self.store().read_refusal(name).is_none()));
         dated.sort();
         Ok(dated.into_iter().map(|(_, name)| name).collect())
     }
@@ -131,12 +132,21 @@ impl Archive {
         }
         if !verdict.has(FindingKind::Lost) {
             let Some(object) = self.missing_for(needs)? else { return Ok(false) };
+            // Without the private key, each earlier base backup may share the missing object.
+            let mut affected_bases = vec![needs.base.clone()];
+            if !self.can_decrypt() {
+                let earlier = self.list_base_objects()?.into_iter().map(|base| base.name);
+                affected_bases.extend(earlier.filter(|name| {
+                    names::timeline_of(name) == names::timeline_of(&needs.base)
+                        && names::parse_base(name) <= names::parse_base(&needs.base)
+                }));
+            }
             verdict.findings.push(Finding {
                 kind: FindingKind::Lost,
                 object,
                 reason: "the object is missing".to_owned(),
                 revisions: None,
-                affected_bases: vec![needs.base.clone()],
+                affected_bases,
                 is_gap: false,
             });
         }
@@ -146,7 +156,7 @@ impl Archive {
 
     /// What the base backup of `needs` lacks, unless a prune or an erasure may have removed it.
     fn missing_for(&self, needs: &BaseNeeds) -> Result<Option<String>, Error> {
-        let listed = self.store.list(names::TIMELINES)?;
+        let listed = self.store().list(names::TIMELINES)?;
         if listed.iter().any(|object| object.name == needs.base) {
             return Ok(needs.find_missing(&listed));
         }
