@@ -64,23 +64,23 @@ fn a_standbys_journal_is_delivered_only_if_it_continues_the_log() {
 
 /// A cluster was reverted so fast that it reached the same revisions at almost the same times.
 #[test]
-fn different_key_versions_overrule_equal_times() {
+fn different_key_versions_overrule_similar_times() {
     let mut following = Following::new();
     let (mut other, end, start) = (following.keyspace.clone(), following.end, now_is().0);
-    let entry = |keyspace: &Keyspace, number: i64| {
-        cut_at(keyspace, end + number, end + number, |_| Moment(start + number * 5000))
+    let entry = |keyspace: &Keyspace, number: i64, delay: i64| {
+        cut_at(keyspace, end + number, end + number, |_| Moment(start + number * 5000 + delay))
     };
     for _ in 0..3 {
         following.keyspace.write(&[("/one", false)], 100);
         other.write(&[("/two", false)], 100);
     }
     for number in [1, 2] {
-        following.writer.append(&entry(&following.keyspace, number), now()).unwrap();
+        following.writer.append(&entry(&following.keyspace, number, 0), now()).unwrap();
     }
     let (archive, timeline) = (&following.saving.archive, following.writer.timeline());
     for (keyspace, is_same) in [(&other, false), (&following.keyspace, true)] {
         let mut journal = standby(&following, keyspace, &[]);
-        (1..=3).for_each(|number| _ = journal.add(&entry(keyspace, number)).unwrap());
+        (1..=3).for_each(|number| journal.add(&entry(keyspace, number, 1000)).unwrap());
         let view = journal.view(timeline, revision(end + 2));
         assert_eq!(archive.has_observed_log_end(&view, &|it| it).unwrap(), is_same);
         let backlog = find(&following, &journal).filter(|it| it.timeline() == timeline);

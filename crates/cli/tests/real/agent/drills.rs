@@ -347,7 +347,7 @@ const DAMAGES: [Damage; 12] = [
             fs::copy(&files(archive, ".base")[0], &packs[0]).unwrap();
         }
     }),
-    ("deleted archive.json", |archive| fs::remove_file(archive.join("archive.json")).unwrap()),
+    ("deleted archive.json and its copies", |archive| remove(archive, "archive.json")),
     ("invalid archive.json", |archive| fs::write(archive.join("archive.json"), "{}").unwrap()),
 ];
 

@@ -33,6 +33,7 @@ fn keys_at(archive: &str, point: &str) -> usize {
 
 fn lose_records(scene: &Scene) {
     fs::remove_dir_all(scene.path("archive/records/_history")).unwrap();
+    fs::remove_dir_all(scene.path("archive/copies")).unwrap();
 }
 
 /// Takes a backup on the host of m0, with the spool of its configuration.

@@ -132,6 +132,8 @@ fn wal_of_a_killed_member_is_applied() {
     let killed = Original::stop(&cluster);
     assert_eq!(killed.db.value(key(24).as_bytes()), None, "the db file has the last writes");
     member.start();
+    // A linearizable read waits until etcd has applied its WAL.
+    cluster.etcdctl_json(["get", "any"]);
     let truth = Original::stop(&cluster).db;
 
     let mut case = Case::new(&killed, killed.db.bytes.clone(), Form::DataDir, "killed");
