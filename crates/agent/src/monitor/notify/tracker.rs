@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 const NEW_OUTAGE: SignedDuration = SignedDuration::from_secs(60);
 /// Time after which people are told what remains of a failure of etcd that has partly ended.
 const REMAINDER_DELAY: SignedDuration = SignedDuration::from_mins(5);
+/// Maximum time for which a message waits for the confirmation that data is lost.
+const LOSS_DELAY_MAX: SignedDuration = SignedDuration::from_mins(5);
 
 /// How a webhook is kept up to date.
 #[derive(Clone, Copy, Debug)]
@@ -116,8 +118,9 @@ impl Tracker {
         let (held, ready): (Vec<_>, Vec<_>) =
             group_by_cause(found).into_iter().partition(|group| {
                 let is_known = self.firing.contains_key(&policy.id(group.leader));
-                diagnosis::is_pending(group.leader, agent, now)
-                    || (group.is_premature(agent.max_lag, now) && !is_known)
+                let must_wait =
+                    group.is_premature(agent.max_lag, now) || self.awaits_loss(group.leader, now);
+                diagnosis::is_pending(group.leader, agent, now) || (must_wait && !is_known)
             });
         self.resend_outdated(&ready, policy, now);
         let messages: Vec<_> =
@@ -130,6 +133,18 @@ impl Tracker {
                 || is_undecided(alarm)
         };
         self.update(&messages, stays_open, policy, now)
+    }
+
+    /// Whether an alert that was just sent has turned out to be caused by lost data. The alert about
+    /// the loss follows. A second message with the first title would hide it, and seem to end with
+    /// the first one.
+    fn awaits_loss(&self, alarm: &Alarm, now: Timestamp) -> bool {
+        let is_recent = |sent: Timestamp| sent <= now && now.duration_since(sent) < LOSS_DELAY_MAX;
+        let was_sent = |(last, sent): &(Alarm, Option<Timestamp>)| {
+            last.key() == alarm.key() && sent.is_some_and(is_recent)
+        };
+        alarm.cause.as_ref().is_some_and(|cause| cause.component == Component::ArchiveData)
+            && self.firing.values().any(was_sent)
     }
 
     /// Makes a message about etcd due if it has been wrong for [`REMAINDER_DELAY`], as when the
@@ -293,6 +308,27 @@ pub(super) mod tests {
         assert_eq!(sent(Component::Job, 0), ["job"]);
         assert_eq!(sent(Component::Etcd, 1), [""; 0]);
         assert_eq!(sent(Component::Etcd, 100), ["job"]);
+    }
+
+    #[test]
+    fn a_chat_is_told_of_a_loss_that_a_lag_turns_out_to_be() {
+        let of = |name, component| {
+            let cause = Some(Cause::new(component, "a", FailureKind::Unknown));
+            Alarm { name, cause, ..alarm("a") }
+        };
+        let lag = |component| of(AlertName::ArchiveBehind, component);
+        let loss = || of(AlertName::BackupLost, Component::ArchiveData);
+        let (mut tracker, state) = (Tracker::default(), AgentState::new(at(0)));
+        let mut sent = |found: &[Alarm], second| {
+            let chat = Policy { groups_causes: true, ..PLAIN };
+            let due = tracker.update_causes(found, &state, chat, at(second));
+            due.into_iter().map(|it| (it.alarm.name, it.is_resolved)).collect::<Vec<_>>()
+        };
+        assert_eq!(sent(&[lag(Component::Storage)], 0), [(AlertName::ArchiveBehind, false)]);
+        assert_eq!(sent(&[lag(Component::ArchiveData)], 2), []);
+        let both = [lag(Component::ArchiveData), loss()];
+        assert_eq!(sent(&both, 14), [(AlertName::BackupLost, false)]);
+        assert_eq!(sent(&[loss()], 60), [(AlertName::ArchiveBehind, true)]);
     }
 
     #[test]
