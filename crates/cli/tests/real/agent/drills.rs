@@ -305,8 +305,10 @@ fn drill_and_alarm(damages: &[Damage]) {
             whole.into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect();
         eprintln!("damage: {kind}");
         damage(&archive);
-        // The next scheduled drill must report the corruption.
-        agent.wait_for_any(&["drill-main: job was refused", "drill-main: job failed after"]);
+        // The next scheduled drill must report it, unless the agent replaces deleted data first.
+        let mut reports = vec!["drill-main: job was refused", "drill-main: job failed after"];
+        reports.extend(kind.starts_with("deleted").then_some("base-main: job succeeded"));
+        agent.wait_for_any(&reports);
         for (bytes, path) in
             whole.iter().filter(|(_, path)| !path.starts_with(archive.join("records")))
         {
