@@ -141,6 +141,8 @@ pub enum CaptureEvent {
         directory: std::path::PathBuf,
         /// Last revision of the journal.
         until: Revision,
+        /// Whether the key versions could be compared.
+        has_key: bool,
     },
     /// Shutdown has started. Received changes are written first.
     Stopping,

@@ -13,6 +13,7 @@ use crate::catalog::{Archive, Listing, object};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
+use crate::plan::cover::SegmentEntry;
 use rekindle_etcd::{ClusterId, Revision};
 use std::cmp::Reverse;
 
@@ -33,34 +34,39 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Compares a journal with an archive. `None` if the archive lacks nothing, or if the journal
-    /// has expired or is unrelated. Without the private key, only times and sizes are compared.
+    /// Compares a journal with an archive. `None` if no timeline can take its changes, and the one
+    /// that it was written to reaches its end. Without the private key, only times and sizes are
+    /// compared.
     pub fn find(
         archive: &Archive,
         journal: &JournalContents,
         now: Moment,
     ) -> Result<Option<Self>, Error> {
-        let Some(newest) = journal.newest().filter(|newest| !newest.is_old(now)) else {
-            return Ok(None);
-        };
-        archive.check_location()?;
-        let (listing, link) = (archive.list()?, journal.link_to(archive.id()));
-        let ends = timeline_ends(archive, &listing, newest.source.cluster, link)?;
-        let search = Search { archive, listing: &listing, entries: &journal.entries, link, ends };
-        if let Some(backlog) = search.continuation(newest)? {
-            return Ok(Some(backlog));
+        let Some(newest) = journal.newest() else { return Ok(None) };
+        let search = Search::new(archive, journal, newest)?;
+        if !newest.is_old(now) || !search.has_erased_keys()? {
+            if let Some(backlog) = search.continuation(newest)? {
+                return Ok(Some(backlog));
+            }
+            if let Some(backlog) = search.branch(newest)? {
+                return Ok(Some(backlog));
+            }
         }
-        if let Some(backlog) = search.branch(newest)? {
-            return Ok(Some(backlog));
-        }
-        let current = archive.current_timeline(&listing, newest.source.cluster)?;
+        let current = archive.current_timeline(&search.listing, newest.source.cluster)?;
         let own = search.ends.iter().find(|end| Some(end.timeline) == current);
-        // Without the private key, a later time is the only sign of other changes at these revisions.
-        let may_lack = |end: &&LogEnd| {
-            end.last < newest.last || !archive.can_decrypt() && is_later(newest.state_at, end)
-        };
-        let own = own.filter(|end| link.names(end.timeline)).filter(may_lack);
+        let own = own.filter(|end| search.link.names(end.timeline) && end.last < newest.last);
         Ok(own.map(|end| Self::after(end, &[])))
+    }
+
+    /// Whether the archive has received the journal's last changes, so that it may be deleted.
+    pub fn is_empty(archive: &Archive, journal: &JournalContents) -> Result<bool, Error> {
+        let Some(newest) = journal.newest() else { return Ok(true) };
+        let written = journal.link_to(archive.id()).writer.and_then(|link| link.common);
+        if Some(newest.last) <= written {
+            return Ok(true);
+        }
+        let search = Search::new(archive, journal, newest)?;
+        Ok(search.is_archived(newest)? || search.was_written_beyond(newest)?)
     }
 
     fn after(end: &LogEnd, entries: &[JournalEntry]) -> Self {
@@ -137,21 +143,35 @@ fn timeline_ends(
     Ok(ends)
 }
 
-/// Whether `at` is clearly after the end of a timeline.
-fn is_later(at: Moment, end: &LogEnd) -> bool {
-    at.0 > end.time().0.saturating_add(SIMULTANEOUS_MS)
-}
-
 /// The search for the timeline of one journal.
 struct Search<'a> {
     archive: &'a Archive,
-    listing: &'a Listing,
+    listing: Listing,
     entries: &'a [JournalEntry],
     link: ArchiveLink,
     ends: Vec<LogEnd>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(
+        archive: &'a Archive,
+        journal: &'a JournalContents,
+        newest: &JournalEntry,
+    ) -> Result<Self, Error> {
+        archive.check_location()?;
+        let (listing, link) = (archive.list()?, journal.link_to(archive.id()));
+        let ends = timeline_ends(archive, &listing, newest.source.cluster, link)?;
+        Ok(Self { archive, listing, entries: &journal.entries, link, ends })
+    }
+
+    /// Whether `archive forget` has erased keys. An old journal could bring them back.
+    fn has_erased_keys(&self) -> Result<bool, Error> {
+        let inventory = self.archive.inventory(self.ends.iter().map(|end| end.timeline))?;
+        let mut segments = self.ends.iter().flat_map(|end| inventory.log(end.timeline));
+        Ok(self.listing.bases.iter().any(|base| base.header.facts.has_erased)
+            || segments.any(SegmentEntry::is_redacted))
+    }
+
     /// The entries without a gap that include `revision`.
     fn run_with(&self, timeline: TimelineId, revision: Revision) -> JournalView {
         let mut runs = self.entries.chunk_by(|one, next| one.last.later(1) == Some(next.first));
@@ -159,8 +179,8 @@ impl Search<'_> {
         JournalView::new(timeline, run.unwrap_or_default().to_vec()).with_link(self.link)
     }
 
-    fn comparison<'a>(&'a self, run: &'a JournalView) -> Comparison<'a> {
-        Comparison { archive: self.archive, listing: self.listing, run }
+    fn comparison<'b>(&'b self, run: &'b JournalView) -> Comparison<'b> {
+        Comparison { archive: self.archive, listing: &self.listing, run }
     }
 
     /// Whether a timeline is known to have the journal's last revision.
@@ -169,6 +189,25 @@ impl Search<'_> {
             let run = self.run_with(end.timeline, newest.last);
             if end.last == newest.last && self.continues_until(&run, end)?.is_some()
                 || self.comparison(&run).is_same_at(newest.last)? == Some(true)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a timeline was written before and after the journal's end, has reached its last
+    /// revision, and is not known to differ. A cluster has only one history at a time.
+    fn was_written_beyond(&self, newest: &JournalEntry) -> Result<bool, Error> {
+        for end in self.ends.iter().filter(|end| end.last >= newest.last) {
+            let mut bases = self.listing.bases.iter();
+            let has_begun = self.link.names(end.timeline)
+                || bases.any(|it| it.timeline() == end.timeline && it.time() <= newest.state_at);
+            let has_ended = end.time().0.saturating_add(SIMULTANEOUS_MS) < newest.state_at.0;
+            let run = self.run_with(end.timeline, newest.last);
+            if has_begun
+                && !has_ended
+                && self.comparison(&run).is_same_at(newest.last)? != Some(false)
             {
                 return Ok(true);
             }
@@ -209,6 +248,7 @@ impl Search<'_> {
                 cluster: last.source.cluster,
                 revision: first.first,
                 since,
+                resumed_at: since,
                 until: last.state_at,
             });
             self.archive.has_observed_end(&run.clone().with_watched(watched), end)

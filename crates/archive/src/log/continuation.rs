@@ -87,8 +87,9 @@ impl Archive {
         if !self.has_observed_end(log, &end)? {
             return Ok(false);
         }
-        // A process that was watching at that time has not been reverted since.
-        if log.watched.is_some_and(|it| it.since.0.saturating_add(MIN_SPAN_MS) <= end.time().0) {
+        // A process that has watched without a pause since that time has not been reverted.
+        if log.watched.is_some_and(|it| it.resumed_at.0.saturating_add(MIN_SPAN_MS) <= end.time().0)
+        {
             return Ok(true);
         }
         let comparison = Comparison { archive: &unlock(self.clone()), listing: &listing, run: log };

@@ -52,9 +52,8 @@ pub struct Journal {
 
 impl Journal {
     /// Opens or creates the journal in a directory. A corrupt file is deleted together with all
-    /// older files. A journal that received nothing for a day is cleared: by then, archives no
-    /// longer record what was erased, and the journal must not reintroduce it.
-    pub fn open(directory: &Path, max_bytes: u64, now: Moment) -> Result<Self, Error> {
+    /// older files.
+    pub fn open(directory: &Path, max_bytes: u64) -> Result<Self, Error> {
         let path = directory.join("lock");
         let lock = open_lock_file(&path).map_err(|error| spool_error(&path, &error))?;
         if lock.try_lock().is_err() {
@@ -92,7 +91,7 @@ impl Journal {
                 None => std::fs::remove_file(&path).map_err(|error| spool_error(&path, &error))?,
             }
         }
-        if journal.newest().is_none_or(|kept| kept.is_old(now)) {
+        if journal.newest().is_none() {
             // There is no evidence that the cluster still has the same history.
             journal.clear()?;
         }
@@ -100,7 +99,7 @@ impl Journal {
     }
 
     /// The newest entry in a journal directory, read without the lock. `None` if there is none, or
-    /// if opening would clear the journal.
+    /// if it is [old](JournalEntry::is_old).
     pub fn newest_in(directory: &Path, now: Moment) -> Result<Option<JournalEntry>, Error> {
         // The newest file is incomplete while it is being written, and after a crash.
         let paths = list_files(directory, ENTRY_EXTENSION)?;
@@ -443,7 +442,7 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`]. This journal is unchanged after an error.
-    pub fn rotate_to(&mut self, directory: &Path, now: Moment) -> Result<(), Error> {
+    pub fn rotate_to(&mut self, directory: &Path) -> Result<(), Error> {
         let next = self.directory.with_extension(NEXT_EXTENSION);
         for old in [directory, &next] {
             match std::fs::remove_dir_all(old) {
@@ -454,7 +453,7 @@ impl Journal {
             }
         }
         let begun =
-            self.create_successor(&next, now).inspect_err(|_| _ = std::fs::remove_dir_all(&next));
+            self.create_successor(&next).inspect_err(|_| _ = std::fs::remove_dir_all(&next));
         let mut begun = begun?;
         let own = self.directory.clone();
         let moved = std::fs::rename(&own, directory).and_then(|()| {
@@ -469,8 +468,8 @@ impl Journal {
 
     /// Creates an empty journal that keeps the writer ID, the authentication status and the
     /// timelines that were left.
-    fn create_successor(&self, directory: &Path, now: Moment) -> Result<Self, Error> {
-        let next = Self::open(directory, self.max_bytes, now)?;
+    fn create_successor(&self, directory: &Path) -> Result<Self, Error> {
+        let next = Self::open(directory, self.max_bytes)?;
         let mut small = list_files(&self.directory, ABANDONED_EXTENSION)?;
         small.extend([WRITER_FILE, AUTH_FILE, MEMBERS_FILE].map(|name| self.directory.join(name)));
         for path in small.iter().filter(|path| path.exists()) {

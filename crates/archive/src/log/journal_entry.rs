@@ -133,7 +133,7 @@ impl JournalEntry {
     }
 
     /// Whether the entry is at least a day old. By then, an archive may no longer record which of
-    /// its keys were erased.
+    /// its keys were erased, so capture does not resume from it.
     pub fn is_old(&self, now: Moment) -> bool {
         now.0.saturating_sub(self.state_at.0) >= GRACE_PERIOD_MS
     }

@@ -10,6 +10,7 @@ mod backlog;
 mod branch;
 mod continuation;
 pub(crate) mod digest_row;
+mod end_guard;
 mod journal;
 mod journal_entry;
 mod journal_link;

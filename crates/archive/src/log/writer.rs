@@ -7,6 +7,7 @@
 //! A writer releases its claim by creating the next one with the flag `released`. A standby thus
 //! polls a single name to learn of both a release and a takeover.
 
+use super::end_guard::EndGuard;
 use super::merge::Merger;
 use super::segment_builder::{PendingSegment, SourceMember};
 use crate::catalog::inventory::Inventory;
@@ -108,9 +109,10 @@ impl LogEnd {
 }
 
 /// Writes the change log of a timeline for as long as its claim is the newest.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct LogWriter {
     tenure: WriterTenure,
+    end: EndGuard,
     /// The last segment created, while it is not yet confirmed as part of the log.
     unconfirmed: Option<((Revision, Revision, Moment), WrittenSegment)>,
     /// The name of the latest heartbeat segment.
@@ -136,8 +138,8 @@ pub struct ClaimHandle {
 /// One writer's turn on the change log of a timeline, numbered by its epoch.
 #[derive(Clone, Debug)]
 pub(super) struct WriterTenure {
-    archive: Archive,
-    timeline: TimelineId,
+    pub(super) archive: Archive,
+    pub(super) timeline: TimelineId,
     pub(super) epoch: Epoch,
     writer: ObjectId,
 }
@@ -284,7 +286,8 @@ impl Archive {
             }
         }
         let tenure = WriterTenure { archive: self.clone(), timeline, epoch, writer };
-        Ok(LogWriter { tenure, unconfirmed: None, last_heartbeat: None, extended_to: None })
+        let end = EndGuard::default();
+        Ok(LogWriter { tenure, end, unconfirmed: None, last_heartbeat: None, extended_to: None })
     }
 
     /// The highest epoch of a timeline's segments, or [`Epoch::NONE`].
@@ -325,6 +328,12 @@ impl LogWriter {
         self.tenure.timeline
     }
 
+    /// Sets the time without a segment after which a standby takes over. After such a pause, the end
+    /// of the log is listed before the next segment.
+    pub fn set_takeover_timeout(&mut self, timeout: Duration) {
+        self.end.max_pause = timeout.try_into().unwrap_or(self.end.max_pause);
+    }
+
     /// Writes a pending segment to the log. The segment is durably part of the log only if this
     /// call succeeds. After a storage failure, the same segment may be appended again.
     ///
@@ -342,18 +351,35 @@ impl LogWriter {
             // The earlier attempt may have written under the mount point while the file system was
             // unmounted.
             Some((_, created)) if self.tenure.exists(&created.name)? => created,
-            _ => self.tenure.create(pending, now)?,
+            _ => self.create(pending, now)?,
         };
         self.unconfirmed = Some((own, written.clone()));
         self.extend_locks(pending.first)?;
-        self.check_claim()?;
+        if !self.tenure.archive.store().has_server() {
+            self.tenure.check_own_claim()?;
+        }
+        self.tenure.check_next_claim()?;
         self.unconfirmed = None;
         // The new segment supersedes the previous heartbeat.
         let beat = pending.is_empty().then(|| written.name.clone());
         if let Some(before) = std::mem::replace(&mut self.last_heartbeat, beat) {
             let _ = self.tenure.archive.store().remove(&before);
         }
+        self.end.on_written(&self.tenure);
         Ok(written)
+    }
+
+    /// Creates a segment, unless the log has another end than this writer knows.
+    fn create(&mut self, pending: &PendingSegment, now: Moment) -> Result<WrittenSegment, Error> {
+        let Self { tenure, end, .. } = self;
+        // A server cannot be unmounted, so the claim is read first. The response has its time.
+        if tenure.archive.store().has_server() {
+            tenure.check_own_claim()?;
+        }
+        if !end.admits(tenure, pending)? {
+            return Err(tenure.archive.superseded_error(tenure.timeline, tenure.epoch));
+        }
+        tenure.create(pending, now)
     }
 
     /// Extends the object lock of everything that the restore points from `first` on need. Sends
@@ -550,15 +576,22 @@ impl WriterTenure {
     }
 
     pub(super) fn check(&self) -> Result<(), Error> {
-        let own = names::claim(self.timeline, self.epoch);
-        let gone = || Error::ClaimMissing { object: self.archive.store().full_name(&own) };
+        self.check_own_claim()?;
+        self.check_next_claim()
+    }
+
+    fn check_own_claim(&self) -> Result<(), Error> {
         match self.archive.read_claim(self.timeline, self.epoch) {
-            Ok(claim) if claim.writer == self.writer => {}
-            Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
-                return Err(error.into());
+            Ok(claim) if claim.writer == self.writer => Ok(()),
+            Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => Err(error.into()),
+            _ => {
+                let own = names::claim(self.timeline, self.epoch);
+                Err(Error::ClaimMissing { object: self.archive.store().full_name(&own) })
             }
-            _ => return Err(gone()),
         }
+    }
+
+    pub(super) fn check_next_claim(&self) -> Result<(), Error> {
         let next = self.epoch.next().ok_or(Error::Panicked)?;
         match self.archive.store().read(&names::claim(self.timeline, next), MAX_JSON_BYTES) {
             Err(error) if error.kind == StoreErrorKind::NotFound => Ok(()),

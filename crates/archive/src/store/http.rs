@@ -7,6 +7,7 @@
 //! exception is a server that has never responded: its address is probably wrong, so the user
 //! should see the error without delay.
 
+use super::clock::ServerClock;
 use super::location::Provider;
 pub(super) use super::response::ErrorResponse;
 use super::response::{embedded_error, may_embed_error};
@@ -150,6 +151,8 @@ pub(super) struct Connector {
     /// The provider whose rules decide which errors are retried.
     provider: Provider,
     limiter: Option<Arc<RateLimiter>>,
+    /// The time of the latest response on the route to the storage.
+    pub(super) clock: Arc<ServerClock>,
 }
 
 impl Connector {
@@ -159,6 +162,7 @@ impl Connector {
             host_local: Route::new(options, Proxies::default())?,
             provider,
             limiter: options.bandwidth.map(RateLimiter::new).map(Arc::new),
+            clock: Arc::default(),
         })
     }
 
@@ -234,7 +238,8 @@ impl Connector {
             None => host.to_owned(),
         };
         let inspects_body = may_embed_error(self.provider, request.method(), request.uri());
-        let route = if is_host_local(&request) { &self.host_local } else { &self.remote };
+        let is_local = is_host_local(&request);
+        let route = if is_local { &self.host_local } else { &self.remote };
         let progress = Arc::new(StallTimer::default());
         let request = self.to_reqwest(request, &progress)?;
         let answered = route.has_responded.load(Ordering::Relaxed);
@@ -249,6 +254,9 @@ impl Connector {
         route.has_responded.store(true, Ordering::Relaxed);
         let (mut parts, body) = http::Response::<reqwest::Body>::from(answer).into_parts();
         expiry::attach(&mut parts);
+        if !is_local {
+            self.clock.record(&parts.headers);
+        }
         let body = response_stream(body, self.limiter.clone(), host.clone());
         let answer = if parts.status.is_success() {
             let body = HttpResponseBody::new(StreamBody::new(body));

@@ -5,6 +5,7 @@
 //! complete.
 
 mod azure;
+mod clock;
 mod codes;
 mod copies;
 mod create;
@@ -40,6 +41,7 @@ mod upload;
 mod variables;
 pub(crate) mod versions;
 
+pub(crate) use clock::StorageTime;
 pub(crate) use copies::Copies;
 pub use error::{StoreError, StoreErrorKind};
 pub use expiry::{Expiry, ExpiryCheck, ExpiryStatus};
@@ -124,6 +126,8 @@ struct StoreInner {
     bucket_at_endpoint: Option<Arc<dyn ObjectStore>>,
     /// The expiry dates in the latest responses, if the store is a bucket.
     announcements: Option<Arc<expiry::Announcements>>,
+    /// The time of the latest response, if the store is a bucket.
+    server_clock: Option<Arc<clock::ServerClock>>,
     /// The storage class of new objects, if they cannot be read at once.
     offline_class: Option<Arc<str>>,
     /// The root directory, if the store is a local directory.
@@ -219,6 +223,7 @@ impl Store {
             view: None,
             bucket_at_endpoint: None,
             announcements: None,
+            server_clock: None,
             offline_class: None,
             root: None,
             is_single_writer: false,

@@ -137,6 +137,7 @@ impl Store {
         if options.retention.is_some() && provider != Provider::S3 {
             return Err(settings("object lock is supported only for S3 buckets"));
         }
+        let server_clock = Arc::clone(&connector.clock);
         let builder = BackendBuilder { bucket, prefix, endpoint, options, connector };
         let built = match (aws, provider) {
             (Some(aws), _) => builder.s3(aws),
@@ -153,6 +154,7 @@ impl Store {
         let objects: Arc<dyn ObjectStore> = Arc::new(objects);
         let mut store = Self::new(objects, shown, secrets, s3)?;
         store.inner.bucket_at_endpoint = bucket_at_endpoint;
+        store.inner.server_clock = Some(server_clock);
         store.inner.announcements = Some(Arc::default());
         store.inner.offline_class = options.new_objects.offline_class(provider).map(Arc::from);
         Ok(store)

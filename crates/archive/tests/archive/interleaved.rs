@@ -532,7 +532,7 @@ impl Round {
     /// Captures a cluster into the log with at most two claims, and merges segments along the way.
     fn follow(&self, actor: usize, keyspace: &Keyspace, turns: &Mutex<Vec<LogTurn>>) {
         let (archive, spool) = (self.archive(actor).unwrap(), a_spool());
-        let mut journal = Journal::open(spool.path(), 1 << 20, self.now()).unwrap();
+        let mut journal = Journal::open(spool.path(), 1 << 20).unwrap();
         for _ in 0..2 {
             match self.follow_once(&archive, (actor, keyspace), &mut journal, turns) {
                 Ok(()) => return,

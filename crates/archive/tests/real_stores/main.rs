@@ -11,3 +11,4 @@ mod old_versions;
 mod real_object_lock;
 mod real_stores;
 mod retention_policy;
+mod reverted_writer;

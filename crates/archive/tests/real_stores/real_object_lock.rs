@@ -277,7 +277,7 @@ fn point_in_the_log_outlives_older_locks() {
         copy(&from, open_at(&s3.bucket, "copy", Some((RetentionMode::Compliance, days * DAY))));
         check("copy", keyspace, days);
     };
-    let mut journal = Journal::open(&spool.path().join("journal"), 1 << 30, now()).unwrap();
+    let mut journal = Journal::open(&spool.path().join("journal"), 1 << 30).unwrap();
     // A longer period has the same effect as the passing of time.
     for days in [1, 5] {
         let mut writer = locked(days).claim(timeline, HOST, "here", now()).unwrap();

@@ -14,7 +14,7 @@ fn options(bucket: &Bucket) -> StoreOptions {
     }
 }
 
-fn open(bucket: &Bucket, prefix: &str) -> Store {
+pub fn open(bucket: &Bucket, prefix: &str) -> Store {
     Store::open(&Location::parse(&bucket.url(prefix)).unwrap(), &options(bucket)).unwrap()
 }
 

@@ -354,7 +354,7 @@ impl Driver {
             return Ok(self.journal.clear()?);
         };
         let directory = journals::retired_directory(self.journal.directory(), (self.now)());
-        if self.journal.rotate_to(&directory, (self.now)()).is_ok() {
+        if self.journal.rotate_to(&directory).is_ok() {
             self.old_journals.on_retired();
             return Ok(());
         }

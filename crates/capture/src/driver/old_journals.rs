@@ -1,5 +1,5 @@
 //! The thread that uploads the journals of ended timelines. They may hold the only copy of changes
-//! that an unreachable archive has not received.
+//! that an unreachable archive has not received, so one is deleted only when its archives have them.
 
 use super::api::ArchiveUnlocker;
 use super::journals::{is_retired, journal_directories};
@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use rekindle_archive::format::ArchiveId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Backlog, Error, Journal, JournalContents, WriterActivity};
+use rekindle_etcd::Revision;
 use rekindle_os::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,6 +23,8 @@ use std::time::{Duration, Instant};
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Interval between searches for old journals, while no upload is pending.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(600);
+/// Interval at which a journal that cannot be uploaded is compared and reported again.
+const KEPT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The context of the thread.
 pub(super) struct Uploader {
@@ -74,10 +77,20 @@ enum Upload {
     Pending,
     /// Another writer has the claim. It was last seen to be active at this time.
     Waiting(Box<WriterActivity>, Instant),
-    /// The journal is not known to continue a timeline, and is kept until it expires.
-    Kept,
+    /// At this time, the archive lacked changes that were not known to continue a timeline.
+    Kept(Instant),
     /// The archive with this ID needs nothing from the journal.
     Complete(ArchiveId),
+}
+
+impl Upload {
+    fn is_open(&self) -> bool {
+        matches!(self, Self::Pending | Self::Waiting(..))
+    }
+
+    fn is_due(&self) -> bool {
+        self.is_open() || matches!(self, Self::Kept(at) if at.elapsed() >= KEPT_INTERVAL)
+    }
 }
 
 /// The state of each journal, by its directory and the index of the archive.
@@ -110,9 +123,7 @@ impl Uploader {
             let open = |is_relevant: fn(&Path) -> bool| -> BTreeSet<usize> {
                 let journals = uploads.iter().filter(|(directory, _)| is_relevant(directory));
                 let states = journals.flat_map(|(_, states)| states);
-                let open =
-                    states.filter(|(_, it)| matches!(it, Upload::Pending | Upload::Waiting(..)));
-                open.map(|(archive, _)| *archive).collect()
+                states.filter(|(_, it)| it.is_open()).map(|(archive, _)| *archive).collect()
             };
             *incomplete.lock() = open(is_retired);
             drop(request.take());
@@ -138,26 +149,38 @@ impl Uploader {
     fn upload(&self, directory: &Path, states: &mut BTreeMap<usize, Upload>) -> Result<bool, ()> {
         let (own_directory, own) = &self.own;
         let is_own = directory == own_directory;
-        // Another capture on this host may be using the journal. Opening it clears it once it has
-        // expired.
-        let open = || Journal::open(directory, self.journal_max, (self.now)()).map_err(drop);
+        // Another capture on this host may be using the journal.
+        let open = || Journal::open(directory, self.journal_max).map_err(drop);
         let contents = if is_own { own.clone() } else { open()?.contents().map_err(drop)? };
         let mut remaining: BTreeSet<_> = contents.archives().collect();
-        let is_related = contents.newest().is_some() && !remaining.is_empty();
+        let linked = remaining.len();
+        let is_related = contents.newest().is_some() && linked > 0;
+        let mut is_complete = true;
         for (index, opener) in self.openers.iter().enumerate().filter(|_| is_related) {
             let state = states.entry(index).or_default();
-            if matches!(state, Upload::Pending | Upload::Waiting(..)) {
+            if state.is_due() {
                 let task = Task { uploader: self, index, directory, contents: &contents, is_own };
                 let opened = opener.lock()();
                 let result = opened.map(|archive| task.run(archive, std::mem::take(state)));
                 *state = result.ok().and_then(Result::ok).unwrap_or_default();
             }
-            if let Upload::Complete(archive) = state {
-                remaining.remove(archive);
+            match state {
+                Upload::Complete(archive) => _ = remaining.remove(archive),
+                _ => is_complete = false,
             }
         }
-        let is_useless = contents.newest().is_none() || is_related && remaining.is_empty();
-        Ok(is_useless && is_retired(directory) && std::fs::remove_dir_all(directory).is_ok())
+        let Some(newest) = contents.newest() else {
+            return Ok(is_retired(directory) && std::fs::remove_dir_all(directory).is_ok());
+        };
+        // A link may name an archive that is no longer configured. A journal with only such links
+        // belongs to another capture.
+        let is_own_archive = linked == 0 || remaining.len() < linked;
+        let has_expired = newest.is_old((self.now)()) && is_complete && is_own_archive;
+        if is_retired(directory) {
+            let is_useless = has_expired || is_related && remaining.is_empty();
+            return Ok(is_useless && std::fs::remove_dir_all(directory).is_ok());
+        }
+        Ok(has_expired && !is_own && open()?.clear().is_ok())
     }
 }
 
@@ -186,14 +209,12 @@ impl Task<'_> {
         let archive = if self.is_own { archive } else { unlock(archive) };
         let backlog = Backlog::find(&archive, self.contents, now())?;
         let is_relevant = |backlog: &Backlog| {
-            !self.is_own || backlog.is_deliverable() && Some(backlog.timeline()) == written
+            backlog.is_deliverable() && (!self.is_own || Some(backlog.timeline()) == written)
         };
-        let Some(backlog) = backlog.filter(is_relevant) else { return Ok(complete) };
-        if !backlog.is_deliverable() {
-            let directory = self.directory.to_owned();
-            self.emit(CaptureEvent::BacklogKept { archive: self.index, directory, until });
-            return Ok(Upload::Kept);
-        }
+        let Some(backlog) = backlog.filter(is_relevant) else {
+            let is_complete = self.is_own || Backlog::is_empty(&archive, self.contents)?;
+            return Ok(if is_complete { complete } else { self.keep(&archive, until) });
+        };
         // A writer that is still running has the same changes, and must not be disturbed.
         let activity = archive.activity(backlog.timeline())?;
         if activity.claim.as_ref().is_some_and(|claim| !claim.is_released) {
@@ -218,8 +239,16 @@ impl Task<'_> {
         Ok(match reached {
             reached if reached >= until => complete,
             reached if reached > backlog.archived() => Upload::Pending,
-            _ => Upload::Kept,
+            _ if self.is_own => complete,
+            _ => self.keep(&archive, until),
         })
+    }
+
+    /// Reports that the journal stays in the spool.
+    fn keep(&self, archive: &Archive, until: Revision) -> Upload {
+        let (directory, has_key) = (self.directory.to_owned(), archive.can_decrypt());
+        self.emit(CaptureEvent::BacklogKept { archive: self.index, directory, until, has_key });
+        Upload::Kept(Instant::now())
     }
 
     fn emit(&self, event: CaptureEvent) {

@@ -121,7 +121,12 @@ impl CaptureContext {
         emit: &mut dyn FnMut(CaptureEvent),
     ) -> Result<CaptureOutcome, Error> {
         let directory = journals::directory(&self.spool, target.cluster, (self.now)());
-        let journal = self.open_journal(&directory)?;
+        let mut journal = self.open_journal(&directory)?;
+        if journal.newest().is_some_and(|newest| newest.is_old((self.now)())) {
+            // The spool may be full, which must not prevent new backups.
+            let retired = journals::retired_directory(&directory, (self.now)());
+            journal.rotate_to(&retired).or_else(|_| journal.clear())?;
+        }
         let machine = Machine::new(self.settings, target.openers.len(), read_tail(&journal)?);
         let machine = machine.with_recent(read_recent(&journal));
         let (mut driver, channels) = self.start_driver(target, runtime, machine, journal)?;
@@ -135,7 +140,7 @@ impl CaptureContext {
     fn open_journal(&self, directory: &Path) -> Result<Journal, Error> {
         let until = Instant::now() + JOURNAL_LOCK_TIMEOUT;
         loop {
-            match Journal::open(directory, self.journal_max, (self.now)()) {
+            match Journal::open(directory, self.journal_max) {
                 Err(rekindle_archive::Error::Spool { .. }) if Instant::now() < until => {
                     std::thread::sleep(TICK_INTERVAL);
                 }

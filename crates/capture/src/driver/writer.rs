@@ -27,8 +27,6 @@ use std::time::{Duration, Instant};
 
 /// Maximum interval at which a standby reads the cluster's state from the driver.
 const STANDBY_TICK: Duration = Duration::from_millis(100);
-/// Minimum step of the wall clock after which the end of the change log is read again.
-const CLOCK_JUMP_MIN: Duration = Duration::from_secs(5);
 /// Initial and maximum backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -85,23 +83,6 @@ struct FailureStreak {
 impl FailureStreak {
     fn new() -> Self {
         Self { is_reported: false, backoff: Backoff::new(RETRY_MIN, RETRY_MAX) }
-    }
-}
-
-/// Compares the wall clock with the monotonic clock, which stands still in the snapshot of a
-/// virtual machine.
-struct ClockWatch(Moment, Instant);
-
-impl ClockWatch {
-    fn new(now: Moment) -> Self {
-        Self(now, Instant::now())
-    }
-
-    /// Whether the wall clock has jumped since the last call.
-    fn has_jumped(&mut self, now: Moment) -> bool {
-        let Self(wall, monotonic) = std::mem::replace(self, Self::new(now));
-        Duration::from_millis(now.0.abs_diff(wall.0)).abs_diff(monotonic.elapsed())
-            >= CLOCK_JUMP_MIN
     }
 }
 
@@ -250,8 +231,9 @@ impl WriterThread {
             },
         };
         let now = (self.now)();
-        let writer =
+        let mut writer =
             archive.claim_after(end.timeline, Some(epoch), self.writer, &self.host, now)?;
+        writer.set_takeover_timeout(self.settings.takeover_timeout());
         *claim = Some(writer.claim_handle());
         // Read the end again: after the claim, only this host can extend the change log.
         let end = archive.log_end(self.cluster.get())?;
@@ -377,7 +359,6 @@ impl WriterThread {
         let liveness = writer.as_ref().and_then(|it| {
             LivenessThread::start(it.liveness_writer(), self.settings.flush_interval / 2).ok()
         });
-        let mut clock = ClockWatch::new((self.now)());
         loop {
             let command = match self.next_command(writer.as_deref(), commands, failures) {
                 Ok(command) => command,
@@ -419,12 +400,6 @@ impl WriterThread {
                 WriterCommand::StoreHashes(hashes) => {
                     self.store_hashes(archive, writer.timeline(), &hashes);
                     continue;
-                }
-                // The host may have been reverted with its memory, so the log may have another end.
-                WriterCommand::WriteHeartbeat(_) | WriterCommand::Write(..)
-                    if clock.has_jumped((self.now)()) =>
-                {
-                    return LoopExit::Reopen { overtaken: false };
                 }
                 WriterCommand::WriteHeartbeat(cut) => (cut, None),
                 WriterCommand::Write(entry, file) => match self.read_piece(archive, &entry, file) {
@@ -658,8 +633,7 @@ mod tests {
         let (spool, timeline) = (tempfile::tempdir().unwrap(), TimelineId([1; 16]));
         let archive = Archive::init_unencrypted(Store::memory().unwrap(), START_TIME).unwrap();
         let claim = || archive.claim(timeline, ObjectId([2; 16]), "here", START_TIME).unwrap();
-        let (mut journal, mut before) =
-            (Journal::open(spool.path(), 1 << 20, START_TIME).unwrap(), claim());
+        let (mut journal, mut before) = (Journal::open(spool.path(), 1 << 20).unwrap(), claim());
         let mut builder = SegmentBuilder::new(Revision::new(2).unwrap());
         for _ in 0..10 {
             let kv = KeyValue { key: b"key", ..KeyValue::default() };

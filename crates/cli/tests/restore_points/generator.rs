@@ -259,7 +259,7 @@ impl<'a> Generator<'a> {
         let now = self.now();
         self.cluster.capture = None;
         let directory = self.cluster.spool.path().join(format!("journal-{}", self.elapsed_s));
-        let journal = Journal::open(&directory, 1 << 30, now).unwrap();
+        let journal = Journal::open(&directory, 1 << 30).unwrap();
         let writer = self.archive.claim(timeline, HOST, "here", now).unwrap();
         self.cluster.capture = Some((writer, journal));
     }

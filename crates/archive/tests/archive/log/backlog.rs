@@ -1,7 +1,7 @@
 //! Tests of delivering a journal without a capture.
 
 use super::following::Following;
-use crate::keyspaces::{Keyspace, advance, cut, cut_at, now, now_is, revision};
+use crate::keyspaces::{Keyspace, advance, all_of, cut, cut_at, forget, now, now_is, revision};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Backlog, Error, GRACE_PERIOD_MS, Journal};
 
@@ -9,7 +9,7 @@ use rekindle_archive::{Backlog, Error, GRACE_PERIOD_MS, Journal};
 fn standby(following: &Following, keyspace: &Keyspace, ranges: &[(i64, i64)]) -> Journal {
     advance(60_000);
     let directory = following.saving.spool.path().join("standby");
-    let mut journal = Journal::open(&directory, 1 << 30, now_is()).unwrap();
+    let mut journal = Journal::open(&directory, 1 << 30).unwrap();
     journal.clear().unwrap();
     for (first, last) in ranges {
         journal.add(&cut(keyspace, *first, *last)).unwrap();
@@ -20,6 +20,10 @@ fn standby(following: &Following, keyspace: &Keyspace, ranges: &[(i64, i64)]) ->
 
 fn find(following: &Following, journal: &Journal) -> Option<Backlog> {
     Backlog::find(&following.saving.archive, &journal.contents().unwrap(), now_is()).unwrap()
+}
+
+fn is_empty(following: &Following, journal: &Journal) -> bool {
+    Backlog::is_empty(&following.saving.archive, &journal.contents().unwrap()).unwrap()
 }
 
 #[test]
@@ -36,8 +40,47 @@ fn the_writers_journal_is_delivered_up_to_its_limit() {
     assert!(matches!(following.writer.check_claim(), Err(Error::WriterSuperseded { .. })));
     let rest = find(&following, &following.journal).unwrap();
     assert_eq!((rest.archived(), rest.is_deliverable()), (revision(end + 5), false));
-    advance(GRACE_PERIOD_MS);
-    assert!(find(&following, &following.journal).is_none());
+    assert!(!is_empty(&following, &following.journal));
+}
+
+/// After a day, the archive may no longer record which revisions had an erased key.
+#[test]
+fn an_old_journal_is_delivered_unless_keys_were_erased() {
+    for has_erased in [false, true] {
+        let mut following = Following::new();
+        let (archive, end) = (following.saving.archive.clone(), following.end);
+        let timeline = following.writer.timeline();
+        following.write(5);
+        following.journal.link(archive.id(), timeline, Some(revision(end))).unwrap();
+        following.journal.add(&cut(&following.keyspace, end + 1, end + 5)).unwrap();
+        if has_erased {
+            forget(&archive, &all_of("/key/1"), &now).unwrap();
+        }
+        advance(30 * GRACE_PERIOD_MS);
+        let backlog = find(&following, &following.journal).unwrap();
+        assert_eq!(backlog.is_deliverable(), !has_erased);
+        if !has_erased {
+            backlog.deliver(&archive, "here", now).unwrap();
+        }
+        assert_eq!(is_empty(&following, &following.journal), !has_erased);
+    }
+}
+
+/// The timeline has gone on without the host, with the same changes or with other ones.
+#[test]
+fn a_journal_that_a_timeline_has_passed_is_kept_if_it_differs() {
+    let mut following = Following::new();
+    let (mut other, base) = (following.keyspace.clone(), following.end);
+    following.write(5);
+    (0..5).for_each(|_| other.write(&[("/always", false)], 100));
+    for (keyspace, is_same) in [(other, false), (following.keyspace.clone(), true)] {
+        let journal = standby(&following, &keyspace, &[(base + 1, base + 5)]);
+        advance(60_000);
+        following.write(5);
+        following.follow();
+        assert!(find(&following, &journal).is_none());
+        assert_eq!(is_empty(&following, &journal), is_same);
+    }
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn base_does_not_refer_to_foreign_log() {
             other.write(&changes[..records], 100);
         }
         let path = following.saving.spool.path().join("another");
-        let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
+        let mut journal = Journal::open(&path, 1 << 30).unwrap();
         let first = base.facts.last.get() + 1;
         journal.add(&cut(&other, first, other.revision)).unwrap();
         let view = journal.view(timeline, revision(other.revision));
@@ -280,7 +280,7 @@ fn new_writer_detects_log_mismatch() {
             cluster.compact(cluster.revision);
         }
         let (archive, elsewhere) = (&following.saving.archive, a_spool());
-        let journal = Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
+        let journal = Journal::open(&elsewhere.path().join("journal"), 1 << 30).unwrap();
         let view = journal.view(following.writer.timeline(), revision(following.end));
         save_as(archive, &cluster, elsewhere.path(), (Some(&view), true)).unwrap();
         check_is_disputed(archive, wrong);
@@ -405,8 +405,7 @@ fn host_with_same_observations_continues_timeline() {
         following.write(3);
         let timeline = following.writer.timeline();
         let elsewhere = a_spool();
-        let mut journal =
-            Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
+        let mut journal = Journal::open(&elsewhere.path().join("journal"), 1 << 30).unwrap();
         // The other host's journal has different segment boundaries, and begins later.
         for (number, (from, to)) in
             [(first + 1, first + 2), (first + 3, first + 7)].iter().enumerate()
@@ -455,8 +454,7 @@ fn standby_continues_timeline_after_idle_period() {
         following.writer.append(&burst, now()).unwrap();
         following.writer.append(&beat.unwrap(), now()).unwrap();
         let elsewhere = a_spool();
-        let mut journal =
-            Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
+        let mut journal = Journal::open(&elsewhere.path().join("journal"), 1 << 30).unwrap();
         journal.add(&burst).unwrap();
         journal.add(&later).unwrap();
         // A base backup views the journal up to the archive's end. A takeover views all of it.
@@ -487,7 +485,7 @@ fn heartbeat_during_the_watch_shows_one_history() {
     // Times are relative to the heartbeat. `next` is when the standby received the next revision.
     let check = |case: &str, start: i64, (since, until): (i64, i64), next: Option<i64>, want| {
         let spool = a_spool();
-        let mut journal = Journal::open(&spool.path().join("journal"), 1 << 30, now_is()).unwrap();
+        let mut journal = Journal::open(&spool.path().join("journal"), 1 << 30).unwrap();
         if let Some(next) = next {
             let at = |_| Moment(heartbeat + next);
             journal.add(&cut_at(&following.keyspace, end + 1, end + 1, at)).unwrap();
@@ -496,6 +494,7 @@ fn heartbeat_during_the_watch_shows_one_history() {
             cluster: witness().cluster,
             revision: revision(start),
             since: Moment(heartbeat + since),
+            resumed_at: Moment(heartbeat + since),
             until: Moment(heartbeat + until),
         };
         let view = journal.view(following.writer.timeline(), revision(end));
@@ -531,7 +530,7 @@ fn host_with_other_observations_starts_new_timeline() {
         following.writer.append(&at_once, now()).unwrap();
     }
     let elsewhere = a_spool();
-    let mut journal = Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
+    let mut journal = Journal::open(&elsewhere.path().join("journal"), 1 << 30).unwrap();
     journal.add(&cut_at(&other, first, first + 3, at)).unwrap();
     let timeline = following.writer.timeline();
     let view = journal.view(timeline, revision(first + 3));

@@ -35,8 +35,7 @@ impl Following {
             keyspace.write(&[(&format!("/key/{}", number % 7), false)], 200);
         }
         let base = saving.save(&keyspace);
-        let journal =
-            Journal::open(&saving.spool.path().join("journal"), 1 << 30, now_is()).unwrap();
+        let journal = Journal::open(&saving.spool.path().join("journal"), 1 << 30).unwrap();
         let writer = saving.archive.claim(base.facts.timeline, HOST, "here", now()).unwrap();
         let end = keyspace.revision;
         Self { saving, keyspace, journal, writer, end }
@@ -68,7 +67,7 @@ impl Following {
         let timeline = writer.timeline();
         drop((journal, writer));
         let directory = saving.spool.path().join("journal");
-        let journal = Journal::open(&directory, 1 << 30, now_is()).unwrap();
+        let journal = Journal::open(&directory, 1 << 30).unwrap();
         let writer = saving.archive.claim(timeline, HOST, "here", now()).unwrap();
         Self { saving, keyspace, journal, writer, end }
     }

@@ -17,14 +17,14 @@ fn journal_persists_entries() {
     let path = directory.path().join("journal");
     let cuts: Vec<_> = (0..4).map(|n| cut(&keyspace, 2 + n * 10, 11 + n * 10)).collect();
     let id = {
-        let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
-        let other = Journal::open(&path, 1 << 30, now_is()).unwrap_err();
+        let mut journal = Journal::open(&path, 1 << 30).unwrap();
+        let other = Journal::open(&path, 1 << 30).unwrap_err();
         assert!(other.to_string().contains("locked by another continuous backup"), "{other}");
         cuts.iter().for_each(|cut| journal.add(cut).unwrap());
         journal.writer_id().unwrap()
     };
     let archive = following_id();
-    let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
+    let mut journal = Journal::open(&path, 1 << 30).unwrap();
     assert_eq!(journal.writer_id().unwrap(), id);
     assert_eq!((journal.first(), journal.last()), (Some(revision(2)), Some(revision(41))));
     for (number, cut) in cuts.iter().enumerate() {
@@ -42,7 +42,7 @@ fn journal_persists_entries() {
     assert_eq!(journal.linked_timeline(archive), None);
     journal.link(archive, timeline, None).unwrap();
     drop(journal);
-    let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
+    let mut journal = Journal::open(&path, 1 << 30).unwrap();
     assert_eq!(journal.linked_timeline(archive), Some(timeline));
     journal.clear().unwrap();
     assert_eq!((journal.first(), journal.linked_timeline(archive)), (None, None));
@@ -50,7 +50,7 @@ fn journal_persists_entries() {
     // The journal has a size limit, and keeps entries on both sides of a gap.
     drop(journal);
     let bytes = cuts[0].content.len() as u64;
-    let mut journal = Journal::open(&path, bytes * 2 + bytes / 2, now_is()).unwrap();
+    let mut journal = Journal::open(&path, bytes * 2 + bytes / 2).unwrap();
     [0, 1, 3].iter().for_each(|n| journal.add(&cuts[*n]).unwrap());
     assert_eq!((journal.first(), journal.last()), (Some(revision(12)), Some(revision(41))));
     assert!(journal.entry_containing(revision(25)).is_none());
@@ -64,20 +64,20 @@ fn journal_persists_entries() {
     // into the next timeline.
     let in_the_way = directory.path().join("file");
     std::fs::write(&in_the_way, "").unwrap();
-    journal.rotate_to(&in_the_way, now_is()).unwrap_err();
+    journal.rotate_to(&in_the_way).unwrap_err();
     assert!(journal.newest().unwrap().read().is_ok());
 
     // A busy archive may read an entry after the journal has been moved. The open file must stay
     // readable.
     let kept = journal.newest().unwrap().clone();
     let file = kept.open_file();
-    journal.rotate_to(&directory.path().join("aside"), now_is()).unwrap();
-    let aside = Journal::open(&directory.path().join("aside"), 1 << 30, now_is()).unwrap();
+    journal.rotate_to(&directory.path().join("aside")).unwrap();
+    let aside = Journal::open(&directory.path().join("aside"), 1 << 30).unwrap();
     assert!(kept.read().is_err() && aside.newest().unwrap().read().is_ok());
     assert_eq!(kept.read_from(file).unwrap(), cuts[1]);
     journal.add(&cuts[0]).unwrap();
     drop(journal);
-    let journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
+    let journal = Journal::open(&path, 1 << 30).unwrap();
     assert_eq!(journal.last(), Some(cuts[0].last), "it goes on where it lay");
 }
 
@@ -93,7 +93,7 @@ fn entries_before_gap_wait_for_their_archive() {
     let (archive, timeline) = (following_id(), TimelineId([3; 16]));
     for waits in [true, false] {
         let directory = a_spool();
-        let open = || Journal::open(directory.path(), 1 << 30, now_is()).unwrap();
+        let open = || Journal::open(directory.path(), 1 << 30).unwrap();
         let mut journal = open();
         journal.add(&cut(&keyspace, 2, 11)).unwrap();
         journal.add(&cut(&keyspace, 12, 21)).unwrap();
@@ -124,7 +124,7 @@ fn corrupt_journal_is_discarded() {
     let path = directory.path().join("journal");
     let mut keyspace = Keyspace::new();
     (0..20).for_each(|_| keyspace.write(&[("k", false)], 100));
-    let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
+    let mut journal = Journal::open(&path, 1 << 30).unwrap();
     let names = |path: &Path| {
         let files = std::fs::read_dir(path).unwrap().map(|file| file.unwrap().path());
         let mut files: Vec<_> =
@@ -146,12 +146,12 @@ fn corrupt_journal_is_discarded() {
                 bytes.truncate(at);
             }
             std::fs::write(&newest, bytes).unwrap();
-            let journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
+            let journal = Journal::open(&path, 1 << 30).unwrap();
             assert_eq!(journal.last(), Some(revision(11)), "byte {at}");
         }
     }
     // Corruption of an older entry is detected only if the entry is read.
-    let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
+    let mut journal = Journal::open(&path, 1 << 30).unwrap();
     journal.add(&cuts[1]).unwrap();
     let oldest = names(&path).remove(0);
     let mut bytes = std::fs::read(&oldest).unwrap();
@@ -162,21 +162,6 @@ fn corrupt_journal_is_discarded() {
         journal.entry_containing(revision(3)).unwrap().read(),
         Err(Error::Journal { .. })
     ));
-}
-
-/// A stale journal is cleared, because the records erased in the meantime can no longer be
-/// determined.
-#[test]
-fn stale_journal_is_cleared() {
-    let mut following = Following::new();
-    following.write(3);
-    following.follow();
-    let path = following.saving.spool.path().join("journal");
-    drop(following.journal);
-    advance(GRACE_PERIOD_MS / 2);
-    assert!(Journal::open(&path, 1 << 30, now_is()).unwrap().newest().is_some());
-    advance(GRACE_PERIOD_MS / 2);
-    assert!(Journal::open(&path, 1 << 30, now_is()).unwrap().newest().is_none());
 }
 
 /// The journal holds changes in plaintext, so it evicts old entries even if the cluster is mostly

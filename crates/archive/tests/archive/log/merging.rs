@@ -148,7 +148,7 @@ fn segments_of_another_host_are_not_merged() {
     let mut following = Following::new();
     let (archive, timeline) = (following.saving.archive.clone(), following.writer.timeline());
     let directory = following.saving.spool.path().join("ours");
-    let mut ours = Journal::open(&directory, 1 << 30, now_is()).unwrap();
+    let mut ours = Journal::open(&directory, 1 << 30).unwrap();
     for _ in 0..9 {
         following.write(1);
         following.follow();
@@ -172,7 +172,7 @@ fn segments_of_another_host_are_not_merged() {
 fn segments_missing_from_journal_are_not_merged() {
     let mut following = Following::new();
     let directory = following.saving.spool.path().join("small");
-    following.journal = Journal::open(&directory, 2000, now_is()).unwrap();
+    following.journal = Journal::open(&directory, 2000).unwrap();
     follow_and_merge(&mut following, 2);
     let segments = segments(&following.saving.archive);
     assert_eq!(of_level(&segments, 0), 120);

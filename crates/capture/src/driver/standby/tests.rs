@@ -64,7 +64,7 @@ impl Scene {
             archive,
             writer,
             builder: SegmentBuilder::new(end.later(1).unwrap()),
-            journal: Journal::open(spool.path(), 1 << 30, START).unwrap(),
+            journal: Journal::open(spool.path(), 1 << 30).unwrap(),
             merges: MergeScheduler::default(),
             last_write: Duration::ZERO,
             observed: Observed { head: Some(end), is_watching: true, ..Observed::default() },

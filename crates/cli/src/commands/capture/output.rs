@@ -139,8 +139,9 @@ impl CaptureReporter {
             CaptureEvent::BacklogUploaded { archive, cluster, until } => {
                 of_archive(false, *archive, self.format_backlog(*archive, *cluster, *until))
             }
-            CaptureEvent::BacklogKept { archive, directory, until } => {
-                of_archive(false, *archive, self.format_kept(*archive, directory, *until))
+            CaptureEvent::BacklogKept { archive, directory, until, has_key } => {
+                let text = format_kept(self.location(*archive), directory, *until, *has_key);
+                of_archive(false, *archive, text)
             }
             CaptureEvent::Stopping => note(STOPPING_MESSAGE.to_owned()),
             CaptureEvent::Notice(notice) => self.notice_line(notice),
@@ -203,17 +204,6 @@ impl CaptureReporter {
         let (location, until) = (self.location(archive), group_digits(until.get()));
         format!(
             "wrote the missing changes of cluster {cluster} to {location}, up to revision {until}"
-        )
-    }
-
-    fn format_kept(&self, archive: usize, directory: &std::path::Path, until: Revision) -> String {
-        format!(
-            "cannot confirm that the changes in {} (up to revision {}) continue a timeline of {}. \
-             They are kept there for a day. With the private key, `rekindle recover` on this host \
-             compares and uploads them",
-            directory.display(),
-            group_digits(until.get()),
-            self.location(archive)
         )
     }
 
@@ -583,6 +573,28 @@ fn activity_line(activity: &WriteActivity) -> Option<ActivityLine> {
             })
         }),
     })
+}
+
+/// Describes an old journal that cannot be uploaded to the archive at `location`.
+fn format_kept(
+    location: &str,
+    directory: &std::path::Path,
+    until: Revision,
+    has_key: bool,
+) -> String {
+    let upload = if has_key {
+        ""
+    } else {
+        " To compare and upload them, restart continuous backup with a private key \
+         (`identityFiles` or REKINDLE_IDENTITY)."
+    };
+    format!(
+        "{location} may lack the changes in {} (up to revision {}), and they are not known to \
+         continue any of its timelines. They are kept there, unencrypted.{upload} If you do not \
+         need them, delete that directory",
+        directory.display(),
+        group_digits(until.get())
+    )
 }
 
 #[cfg(test)]

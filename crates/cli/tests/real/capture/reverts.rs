@@ -69,6 +69,10 @@ struct Scene {
     /// The histories that the clients have written. The last one is the present.
     histories: Vec<History>,
     writes: usize,
+    /// Whether the captures that start get the private key.
+    has_key: bool,
+    /// The number of days by which the clock of the captures that start is ahead.
+    days_later: u32,
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -84,7 +88,17 @@ impl Scene {
         write_key(&identity, &key);
         let cluster = Cluster::start(version, Members(1));
         let histories = vec![History::from([(1, BTreeSet::new())])];
-        Self { cluster, place, identity, captures: [None, None], histories, writes: 0 }
+        let captures = [None, None];
+        Self {
+            cluster,
+            place,
+            identity,
+            captures,
+            histories,
+            writes: 0,
+            has_key: true,
+            days_later: 0,
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -107,6 +121,16 @@ impl Scene {
             self.command(&["capture", "--flush-interval=1s", "--endpoints", &endpoints]);
         command.arg("--archive").arg(self.place.archive()).arg("--archive").arg(spare);
         command.arg("--spool").arg(self.path(HOSTS[host]));
+        if !self.has_key {
+            command.env_remove("REKINDLE_IDENTITY");
+        }
+        if self.days_later > 0 {
+            let mut faketime = Command::new("/usr/bin/faketime");
+            let library = done(faketime.args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
+            command.env("LD_PRELOAD", library.trim());
+            command.env("FAKETIME", format!("+{}d", self.days_later));
+            command.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
         let mut capture = Capturing::start(command);
         capture.wait_for_all(&[&["continuous backup started"], expected].concat());
         self.captures[host] = Some(capture);
@@ -294,6 +318,72 @@ fn a_reverted_writer_does_not_extend_the_old_timeline() {
 #[test]
 fn a_journal_that_continues_no_timeline_starts_one() {
     run(Plan { has_outage: true, has_loss: true, ..ALL });
+}
+
+/// Without the private key, no timeline can start at the last common revision. The journal then
+/// waits for the key, however long that takes.
+#[test]
+fn a_journal_is_kept_until_it_can_start_a_timeline() {
+    let mut scene = Scene::new(Version::LATEST);
+    scene.has_key = false;
+    let empty = scene.histories[0].clone();
+    scene.cluster.member(0).stop();
+    copy(scene.cluster.member(0).data_dir(), &scene.path("empty.image"));
+    scene.cluster.member(0).start();
+    scene.start(0, &["writing to archive"]);
+    fs::create_dir(scene.path(HOSTS[1])).unwrap();
+    scene.write(3);
+    scene.check();
+    scene.take_images();
+    let past = scene.histories[0].clone();
+    scene.write(5);
+    scene.check();
+
+    scene.kill(0);
+    copy(&scene.path("writer.image"), &scene.path(HOSTS[0]));
+    scene.revert_etcd("etcd.image", past);
+    fs::rename(scene.place.archive(), scene.path("away")).unwrap();
+    scene.start(0, &[]);
+    scene.write(9);
+    scene.kill(0);
+    scene.revert_etcd("empty.image", empty);
+    fs::rename(scene.path("away"), scene.place.archive()).unwrap();
+    for days_later in [0, 2] {
+        scene.days_later = days_later;
+        scene.start(0, &["They are kept there"]);
+        scene.write(1);
+        scene.captures[0].take().unwrap().stop();
+    }
+    scene.has_key = true;
+    scene.start(0, &[]);
+    scene.check();
+}
+
+/// The writer keeps its memory, and does not know of the segments that were written meanwhile.
+#[test]
+fn a_writer_that_resumes_after_a_revert_does_not_extend_the_old_timeline() {
+    let mut scene = Scene::new(Version::LATEST);
+    scene.start(0, &["writing to archive"]);
+    scene.start(1, &["standing by"]);
+    (0..6).for_each(|_| scene.write(2));
+    scene.check();
+    scene.take_images();
+    let past = scene.histories[0].clone();
+    let writer = scene.captures[0].take().unwrap();
+    writer.freeze();
+    // The frozen writer must not receive these changes from its connection later.
+    scene.cluster.member(0).kill();
+    scene.cluster.member(0).start();
+    scene.cluster.wait_until_they_serve();
+    scene.write(3);
+    scene.check();
+    scene.kill(1);
+    scene.revert_etcd("etcd.image", past);
+    scene.write(9);
+    writer.thaw();
+    scene.captures[0] = Some(writer);
+    scene.write(1);
+    scene.check();
 }
 
 /// While capture is stopped, another host saves a base backup, and then etcd restarts. It continues

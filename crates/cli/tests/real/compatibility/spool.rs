@@ -15,11 +15,10 @@ fn the_released_journal_and_digest_table_are_used(release: Release) {
     let scratch = Scratch::new(release);
     let archive = Archive::open(Store::directory(&scratch.path("encrypted")).unwrap()).unwrap();
     let base = archive.list().unwrap().bases.pop().unwrap().header.facts;
-    // A journal expires after a day, so the clock is that of the recording.
     let now = || Moment(base.ended_at.0 + 60_000);
     let spool = scratch.path(SPOOL);
     let directory = spool.join(format!("journal-{}", base.cluster));
-    let journal = Journal::open(&directory, 1 << 30, now()).unwrap();
+    let journal = Journal::open(&directory, 1 << 30).unwrap();
     assert_eq!(journal.linked_timeline(archive.id()), Some(base.timeline));
     let (first, last) = (journal.first().unwrap(), journal.last().unwrap());
     assert_eq!((first.get(), last.get()), (5, 11));

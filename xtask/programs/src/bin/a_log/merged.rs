@@ -17,10 +17,7 @@ pub(crate) struct Merged {
 
 impl Merged {
     pub(crate) fn new(spool: &Path) -> Result<Self, Failure> {
-        Ok(Self {
-            journal: Journal::open(spool, 1 << 30, Moment(0))?,
-            merging: MergeScheduler::default(),
-        })
+        Ok(Self { journal: Journal::open(spool, 1 << 30)?, merging: MergeScheduler::default() })
     }
 
     /// Writes a segment and runs the merges that are due. Returns the segment's size in bytes.
