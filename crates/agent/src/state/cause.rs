@@ -226,10 +226,12 @@ impl Outage {
 pub type Outages = BTreeMap<String, Outage>;
 
 impl AgentState {
-    /// Records which outages have begun or ended. `max_lag` is the setting `alerts.maxLag`.
+    /// Records which outages have begun or ended. `max_lag` is the setting `alerts.maxLag`. The
+    /// alerts must be derived next, from the same state.
     pub(crate) fn observe_outages(&mut self, max_lag: Duration, now: Timestamp) {
         self.max_lag = max_lag;
         for state in self.clusters.values_mut() {
+            state.health.is_ahead_of_alerts = false;
             state.observe_outages(max_lag, now);
         }
     }

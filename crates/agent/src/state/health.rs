@@ -60,6 +60,8 @@ pub struct Health {
     pub report: HealthReport,
     /// Time of the last completed check.
     pub checked_at: Option<Timestamp>,
+    /// Whether that check has ended after the alerts were last derived.
+    pub is_ahead_of_alerts: bool,
     /// Start time and latest error message, while the check itself cannot run.
     pub failure: Option<(Timestamp, String)>,
     /// The kind of that failure.
@@ -121,6 +123,7 @@ impl Health {
         }
         self.report = report;
         self.checked_at = Some(now);
+        self.is_ahead_of_alerts = true;
         self.failure = None;
     }
 

@@ -221,9 +221,11 @@ impl Supervisor {
             self.shared.lock().clusters.retain(|name, _| is_configured(name));
             let files =
                 ConfigFiles { original: &self.options.config_path, copy: &self.child_config };
-            self.shared.lock().missed_runs = self.config.alarms.missed_runs;
-            self.shared.lock().observe_outages(self.config.alarms.behind.0, now);
-            let mut found = firing_alerts(&self.shared.lock(), &self.config, files, now);
+            let mut state = self.shared.lock();
+            state.missed_runs = self.config.alarms.missed_runs;
+            state.observe_outages(self.config.alarms.behind.0, now);
+            let mut found = firing_alerts(&state, &self.config, files, now);
+            drop(state);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
             self.shared.lock().accepted = take_accepted(&mut found, &self.config);
             // The dashboard must show an alert before a notification links to it.

@@ -27,6 +27,8 @@ struct Agent {
     second: i64,
     /// Whether the cluster answers continuous backup.
     is_capturing: bool,
+    /// Whether each health check ends between the evaluation of the alerts and the notifications.
+    is_check_late: bool,
 }
 
 impl Agent {
@@ -41,8 +43,14 @@ impl Agent {
         };
         let clusters = [("prod".to_owned(), cluster)].into();
         let state = AgentState { clusters, ..AgentState::new(at(0)) };
-        let mut agent =
-            Self { config, state, tracker: Tracker::default(), second: 0, is_capturing: true };
+        let mut agent = Self {
+            config,
+            state,
+            tracker: Tracker::default(),
+            second: 0,
+            is_capturing: true,
+            is_check_late: false,
+        };
         agent.expect(&[], 601, &[]);
         agent
     }
@@ -71,13 +79,17 @@ impl Agent {
                 cluster.capture.as_mut().unwrap().last_contact = Some(now);
                 cluster.archives.get_mut("/a").unwrap().complete_at = Some(now);
             }
-            if second % CHECK_INTERVAL == 0 {
-                let thresholds = HealthThresholds { failure: 3, success: 2 };
-                cluster.health.apply_report(report.clone(), now, thresholds);
-            }
+            let check = |agent: &mut Self, is_late: bool| {
+                if second % CHECK_INTERVAL == 0 && agent.is_check_late == is_late {
+                    let thresholds = HealthThresholds { failure: 3, success: 2 };
+                    agent.cluster().health.apply_report(report.clone(), now, thresholds);
+                }
+            };
+            check(self, false);
             self.state.observe_outages(self.config.alarms.behind.0, now);
             let files = ConfigFiles { original: Path::new("c"), copy: Path::new("c") };
             let alerts = firing_alerts(&self.state, &self.config, files, now);
+            check(self, true);
             for sent in self.tracker.update_causes(&alerts, &self.state, CHAT, now) {
                 let sign = if sent.is_resolved { '-' } else { '+' };
                 let message = format!("{sign}{} {}", sent.alarm.name, sent.alarm.subject);
@@ -91,7 +103,11 @@ impl Agent {
 
 #[test]
 fn effects_that_fire_before_a_lost_quorum_is_confirmed_wait_for_it() {
-    let mut agent = Agent::start();
+    [false, true].into_iter().for_each(lose_quorum_after_its_effects);
+}
+
+fn lose_quorum_after_its_effects(is_check_late: bool) {
+    let mut agent = Agent { is_check_late, ..Agent::start() };
     agent.expect(&["m3 Down"], 30, &[]);
     agent.is_capturing = false;
     let failure = Some((at(agent.second), "snapshot failed".to_owned()));

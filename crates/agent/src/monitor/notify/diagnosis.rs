@@ -23,7 +23,8 @@ pub(super) fn is_pending(alarm: &Alarm, agent: &AgentState, now: Timestamp) -> b
     let is_checking = state.cluster.as_ref().is_some_and(|cluster| cluster.check.enabled)
         && health.failure.is_none();
     let may_need_etcd = matches!(cause.component, Component::Etcd | Component::Job);
-    let is_unchecked = may_need_etcd && health.checked_at.is_none_or(|at| at < alarm.since);
+    let is_unchecked = may_need_etcd
+        && (health.is_ahead_of_alerts || health.checked_at.is_none_or(|at| at < alarm.since));
     let own_rank = alarm.finding().and_then(finding_rank).unwrap_or(usize::MAX);
     let explains = |problem: &TrackedProblem| finding_rank(&problem.finding.name) < Some(own_rank);
     is_checking && (is_unchecked || unconfirmed(alarm, state, now).any(explains))
