@@ -55,7 +55,9 @@ pub(crate) fn run(
         ..args.options.clone()
     };
     let diagnosis = diagnose(context, &options, &last_verified)?;
-    output::print_verdict(&diagnosis, args.output.format(), diagnosis.exit_status())
+    // An invalid file stays a usage error, even if the agent's copy made a diagnosis possible.
+    let validity = config.map_or(Ok(()), |path| configured::read(path).map(drop));
+    output::print_verdict(&diagnosis, args.output.format(), validity.and(diagnosis.exit_status()))
 }
 
 /// Loads the configuration. While the agent has an alert for an invalid file, loads the copy that

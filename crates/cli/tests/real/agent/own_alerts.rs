@@ -47,7 +47,8 @@ fn assert_shown_everywhere(address: &str, config: &str, alert: &str) {
     let top: Value = serde_json::from_str(&done(["top", "--config", config, "-w=json"])).unwrap();
     assert_eq!(top["alarms"][0]["name"], alert);
     assert_eq!(top["clusters"][0]["standing"], "urgent");
-    let findings = doctor(config, 10);
+    // An invalid configuration is a usage error.
+    let findings = doctor(config, if alert == "ConfigurationBad" { 2 } else { 10 });
     assert!(findings[0]["what"].as_str().unwrap().contains(alert), "{findings:?}");
 }
 
@@ -89,7 +90,7 @@ fn an_invalid_configuration_is_shown_everywhere() {
     Guarding::wait_for_metric(&address, "rekindle_protected{cluster=\"prod\"} 1");
     break_configuration(&mut agent, &config);
     assert_shown_everywhere(&address, &config, "ConfigurationBad");
-    let findings = doctor(&config, 10);
+    let findings = doctor(&config, 2);
     let advice = findings[0]["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
     assert!(exits(2, advice.split(' ').skip(1)).stderr.contains("noSuchKey"));
     agent.stop();
@@ -110,7 +111,7 @@ fn doctor_needs_no_credentials_for_an_agent_with_tls_and_users() {
     let mut agent = Guarding::start(config.as_ref());
     agent.wait_for("agent started");
     break_configuration(&mut agent, &config);
-    let findings = doctor(&config, 10);
+    let findings = doctor(&config, 2);
     let [finding] = &findings[..] else { panic!("{findings:?}") };
     assert!(finding["what"].as_str().unwrap().contains("ConfigurationBad"), "{finding}");
     agent.stop();
