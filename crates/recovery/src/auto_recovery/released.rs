@@ -178,3 +178,14 @@ fn released_calls_between_hosts_are_read_without_loss() {
     let steps = steps_read_without_loss("e9d252d6");
     assert!(steps.iter().eq(["etcd", "fence", "history", "look", "readyz"]), "{steps:?}");
 }
+
+/// Release e9d252d6 added one field to the statements, which it writes only after a fork.
+#[test]
+fn a_vote_keeps_the_field_that_marks_a_conflict() {
+    let disk = serde_json::json!({
+        "cluster": 1, "member": 2, "term": 3, "index": 4, "revision": 5,
+        "conflictsWithArchive": true, "memberships": [["m1"]],
+    });
+    let vote = serde_json::json!({ "data": disk, "fault": null });
+    assert!(is_written_again::<Vote>(vote.to_string().as_bytes()));
+}
