@@ -120,6 +120,8 @@ pub struct ArchiveChecks {
     pub key_failure: Option<(Timestamp, String)>,
     /// The data that verification has found missing or corrupt.
     pub loss: Option<Arc<Loss>>,
+    /// Time when deleted small files were last written back, by any host.
+    pub files_deleted_at: Option<Timestamp>,
     /// Time when the storage last answered, once the verification results have been read.
     pub read_at: Option<Timestamp>,
     /// The storage's last answer on whether it will delete objects of the archive.

@@ -1,5 +1,5 @@
 //! Notices that something else has deleted what the newest restore point needs, and writes the
-//! archive's small files back. [`super::early_base`] then replaces the lost data.
+//! archive's small files back. [`super::early_base`] then requests a full backup.
 //!
 //! Someone may be deleting the archive on purpose, after a key theft. So the agent heals it only if
 //! its newest objects are still there, and if nothing more has vanished between two checks.
@@ -25,10 +25,17 @@ pub(super) struct DeletionWatch {
     files: SmallFiles,
     /// What the newest base backup needs, and the oldest of those objects.
     newest: Option<(BaseNeeds, Vec<String>)>,
-    /// The time of the first check that found something missing, and the objects that it found.
-    remaining: Option<(Instant, BTreeSet<String>)>,
+    /// The first of the checks since which something is missing, and nothing more has vanished.
+    remaining: Option<Remainder>,
     /// The base backup for which a loss was last looked for, and the time of that attempt.
     recorded: Option<(String, Instant)>,
+}
+
+/// What a check has found left of an archive.
+struct Remainder {
+    checked_at: Instant,
+    objects: BTreeSet<String>,
+    missing_files: Vec<String>,
 }
 
 /// One listing of an archive.
@@ -172,7 +179,7 @@ impl DeletionWatch {
         let has_newest = missing_files.is_empty()
             || newest.map_or(survey.lasting_objects().next().is_some(), |it| survey.reaches(it));
         self.remaining.take_if(|_| is_intact || !has_newest);
-        let has_ended = !is_intact && has_newest && self.has_deletion_ended(survey);
+        let has_ended = !is_intact && has_newest && self.has_deletion_ended(survey, missing_files);
         let lacks_files = !missing_files.is_empty();
         target.update(|it| {
             it.lacks_files = lacks_files && has_newest;
@@ -190,8 +197,13 @@ impl DeletionWatch {
         });
         match written {
             Ok(()) => {
+                // Another deletion of the same files needs two checks again.
+                self.remaining.iter_mut().for_each(|it| it.missing_files.clear());
                 let names = missing_files.join(", ");
                 target.warn(&format!("something else has deleted files. Wrote back {names}"));
+                if let Ok(history) = archive.verification_history() {
+                    context.with_state(|state| state.apply_verifications(config, &history));
+                }
                 save_host_files(context, config);
             }
             Err(error) => {
@@ -202,11 +214,15 @@ impl DeletionWatch {
     }
 
     /// Whether an earlier check, long enough ago, has found no object that is gone now.
-    fn has_deletion_ended(&mut self, survey: &Survey<'_>) -> bool {
-        let present: BTreeSet<_> = survey.lasting_objects().map(str::to_owned).collect();
-        self.remaining.take_if(|(_, earlier)| !earlier.is_subset(&present));
-        let (since, _) = self.remaining.get_or_insert((Instant::now(), present));
-        since.elapsed() >= RECHECK_INTERVAL
+    fn has_deletion_ended(&mut self, survey: &Survey<'_>, missing_files: &[String]) -> bool {
+        let objects: BTreeSet<_> = survey.lasting_objects().map(str::to_owned).collect();
+        self.remaining.take_if(|earlier| {
+            !earlier.objects.is_subset(&objects)
+                || missing_files.iter().any(|name| !earlier.missing_files.contains(name))
+        });
+        let (checked_at, missing_files) = (Instant::now(), missing_files.to_vec());
+        let first = self.remaining.get_or_insert(Remainder { checked_at, objects, missing_files });
+        first.checked_at.elapsed() >= RECHECK_INTERVAL
     }
 }
 

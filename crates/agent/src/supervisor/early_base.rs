@@ -1,4 +1,4 @@
-//! Brings the next base backup forward if an archive has lost data that its newest restore point needs.
+//! Brings the next base backup forward if an archive has lost files that its newest restore point needs.
 
 use super::context::ClusterContext;
 use super::requests::JobRequest;
@@ -46,7 +46,7 @@ impl EarlyBase {
         let request = JobRequest { asked: now(), job: Some(job.clone()), ..JobRequest::default() };
         if is_own && request.submit(&context.directory).is_ok() {
             let text = format!(
-                "taking a base backup now, because archive {} has lost data",
+                "taking a base backup now, because archive {} has lost files",
                 archive.place
             );
             context.log(Level::Warning, Some(&job), text);
@@ -60,10 +60,11 @@ fn is_needed(context: &ClusterContext, place: &str) -> bool {
         let Some(listing) = state.listings.get(place).filter(|it| it.failure.is_none()) else {
             return false;
         };
-        let Some((since, (listed_at, _))) = listing.incomplete_since.zip(listing.points.as_ref())
-        else {
-            return false;
-        };
+        let Some((listed_at, points)) = &listing.points else { return false };
+        let deleted_at = state.checks.get(place).and_then(|checks| checks.files_deleted_at);
+        let newest = points.bases.iter().map(|base| base.at).max();
+        let deleted_at = deleted_at.filter(|at| newest <= Some(*at));
+        let Some(since) = listing.incomplete_since.or(deleted_at) else { return false };
         // One listing can miss a segment that is written at the same time.
         let is_confirmed = *listed_at > since && !listing.deletions.is_in_progress;
         let stands_by = state.archives.get(place).is_some_and(|it| it.status.stands_by);

@@ -137,13 +137,16 @@ impl Archive {
         Ok(missing.cloned().collect())
     }
 
-    /// Creates the originals of the `missing` files. Nothing is overwritten.
+    /// Creates the originals of the `missing` files. Nothing is overwritten. The next base backup is
+    /// then written in full.
     ///
     /// # Errors
     /// [`Error::Store`], also if another file has taken the name.
     pub fn write_back(&self, files: &SmallFiles, missing: &[String]) -> Result<(), Error> {
-        let mut missing = files.in_order().filter(|(name, _)| missing.contains(name));
-        Ok(missing.try_for_each(|(name, bytes)| self.store.create(name, bytes.to_vec()))?)
+        for (name, bytes) in files.in_order().filter(|(name, _)| missing.contains(name)) {
+            self.store.create(name, bytes.to_vec())?;
+        }
+        if missing.is_empty() { Ok(()) } else { self.save_file_deletion() }
     }
 
     /// Writes back the missing small files that have a copy, and returns their number.

@@ -45,6 +45,9 @@ struct VerifiedFile {
     /// The data that is missing or corrupt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     loss: Option<Loss>,
+    /// The last time when deleted small files were written back, in Unix milliseconds.
+    #[serde(default, rename = "filesDeletedMs", skip_serializing_if = "Option::is_none")]
+    files_deleted_ms: Option<i64>,
 }
 
 /// A check of an archive whose last success is stored in the archive.
@@ -82,6 +85,9 @@ pub struct VerificationHistory {
     pub passed: BTreeMap<ArchiveCheck, Moment>,
     /// The data that is missing or corrupt.
     pub loss: Option<Loss>,
+    /// The last time when deleted small files were written back. A cleanup by age deletes the data
+    /// of earlier backups next.
+    pub files_deleted_at: Option<Moment>,
 }
 
 impl VerificationHistory {
@@ -137,6 +143,11 @@ fn last_passes<'a>(
     ArchiveCheck::ALL.into_iter().filter_map(last).collect()
 }
 
+/// The last deletion in `files`. A time in the future is ignored until it has come.
+fn last_deletion<'a>(files: impl Iterator<Item = &'a VerifiedFile>) -> Option<Moment> {
+    files.filter_map(|file| file.files_deleted_ms.map(Moment)).filter(|at| *at <= now()).max()
+}
+
 impl PointFile {
     fn parse(&self) -> Option<VerificationRecord> {
         let level = match self.level.as_deref() {
@@ -157,10 +168,20 @@ impl Archive {
         verified.get(base).is_some_and(|found| found.level.is_none())
     }
 
-    /// Whether a verification has found a loss that a backup built on `base` could inherit.
+    /// Whether a backup built on `base` could inherit a loss, or share data that a cleanup will
+    /// delete.
     pub(crate) fn has_loss_since(&self, base: &BaseEntry) -> bool {
-        let loss = self.verification_history().unwrap_or_default().loss;
-        loss.is_some_and(|loss| loss.contains(&base.name) || base.time() <= loss.found_at())
+        let history = self.verification_history().unwrap_or_default();
+        let is_lost = |loss: Loss| loss.contains(&base.name) || base.time() <= loss.found_at();
+        history.loss.is_some_and(is_lost) || Some(base.time()) <= history.files_deleted_at
+    }
+
+    /// Stores that something else has deleted small files, so that the next base backup of each
+    /// host is written in full.
+    pub(super) fn save_file_deletion(&self) -> Result<(), Error> {
+        let files_deleted_at = Some(now());
+        let history = VerificationHistory { files_deleted_at, ..VerificationHistory::default() };
+        self.write_verified(Vec::new(), history).map(drop)
     }
 
     /// The stored verification result of each base backup, by object name.
@@ -187,7 +208,8 @@ impl Archive {
         let mut passed = last_passes(files.values());
         let last = passed.entry(check).or_insert(started_at);
         *last = started_at.max(*last);
-        let history = VerificationHistory { passed, ..VerificationHistory::default() };
+        let files_deleted_at = last_deletion(files.values());
+        let history = VerificationHistory { passed, files_deleted_at, ..Default::default() };
         self.write_verified(files.into_keys().collect(), history).map(drop)
     }
 
@@ -331,7 +353,7 @@ impl Archive {
     fn write_verified(
         &self,
         files: Vec<String>,
-        VerificationHistory { points, passed, loss }: VerificationHistory,
+        VerificationHistory { points, passed, loss, files_deleted_at }: VerificationHistory,
     ) -> Result<String, Error> {
         let point =
             |(name, VerificationRecord { level, at }): (String, VerificationRecord)| {
@@ -343,9 +365,15 @@ impl Archive {
         let points = points.into_iter().map(point).collect();
         let pass = |(check, at): (ArchiveCheck, Moment)| (check.name().to_owned(), format_time(at));
         let passed = passed.into_iter().map(pass).collect();
-        let (requires, replaces) = (Vec::new(), files.clone());
-        let file =
-            VerifiedFile { format: FORMAT_VERSION, requires, replaces, points, passed, loss };
+        let file = VerifiedFile {
+            format: FORMAT_VERSION,
+            requires: Vec::new(),
+            replaces: files.clone(),
+            points,
+            passed,
+            loss,
+            files_deleted_ms: files_deleted_at.map(|at| at.0),
+        };
         let name = names::verified(object::random_id()?);
         let replace = || files.iter().try_for_each(|name| marks::remove(self, name).map(drop));
         match self.store().create(&name, to_json(&file)) {
@@ -391,7 +419,9 @@ impl Archive {
         let lost = points.iter().filter(|(_, point)| point.level.is_none());
         let loss = losses.max_by_key(Loss::found_at).map(|loss| loss.not_later_than(now));
         let loss = loss.or_else(|| Loss::of_bases(lost.map(|(name, point)| (name, point.at))));
-        Ok((files.into_keys().collect(), VerificationHistory { points, passed, loss }))
+        let files_deleted_at = last_deletion(files.values());
+        let history = VerificationHistory { points, passed, loss, files_deleted_at };
+        Ok((files.into_keys().collect(), history))
     }
 
     /// Reads the verification results files by name. Also returns whether every listed file still

@@ -83,7 +83,7 @@ impl LastBase {
         }
         // Rely on the verification results, because a writer may be unable to decrypt the backup.
         if request.archive.has_loss_since(entry) {
-            return Ok(Err("verification found missing or corrupt data in the archive".to_owned()));
+            return Ok(Err("files of the archive were found missing or corrupt".to_owned()));
         }
         if let Some(missing) = find_missing(request.archive, &table.parts)? {
             return Ok(Err(format!("{missing} is missing or incomplete in the archive")));

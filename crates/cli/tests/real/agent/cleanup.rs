@@ -167,7 +167,7 @@ fn files_without_a_copy_are_written_back_from_memory() {
 
 #[test]
 fn deleted_keys_are_reported_and_written_back() {
-    let scene = Scene::in_directory();
+    let mut scene = Scene::in_directory();
     let (keys, bases) = (scene.files("sealed/keys"), scene.files("sealed/timelines"));
     delete(&keys);
     let view = wait_until(&scene.address, |view| alert(view, "FilesDeleted").is_some());
@@ -180,6 +180,10 @@ fn deleted_keys_are_reported_and_written_back() {
             .filter(|it| it.extension().is_some_and(|it| it == "base"))
             .all(|it| it.exists())
     );
+    // A cleanup by age deletes the packs next, so the early backup must not need them.
+    scene.agent.wait_for("taking a base backup now");
+    scene.agent.wait_for("saved base backup");
+    delete(bases.iter().filter(|it| it.extension().is_some_and(|it| it == "pack")));
     scene.check_restore("one");
     scene.agent.stop();
 }

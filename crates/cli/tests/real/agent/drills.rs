@@ -3,6 +3,8 @@
 use crate::agent::harness::{Guarding, Place};
 use crate::agent::init::Host;
 use crate::harness::{done, exits, failed, rekindle, told};
+use jiff::Timestamp;
+use rekindle_agent::jobs::records::{AgentIdentity, JobRun};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
@@ -276,6 +278,17 @@ fn agent_runs_drills_and_raises_alerts() {
     });
 }
 
+/// Claims today's backup after a loss, so that the agent does not replace deleted data before a drill
+/// has found it missing.
+fn use_up_early_backup(place: &Place) {
+    let (store, now) =
+        (Store::directory(place.path("archive").as_ref()).unwrap(), Timestamp::now());
+    let slot = now.to_zoned(jiff::tz::TimeZone::UTC).start_of_day().unwrap().timestamp();
+    let run = JobRun { cluster: "prod".into(), job: "base-after-loss".into(), slot, attempt: 1 };
+    let agent = AgentIdentity { id: "other".into(), host: "other".into() };
+    assert!(run.claim(&store, &agent, now).unwrap());
+}
+
 fn drill_and_alarm(damages: &[Damage]) {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
@@ -293,6 +306,7 @@ fn drill_and_alarm(damages: &[Damage]) {
 "
         ),
     );
+    use_up_early_backup(&place);
     let mut agent = Guarding::start(&config);
     agent.wait_for("drill-main: job succeeded");
     let records = place.records();
@@ -305,10 +319,12 @@ fn drill_and_alarm(damages: &[Damage]) {
             whole.into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect();
         eprintln!("damage: {kind}");
         damage(&archive);
-        // The next scheduled drill must report it, unless the agent replaces deleted data first.
-        let mut reports = vec!["drill-main: job was refused", "drill-main: job failed after"];
-        reports.extend(kind.starts_with("deleted").then_some("base-main: job succeeded"));
-        agent.wait_for_any(&reports);
+        // The next scheduled drill must report it. A file that the agent has written back before
+        // that drill is deleted again.
+        let reports = ["drill-main: job was refused", "drill-main: job failed after", "Wrote back"];
+        while agent.wait_for_any(&reports).contains("Wrote back") {
+            damage(&archive);
+        }
         for (bytes, path) in
             whole.iter().filter(|(_, path)| !path.starts_with(archive.join("records")))
         {
