@@ -142,6 +142,7 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
     let detection = observer.check_detection(&incident, Instant::now()).inspect_err(Violation::log);
     let mut check_repair = || {
         incident.repair(&mut storage)?;
+        observer.check_written_back(&storage)?;
         observer.check_repaired(choices.is_data_lost())?;
         // After other faults, a new writer may take a base backup too.
         if choices.is_data_lost() && choices.faults.len() == 1 {
@@ -151,9 +152,6 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
             if taken != 1 {
                 return Err(Rule::Repaired.broken(format!("the loss caused {taken} base backups")));
             }
-        }
-        if let Some(name) = storage.missing_small_file() {
-            return Err(Rule::Repaired.broken(format!("no agent has written back {name}")));
         }
         observer.check_chat(&incident, choices.is_data_lost())?;
         if choices.is_data_lost() { observer.check_loss_accepted() } else { Ok(()) }

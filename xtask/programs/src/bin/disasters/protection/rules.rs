@@ -5,6 +5,7 @@ use super::faults::Incident;
 use super::oracle::{Oracle, Shortfall};
 use super::receivers::{ChatCount, ChatMessage, EXPECTED_WARNING, HEALED_WARNING, Receivers};
 use super::status::Status;
+use super::storage::Storage;
 use super::{MAX_LAG, Rule, VERIFY_INTERVAL, Violation, event};
 use crate::world::{WAIT_TIMEOUT, World};
 use std::time::{Duration, Instant};
@@ -126,6 +127,17 @@ impl<'a> Observer<'a> {
     pub fn check_repaired(&mut self, is_data_lost: bool) -> Result<(), Violation> {
         self.wait_until(Rule::Repaired, STEADY_TIME, |round| round.is_green(is_data_lost))?;
         self.check_new_write(Rule::Repaired)
+    }
+
+    /// Waits until the small files are back. The agents may be green before, because of the copies.
+    pub fn check_written_back(&mut self, storage: &Storage<'_>) -> Result<(), Violation> {
+        let is_complete = |_: &Round| storage.missing_small_file().is_none();
+        self.wait_until(Rule::Repaired, Duration::ZERO, is_complete).map(drop).map_err(|late| {
+            let missing = storage.missing_small_file();
+            missing.map_or(late, |name| {
+                Rule::Repaired.broken(format!("no agent has written back {name}"))
+            })
+        })
     }
 
     /// Runs the command that the alert about lost data prints, which must end the alert.
