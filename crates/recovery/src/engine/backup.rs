@@ -1,7 +1,7 @@
 //! A backup that a cluster can be restored from, and the options with which the hosts restore it.
 
 use super::RecoverOptions;
-use crate::member::{HostReport, ReplayReport, VotersAt};
+use crate::member::{BackupLabel, HostReport, ReplayReport, VotersAt};
 use crate::plan::recover::BackupFacts;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
@@ -16,8 +16,7 @@ use std::sync::Arc;
 /// A restore source, with the options that make each host restore it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backup {
-    /// Hosts store this label, and a resumed recovery compares it, so its format must not change.
-    pub name: String,
+    pub name: BackupLabel,
     pub revision: i64,
     /// The cluster ID. Only an archive has one.
     pub cluster: Option<u64>,
@@ -78,15 +77,8 @@ pub(crate) struct SourceDataDir {
 
 impl Backup {
     pub(crate) fn new(name: String, revision: i64) -> Self {
+        let name = BackupLabel::new(name);
         Self { name, revision, highest_revision: revision, ..Self::default() }
-    }
-
-    /// The file or the `ARCHIVE@REVISION` in a backup's label. The label of a restore point ends with its time.
-    pub(super) fn location_in(label: &str) -> &str {
-        let has_revision = |point: &&str| {
-            point.rsplit_once('@').is_some_and(|(_, revision)| revision.parse::<u64>().is_ok())
-        };
-        label.rsplit_once(" of ").map(|(point, _)| point).filter(has_revision).unwrap_or(label)
     }
 
     /// The `ARCHIVE@POINT` that selects this restore point, even if another history has its revision.

@@ -1,7 +1,8 @@
 //! What the user has asked for and stated, and the commands that ask for it again. Pure.
 
-use super::{Backup, RecoverOptions};
+use super::RecoverOptions;
 use crate::advice::flags::flag;
+use crate::member::BackupLabel;
 use crate::plan::recover::Voter;
 use crate::remedy::{Action, input};
 use rekindle_ops::access::arguments::ToArgs;
@@ -79,7 +80,7 @@ pub(crate) enum Statement {
     /// The value of `--from`.
     From(String),
     /// The backup that hosts have noted under this label is to be restored.
-    Backup(String),
+    Backup(BackupLabel),
     /// These members are gone for good.
     Exclude(Vec<String>),
 }
@@ -105,7 +106,7 @@ impl Goal {
             Statement::AcceptLoss => options.data.accept_loss = true,
             Statement::From(source) => options.data.from = Some(source.clone()),
             Statement::Backup(label) => {
-                options.source = Some(Backup::location_in(label).into());
+                options.source = Some(label.location().into());
                 options.data.from = Some("backup".to_owned());
                 options.data.unless_newer = false;
             }

@@ -220,7 +220,7 @@ pub struct InterruptedOptions {
     pub rollback: bool,
     /// The label of the backup, if an earlier run has chosen it.
     #[arg(skip)]
-    pub source_label: Option<String>,
+    pub source_label: Option<crate::member::BackupLabel>,
 }
 
 impl RecoverOptions {

@@ -6,6 +6,7 @@
 use super::backup::Backup;
 use super::execute::Permit;
 use super::goal::Goal;
+use super::plan::{Claim, Objection};
 use crate::etcd_calls::{Change, ClusterView, Query, Reply, Write};
 use crate::host::EtcdExit;
 use crate::member::history::{HistoryReply, HistoryRequest};
@@ -206,6 +207,10 @@ pub(crate) trait World: Sync {
     fn advise(&self, remedy: &Remedy, cluster: &ClusterView) -> Advice;
     /// The table of the members and their findings, as this host last saw them.
     fn health_text(&self) -> String;
+    /// Observes the claims of a text that is printed.
+    fn on_claims(&self, _: &[Claim]) {}
+    /// Observes the objections of a failure that the user will read.
+    fn on_objections(&self, _: &[Objection]) {}
 
     fn now(&self) -> Moment;
     /// The time since some start, on a clock that is never set.

@@ -1,6 +1,8 @@
 //! This host's etcd member: its data directory, and how to start and stop it.
 
 pub(crate) mod addresses;
+mod availability;
+mod backup_label;
 pub(crate) mod built;
 mod corruption;
 pub mod data_dir;
@@ -34,13 +36,15 @@ pub(crate) mod v2_store;
 mod voters;
 pub mod wal_replay;
 
+pub use availability::{Availability, Rejection};
+pub use backup_label::BackupLabel;
 pub(crate) use corruption::Corruption;
 pub use data_dir::{MemberDataReport, NewerKeyCounts, ReplayReport};
 pub(crate) use exits::InstalledEtcd;
 pub(crate) use flag_sources::{FlagSource, MUST_MATCH_FLAGS, check_flag_sources};
 pub use host_step::{HostStep, StageOptions, StepRestore, run_step};
 pub use obstacles::Obstacle;
-pub use report::{Availability, HostReport};
+pub use report::HostReport;
 pub(crate) use report::{Depth, InspectOptions, inspect_host};
 pub(crate) use restored::RestoredData;
 pub use started::MemberIdentity;

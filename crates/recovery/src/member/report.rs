@@ -6,13 +6,17 @@ use super::fault::DataFault;
 use super::features::Features;
 use super::record::Record;
 use super::steps::{data_paths, holder_id};
-use super::{InstalledEtcd, LocalMember, Obstacle, REPLACE_FENCE_PREFIX, RestoredData, evidence};
+use super::{
+    Availability, BackupLabel, InstalledEtcd, LocalMember, Obstacle, REPLACE_FENCE_PREFIX,
+    Rejection, RestoredData, evidence,
+};
 use crate::etcd_calls::{Proof, Write};
 use crate::health::{ObservedCluster, ObservedMember, observe, with_diagnosis};
 use crate::host::{ServiceManager, StartSettings};
 use crate::plan::members::share_url;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_client::is_starting;
+use rekindle_config::static_pod::HELD_DIR;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;
 use rekindle_ops::access::cluster::connect;
@@ -29,25 +33,6 @@ use std::time::Duration;
 
 /// Timeout for the cluster query that a host makes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The cluster's availability, as seen from a host on which etcd is running.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum Availability {
-    /// No member serves a linearizable read.
-    Silent,
-    /// The cluster is available at this revision.
-    Serves(i64),
-    /// The query was rejected for this reason, so availability is unknown.
-    #[serde(rename = "barred")]
-    Rejected(String),
-}
-
-impl Availability {
-    /// The reason if the cluster serves, but rejects the password. Released hosts use the same words.
-    pub(crate) const NEEDS_PASSWORD: &str =
-        "the cluster is available, but requires a user and password to report its status";
-}
 
 /// A host's reply to `on-host look`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -135,7 +120,7 @@ pub struct HostReport {
     pub(crate) writes: Vec<Write>,
     /// The backup that the user chose for this recovery.
     #[serde(default)]
-    pub(crate) chosen_backup: Option<String>,
+    pub(crate) chosen_backup: Option<BackupLabel>,
     /// Whether the member founded its cluster alone and empty, and no other has ever joined.
     #[serde(default)]
     pub(crate) is_founded_alone: bool,
@@ -176,7 +161,7 @@ pub struct HostReport {
     pub(crate) has_restored_kubernetes: bool,
     /// The backup that the user chose for the recovery in `fenced_by`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) backup_of_fence: Option<String>,
+    pub(crate) backup_of_fence: Option<BackupLabel>,
     /// Whether the report came through a terminal. The coordinator sets this.
     #[serde(skip)]
     pub(crate) has_terminal: bool,
@@ -233,6 +218,11 @@ impl HostReport {
             // A name with a backslash is quoted.
             (!unit.contains(' ')).then(|| unit.trim_matches('\''))
         })
+    }
+
+    /// Whether etcd is a static pod. A release without `empty_start` shows that only in the stop action.
+    pub(crate) fn is_static_pod(&self) -> bool {
+        self.stops.contains(HELD_DIR)
     }
 
     pub(crate) fn fault_kind(&self) -> Option<FailureKind> {
@@ -366,7 +356,7 @@ pub(crate) fn inspect_host(
         writes,
         deletions,
         is_disk_full: super::built::is_disk_full(local),
-        chosen_backup: record.chosen,
+        chosen_backup: record.chosen.map(BackupLabel::from),
         participants: record.participants,
         is_founded_alone: own.is_some_and(|(data, _)| evidence::is_founded_alone(&data)),
         predecessors: predecessors(local),
@@ -399,8 +389,11 @@ fn start_obstacles(local: &LocalMember) -> Vec<Obstacle> {
 }
 
 /// The backup that the user chose for the recovery `id`.
-fn chosen_backup(local: &LocalMember, id: &str) -> Option<String> {
-    Record::read(&Fence::locate(&RealDisk, &local.paths, id).ok()?).ok()?.chosen
+fn chosen_backup(local: &LocalMember, id: &str) -> Option<BackupLabel> {
+    Record::read(&Fence::locate(&RealDisk, &local.paths, id).ok()?)
+        .ok()?
+        .chosen
+        .map(BackupLabel::from)
 }
 
 fn predecessors(local: &LocalMember) -> Vec<u64> {
@@ -439,7 +432,7 @@ pub(super) fn query_availability(
     let client = match connect(context, options) {
         Ok(connection) => connection.client,
         Err(failure) => {
-            report.availability = Some(Availability::Rejected(failure.message));
+            report.availability = Some(Availability::Rejected(Rejection::Other(failure.message)));
             return Ok(());
         }
     };
@@ -475,9 +468,9 @@ fn availability(observed: &ObservedCluster) -> Availability {
         return Availability::Serves(revision);
     }
     if observed.members.iter().any(ObservedMember::is_serving) {
-        return Availability::Rejected(Availability::NEEDS_PASSWORD.to_owned());
+        return Availability::Rejected(Rejection::NeedsPassword);
     }
     let mut probes = observed.members.iter().flat_map(|it| &it.probes);
     let rejection = probes.find(|it| it.is_rejected).and_then(|it| it.read.clone().err());
-    rejection.map_or(Availability::Silent, Availability::Rejected)
+    rejection.map(Rejection::Other).map_or(Availability::Silent, Availability::Rejected)
 }

@@ -29,7 +29,7 @@ pub(super) fn write_member_dirs(
     let (source, source_wal_dir) = match &backup.directory {
         Some(data_dir) => (Some(data_dir.path.clone()), data_dir.wal.clone()),
         None => {
-            let named = Some(PathBuf::from(&backup.name)).filter(|path| path.is_file());
+            let named = Some(PathBuf::from(&*backup.name)).filter(|path| path.is_file());
             (backup.restore.source.clone().or(named).or_else(|| backup.file.clone()), None)
         }
     };

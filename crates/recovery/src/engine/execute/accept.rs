@@ -2,7 +2,10 @@
 
 use super::{Executor, POLL_INTERVAL};
 use crate::acceptance::failure_remedy;
-use crate::engine::plan::{ApiServers, Expected, Kind, Match, Outcome, Plan, still_down};
+use crate::engine::plan::{
+    ApiServers, Claim, Description, Expected, Kind, Match, Objection, Outcome, Plan, Reason,
+    still_down,
+};
 use crate::engine::survey::Relay;
 use crate::engine::world::for_each;
 use crate::etcd_calls::{MemberState, MemberView, Query, Reply};
@@ -262,7 +265,7 @@ impl Executor<'_> {
         }
         accepted?;
         if let Some(objection) = still_down(&self.survey, &self.goal) {
-            return Err(objection.failure);
+            return Err(self.object(objection));
         }
         unverified.extend(blindness);
         let mut outcome = Outcome::of(&self.survey, unverified);
@@ -274,10 +277,11 @@ impl Executor<'_> {
         let cluster = &self.survey.cluster;
         let see_doctor = |failure: Failure| failure.remedy(self.advise(&failure_remedy()));
         if let Some(divergence) = &cluster.divergence {
-            return Err(see_doctor(Failure::new(
-                Code::Failed,
-                format!("the cluster is running, but {divergence}"),
-            )));
+            let failure =
+                Failure::new(Code::Failed, format!("the cluster is running, but {divergence}"));
+            return Err(
+                self.object(Objection::new(Reason::RunningMembersDiverged, see_doctor(failure)))
+            );
         }
         let query = Query::Accept(self.goal.options.ready_timeout);
         match self.world.query(self.survey.via.as_ref(), &cluster.endpoints(None), query) {
@@ -288,21 +292,17 @@ impl Executor<'_> {
         }
     }
 
-    /// Waits until a cluster that served requests before does so again. Returns a sentence about its state.
-    pub(super) fn wait_for_previous(
-        &mut self,
-        expected: &Expected,
-    ) -> Result<&'static str, Failure> {
-        const HAS_DATA: &str = "The members have their previous data.";
+    /// Waits until a cluster that served requests before does so again. Returns what is then known of it.
+    pub(super) fn wait_for_previous(&mut self, expected: &Expected) -> Result<Claim, Failure> {
         if expected.revision == 0 && expected.gone.is_none() {
-            return Ok(HAS_DATA);
+            return Ok(Claim::PreviousDataIsBack);
         }
         if expected.revision > 0 {
             self.ui.info("waiting for the previous cluster to serve requests");
         }
         match self.wait_for(expected) {
-            Ok(_) if expected.revision > 0 => Ok("The previous cluster is serving requests again."),
-            Ok(_) => Ok(HAS_DATA),
+            Ok(_) if expected.revision > 0 => Ok(Claim::PreviousClusterServes),
+            Ok(_) => Ok(Claim::PreviousDataIsBack),
             Err(failure) if failure.code == Code::Interrupted => Err(failure),
             Err(failure) => {
                 let message = format!(
@@ -326,7 +326,8 @@ impl Executor<'_> {
                 .clone()
                 .with_progress(&format!("the other hosts were rolled back. {state}")));
         }
-        self.print(&format!("Rolled back {}. {state}\n", self.goal.id))?;
+        let result = Description::from(format!("Rolled back {}. ", self.goal.id)) + state + "\n";
+        self.show(&result)?;
         self.restart_advice(plan)
             .iter()
             .try_for_each(|advice| self.print(&format!("{advice}\n")))?;

@@ -14,7 +14,7 @@ mod restore;
 pub(super) use rebuild::rebuild;
 
 use super::goal::{Goal, Intent, Statement};
-use super::plan::{Expected, Kind, Outcome, Plan, Source, Step};
+use super::plan::{Description, Expected, Kind, Objection, Outcome, Plan, Reason, Source, Step};
 use super::survey::{Survey, SurveyedHost};
 use super::world::{HostChange, Note, OnInterrupt, World, all_or_first_failure, for_each};
 use super::{Backup, RecoveryReport, decide};
@@ -73,6 +73,8 @@ struct Executor<'a> {
     had_data: Option<Vec<String>>,
     /// When this run last started etcd on any host. Earlier exits may have other causes.
     started_at: Duration,
+    /// The first reason of the planner's last refusal.
+    refused_for: Option<Reason>,
 }
 
 pub(super) fn run(
@@ -101,6 +103,7 @@ pub(super) fn run(
         restarted_kubelets: Vec::new(),
         had_data,
         started_at: world.elapsed(),
+        refused_for: None,
     };
     executor.run().map_err(|failure| executor.with_way_out(failure))
 }
@@ -160,7 +163,7 @@ impl Executor<'_> {
             self.survey.refresh(self.world, &self.goal)?;
             plan = self.plan(&self.goal.clone(), true)?;
         }
-        self.print(&plan.text(&self.survey, &self.goal))?;
+        self.show(&plan.text(&self.survey, &self.goal))?;
         if self.goal.options.dry_run {
             return Ok(plan);
         }
@@ -190,7 +193,9 @@ impl Executor<'_> {
     /// Plans from the present survey. With `shows_draft`, a refusal follows the draft that it is about.
     fn plan(&mut self, goal: &Goal, shows_draft: bool) -> Result<Plan, Failure> {
         decide(self.world, self.ui, &mut self.survey, goal)?.or_else(|refusal| {
-            refusal.text.iter().filter(|_| shows_draft).try_for_each(|text| self.print(text))?;
+            refusal.draft.iter().filter(|_| shows_draft).try_for_each(|draft| self.show(draft))?;
+            self.world.on_objections(&refusal.objections);
+            self.refused_for = refusal.objections.first().map(|objection| objection.reason);
             Err(refusal.into_failure(|remedy| self.advise(remedy)))
         })
     }
@@ -313,7 +318,7 @@ impl Executor<'_> {
         let can_note = self.survey.is_backup_chosen(&self.goal)
             && self.survey.reports().all(|it| it.features.relays);
         let backup = self.survey.backup().filter(|_| can_note);
-        let chosen = backup.map(|backup| backup.name.clone());
+        let chosen = backup.map(|backup| backup.name.to_string());
         let (point, participants) =
             (backup.and_then(Backup::exact_point), self.survey.initial_cluster());
         let step = |host: &SurveyedHost| HostStep::Fence {
@@ -508,8 +513,13 @@ impl Executor<'_> {
         let is_fenced = self.goal.intent == Intent::Recover
             && self.survey.holds_any_host()
             && !self.survey.is_activated();
-        if failure.code != Code::Refused || !is_fenced || remedy.to_string().contains("--rollback")
-        {
+        // The remedy for a different source names the flag, but has no command.
+        let offers_rollback = self.refused_for == Some(Reason::DifferentSource)
+            || remedy
+                .suggestions()
+                .flat_map(|it| &it.argv)
+                .any(|argument| argument.text() == "--rollback");
+        if failure.code != Code::Refused || !is_fenced || offers_rollback {
             return failure;
         }
         let [_, rollback] = self.goal.resume_or_rollback(&self.goal.id);
@@ -532,6 +542,17 @@ impl Executor<'_> {
 
     fn confirm(&self, question: &str) -> Result<(), Failure> {
         if self.goal.options.yes { Ok(()) } else { self.ui.confirm(question) }
+    }
+
+    /// The failure for an objection to a result.
+    fn object(&self, objection: Objection) -> Failure {
+        self.world.on_objections(std::slice::from_ref(&objection));
+        objection.failure
+    }
+
+    fn show(&self, description: &Description) -> Result<(), Failure> {
+        self.world.on_claims(description.claims());
+        self.print(description.text())
     }
 
     fn print(&self, text: &str) -> Result<(), Failure> {

@@ -43,7 +43,8 @@ impl Executor<'_> {
             && self.survey.exports_archive(&self.goal)
         {
             let options = backup.transfer_options(&self.goal.options, self.survey.reports());
-            self.transfer = Some(self.world.fetch(backup.name.clone(), Fetch::Archive(&options))?);
+            self.transfer =
+                Some(self.world.fetch(backup.name.to_string(), Fetch::Archive(&options))?);
         }
         Ok(())
     }
@@ -175,7 +176,7 @@ impl Executor<'_> {
             Some(Source::Backup(backup)) => {
                 if unapplied.is_some() {
                     let replay = Fetch::Directory(backup, etcd.as_deref());
-                    self.transfer = Some(self.world.fetch(backup.name.clone(), replay)?);
+                    self.transfer = Some(self.world.fetch(backup.name.to_string(), replay)?);
                 }
                 Ok((**backup).clone())
             }

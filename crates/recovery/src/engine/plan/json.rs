@@ -167,7 +167,7 @@ impl Planner<'_> {
             },
             source: draft.source().map(|source| match source {
                 Source::Host(at) => member_source_label(&hosts[*at].name),
-                Source::Backup(backup) => backup.name.clone(),
+                Source::Backup(backup) => backup.name.to_string(),
             }),
             steps: draft.steps.iter().map(step).collect(),
             expected: ExpectedReport {
@@ -175,7 +175,7 @@ impl Planner<'_> {
                 members: names(&draft.expected.serving),
                 revision: draft.expected.revision,
             },
-            warnings: (self.warnings().into_iter())
+            warnings: (self.warnings().iter().map(|warning| warning.text().to_owned()))
                 .chain(draft.source().and_then(|_| self.survey.empty_start_warning()))
                 .chain(draft.source().and_then(Source::missing_key).map(str::to_owned))
                 .collect(),

@@ -3,7 +3,7 @@
 //! Revisions alone cannot tell. A quorum that starts empty gets its old IDs again, and its clients
 //! soon take it past the old revision.
 
-use super::{Planner, Stop};
+use super::{Objection, Planner, Stop};
 use crate::engine::goal::Intent;
 use crate::engine::survey::{Answer, Question, SurveyedHost};
 use crate::etcd_calls::Query;
@@ -85,7 +85,7 @@ impl Planner<'_> {
         match self.answer(lacks)? {
             Ok(answer) => Ok(matches!(answer, Answer::Flag(true)).then_some(Lead::History)),
             Err(failure) if failure.kind == FailureKind::EtcdDenied => Ok(Some(Lead::Unknown)),
-            Err(failure) => Err(failure.clone().into()),
+            Err(failure) => Err(Objection::passed_on(failure.clone()).into()),
         }
     }
 

@@ -1,6 +1,9 @@
 //! The writes that a plan gives up, from comparisons of the copies' positions.
 
-use super::{Draft, Kind, Objection, Planner, Source, Step, Stop, member_source_label};
+use super::{
+    Claim, Description, Draft, Kind, Objection, Planner, Reason, Source, Step, Stop,
+    member_source_label,
+};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Answer, Comparison, CopyId, Question, Surplus};
 use crate::member::NewerKeyCounts;
@@ -8,7 +11,6 @@ use crate::member::data_dir::DataDirState;
 use crate::plan::recover::{MemberData, startable_hosts};
 use crate::remedy::Action;
 use rekindle_archive::position::Relation;
-use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::text::group_digits;
 use rekindle_os::advice;
@@ -182,31 +184,40 @@ impl Planner<'_> {
             && goal.options.interrupted.id.is_none()
             && goal.names_point;
         let was_available = survey.first_cluster.healthy().any(|it| host.has(&it.identity));
-        let message = match (comparison.relation, &comparison.surplus) {
-            (Relation::Forked { at }, [Some(own), Some(of_backup)]) => format!(
-                "cannot tell which data is correct: {name} and the backup have different writes \
+        let (reason, message) = match (comparison.relation, &comparison.surplus) {
+            (Relation::Forked { at }, [Some(own), Some(of_backup)]) => (
+                Reason::ForkedFromBackup,
+                format!(
+                    "cannot tell which data is correct: {name} and the backup have different writes \
                  after revision {at}. etcd was started with an empty or old data \
                  directory\nrestoring the backup would lose {}\nkeeping {name} would lose {}",
-                describe(own, &place),
-                describe(of_backup, "of the backup"),
+                    describe(own, &place),
+                    describe(of_backup, "of the backup"),
+                ),
             ),
             // Clients may have taken the cluster past the backup since the disk was read.
             (Relation::Unknown | Relation::Behind, _)
                 if was_available && self.has_left_archive()? =>
             {
-                format!(
-                    "cannot tell which data is correct: some writes in the backup are missing \
+                (
+                    Reason::MemberLacksArchivedWrites,
+                    format!(
+                        "cannot tell which data is correct: some writes in the backup are missing \
                      from {name}. etcd was started with an empty or old data directory, perhaps \
                      on purpose"
+                    ),
                 )
             }
-            (Relation::Unknown, _) if needs_proof => format!(
-                "cannot tell whether {name} is newer than the backup: {}",
-                if host.features.compares {
-                    "the revisions needed to compare them are compacted or unreadable"
-                } else {
-                    "that member's host has an older release of Rekindle"
-                }
+            (Relation::Unknown, _) if needs_proof => (
+                Reason::NotProvenNewer,
+                format!(
+                    "cannot tell whether {name} is newer than the backup: {}",
+                    if host.features.compares {
+                        "the revisions needed to compare them are compacted or unreadable"
+                    } else {
+                        "that member's host has an older release of Rekindle"
+                    }
+                ),
             ),
             _ => return Ok(()),
         };
@@ -231,7 +242,9 @@ impl Planner<'_> {
                  backup, run ",
                 Action::KeepData
             ];
-            return Err(Objection::advising(Failure::refused(message), remedy).into());
+            return Err(Objection::advising(reason, Failure::refused(message), remedy)
+                .naming([&host.name])
+                .into());
         }
         let keep = from.map_or_else(|| goal.stating(&Statement::AcceptLoss).same_command(), choose);
         let remedy = advice!(
@@ -241,7 +254,9 @@ impl Planner<'_> {
             "\n  - To restore the backup, run ",
             restore
         );
-        Err(Objection::from(Failure::refused(message).remedy(remedy)).into())
+        Err(Objection::new(reason, Failure::refused(message).remedy(remedy))
+            .naming([&host.name])
+            .into())
     }
 
     /// Whether etcd's API shows that the cluster lacks archived writes, or did so before it was stopped.
@@ -273,34 +288,24 @@ impl Planner<'_> {
     }
 
     /// A line for each loss, and after a fork one for what the other choice would lose.
-    pub(super) fn losses_text(&self, draft: &Draft) -> String {
-        let mut text = String::new();
+    pub(super) fn losses_text(&self, draft: &Draft) -> Description {
+        let mut text = Description::default();
         let is_rollback = matches!(draft.kind, Kind::Rollback) && self.survey.is_activated();
         if is_rollback && draft.losses.is_empty() {
-            text += "  all writes made since the recovery may be lost. The current data could not \
-                 be compared with the old data\n";
+            text += Description::line(Claim::UncomparedRollback);
         }
         for loss in &draft.losses {
             let age = if is_rollback { " from before the recovery" } else { "" };
             let (name, kept) = (self.copy_name(loss.copy), self.copy_name(loss.kept) + age);
             let place = self.copy_place(loss.copy);
-            let _ = match loss.comparison.relation {
-                Relation::Forked { at } => {
-                    writeln!(text, "  after revision {at}, {name} differs from {kept}")
-                }
-                Relation::Unknown => {
-                    writeln!(
-                        text,
-                        "  {name} may have writes that {kept} lacks. The two could not be compared"
-                    )
-                }
-                _ => Ok(()),
-            };
-            if let Some(lost) = loss.lost() {
-                let bound =
-                    if loss.comparison.relation == Relation::Unknown { "at least " } else { "" };
-                let _ =
-                    writeln!(text, "  {bound}{} will be lost{}", count(lost, &place), keys(lost));
+            let is_unknown = loss.comparison.relation == Relation::Unknown;
+            if let Relation::Forked { at } = loss.comparison.relation {
+                let _ = writeln!(text, "  after revision {at}, {name} differs from {kept}");
+            } else if is_unknown {
+                text += Description::line(Claim::Uncompared { copy: name.clone(), kept });
+            }
+            if let Some(lost) = loss.lost().cloned() {
+                text += Description::line(Claim::Loss { lost, place, is_lower_bound: is_unknown });
             }
             let is_choice = matches!(loss.comparison.relation, Relation::Forked { .. })
                 || (loss.copy == CopyId::Backup && draft.source().is_some());
@@ -321,19 +326,17 @@ fn describe(surplus: &Surplus, place: &str) -> String {
     count(surplus, place) + &keys(surplus)
 }
 
-fn count(surplus: &Surplus, place: &str) -> String {
-    match surplus.until.abs_diff(surplus.after) {
-        1 => format!("1 revision {place}"),
-        // A restore has bumped the revision.
-        bumped if bumped >= DEFAULT_BUMP / 2 => {
-            format!("the writes {place} after revision {}", surplus.after)
-        }
-        revisions => format!("{revisions} revisions {place}"),
+/// The number of revisions, followed by `place`.
+pub(super) fn count(surplus: &Surplus, place: &str) -> String {
+    match surplus.revisions() {
+        Some(1) => format!("1 revision {place}"),
+        Some(revisions) => format!("{revisions} revisions {place}"),
+        None => format!("the writes {place} after revision {}", surplus.after),
     }
 }
 
 /// Summarises the changed keys, in parentheses.
-fn keys(surplus: &Surplus) -> String {
+pub(super) fn keys(surplus: &Surplus) -> String {
     let Some(NewerKeyCounts { created, deleted, written, kinds }) = &surplus.keys else {
         return String::new();
     };

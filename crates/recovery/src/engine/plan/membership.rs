@@ -3,7 +3,7 @@
 //! Each draft follows from the member list and the hosts' data, so an interrupted one continues with
 //! a new survey. A member ID that has started is never started again on an empty directory.
 
-use super::{Draft, Expected, Kind, Objection, Planner, Step, Stop, still_down};
+use super::{Draft, Expected, Kind, Objection, Planner, Reason, Step, Stop, still_down};
 use crate::engine::goal::Intent;
 use crate::engine::survey::{Question, SurveyedHost};
 use crate::etcd_calls::{MemberView, Query};
@@ -170,7 +170,7 @@ impl Planner<'_> {
             Action::Check,
             " to see the cause\n  - To replace the member anyway, stop etcd on its host first"
         ];
-        Err(Objection::advising(failure, remedy).into())
+        Err(Objection::advising(Reason::MemberMayBeHealthy, failure, remedy).into())
     }
 
     /// Replaces this host's member, which is the survey's only one.
@@ -208,7 +208,11 @@ impl Planner<'_> {
             let message =
                 format!("member {} is healthy and does not need to be replaced", host.name);
             let remedy = "stop etcd on this host first if you want to replace the member anyway";
-            return Err(Failure::refused(message).remedy(remedy).into());
+            return Err(Objection::new(
+                Reason::MemberIsHealthy,
+                Failure::refused(message).remedy(remedy),
+            )
+            .into());
         }
         steps.push(Step::StartClients(vec![0]));
         let expected = Expected { are_voters: true, ..self.expect_cluster(&[0], &steps) };
@@ -223,7 +227,12 @@ impl Planner<'_> {
             let message =
                 format!("{}: no unfinished replacement was found on this host", host.name);
             let remedy = remedy!["run ", Action::Check, " to see the state of the member"];
-            return Err(Objection::advising(Failure::new(Code::NotFound, message), remedy).into());
+            return Err(Objection::advising(
+                Reason::NoReplacement,
+                Failure::new(Code::NotFound, message),
+                remedy,
+            )
+            .into());
         }
         self.ensure_members_are_listed()?;
         let members = &self.survey.cluster.members;
@@ -244,7 +253,12 @@ impl Planner<'_> {
                 Action::Replace,
                 " to finish the replacement. The new member copies all data from the other members"
             ];
-            return Err(Objection::advising(Failure::refused(message), remedy).into());
+            return Err(Objection::advising(
+                Reason::MemberWasRemoved,
+                Failure::refused(message),
+                remedy,
+            )
+            .into());
         };
         let steps = vec![Step::PutBack(own.member), Step::StartClients(vec![0])];
         // The member was not healthy before the replacement, so it need not be healthy afterwards.
@@ -262,7 +276,9 @@ impl Planner<'_> {
         };
         let why = self.survey.cluster.problem.as_deref().unwrap_or_default();
         let failure = match self.answer(Question::Etcd(Vec::new(), Query::Reach))? {
-            Err(failure) if failure.code != Code::Transient => return Err(failure.clone().into()),
+            Err(failure) if failure.code != Code::Transient => {
+                return Err(Objection::passed_on(failure.clone()).into());
+            }
             Err(failure) => failure.clone(),
             Ok(_) => Failure::new(Code::Transient, format!("cannot get the member list: {why}")),
         };
@@ -276,7 +292,7 @@ impl Planner<'_> {
             Action::Check,
             " to see whether the cluster has a quorum. A member cannot be replaced without a quorum"
         ];
-        Err(Objection::advising(failure, remedy).into())
+        Err(Objection::advising(Reason::NoMemberList, failure, remedy).into())
     }
 
     /// The available cluster, after `steps`, with the members of `hosts` available.

@@ -4,11 +4,13 @@
 //! check every draft, and only a draft that passes all of them becomes a [`Plan`].
 
 mod api_servers;
+mod description;
 mod json;
 mod lead;
 mod loss;
 mod membership;
 mod outcome;
+mod reason;
 mod refusal;
 mod resume;
 mod rollback;
@@ -27,10 +29,12 @@ use crate::member::StateAfterUndo;
 use crate::plan::members::share_url;
 use crate::plan::recover::Voter;
 pub(super) use api_servers::ApiServers;
+pub(super) use description::{Claim, Description};
 pub use json::{Outcome, PlanReport};
 pub(super) use lead::Lead;
 pub(super) use loss::Loss;
 pub(super) use outcome::{Expected, Match};
+pub(super) use reason::Reason;
 pub(super) use refusal::{Objection, Refusal, still_down};
 use rekindle_ops::runtime::error::Failure;
 #[cfg(test)]
@@ -181,8 +185,8 @@ pub(crate) fn plan(survey: &Survey, goal: &Goal) -> Result<Plan, NoPlan> {
             _ => break,
         }
     }
-    let text = shown.map(|draft| Planner { survey, goal }.text(&draft));
-    Err(NoPlan::Refused(Box::new(Refusal { objections, stated, text })))
+    let draft = shown.map(|draft| Planner { survey, goal }.text(&draft));
+    Err(NoPlan::Refused(Box::new(Refusal { objections, stated, draft })))
 }
 
 impl<'a> Planner<'a> {
@@ -227,9 +231,16 @@ impl<'a> Planner<'a> {
         self.survey.answer(&question).map(Result::as_ref).ok_or(Stop::Ask(question))
     }
 
-    /// The answer to a question. A failure to get it is an objection.
+    /// The answer to a question. A failure to get it, or a host's refusal, is an objection.
     fn ask(&self, question: Question) -> Result<&'a Answer, Stop> {
-        Ok(self.answer(question)?.map_err(Failure::clone)?)
+        let objection = match self.answer(question)? {
+            Ok(Answer::ForcesNewCluster(failure)) => {
+                Objection::new(Reason::ForcesNewCluster, (**failure).clone())
+            }
+            Ok(answer) => return Ok(answer),
+            Err(failure) => Objection::passed_on(failure.clone()),
+        };
+        Err(objection.into())
     }
 
     fn is_true(&self, question: Question) -> Result<bool, Stop> {
@@ -247,7 +258,7 @@ impl Deref for Plan {
 
 impl Plan {
     /// The plan for people.
-    pub(crate) fn text(&self, survey: &Survey, goal: &Goal) -> String {
+    pub(crate) fn text(&self, survey: &Survey, goal: &Goal) -> Description {
         Planner { survey, goal }.text(self)
     }
 
@@ -289,7 +300,7 @@ impl Plan {
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         let name = |plan: &Self| match plan.source() {
             Some(Source::Host(at)) => Some(at.to_string()),
-            Some(Source::Backup(backup)) => Some(backup.name.clone()),
+            Some(Source::Backup(backup)) => Some(backup.name.to_string()),
             None => None,
         };
         // Data that is prepared has taken the room that its preparation required.
@@ -365,11 +376,5 @@ impl Step {
 impl From<Objection> for Stop {
     fn from(objection: Objection) -> Self {
         Self::Object(Box::new(objection))
-    }
-}
-
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
-        Objection::from(failure).into()
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::engine::survey::Survey;
 use crate::etcd_calls::MemberState;
-use crate::member::Availability;
+use crate::member::{Availability, Rejection};
 use crate::plan::recover::Voter;
 
 /// What must be true when a plan has been executed.
@@ -56,7 +56,7 @@ impl Expected {
         let Some(id) = cluster.id.filter(|_| !is_stale) else {
             let sees_it = |it: &Option<_>| match it {
                 Some(Availability::Serves(now)) => *now >= self.revision,
-                Some(Availability::Rejected(why)) => why == Availability::NEEDS_PASSWORD,
+                Some(Availability::Rejected(why)) => *why == Rejection::NeedsPassword,
                 Some(Availability::Silent) | None => false,
             };
             let serves =

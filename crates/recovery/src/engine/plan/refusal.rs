@@ -1,6 +1,6 @@
 //! The reasons why there is no plan, and the command that answers all of them.
 
-use super::Planner;
+use super::{Description, Planner, Reason};
 use crate::advice::flags::flag;
 use crate::engine::goal::{Goal, Intent, Statement};
 use crate::engine::survey::{Answer, Question, Survey, UnreachedHost};
@@ -18,6 +18,10 @@ use rekindle_protocol::exit::Code;
 /// One reason against a draft.
 #[derive(Clone, Debug)]
 pub(crate) struct Objection {
+    pub reason: Reason,
+    /// The members that the reason names, in the order of the message.
+    #[cfg_attr(not(test), expect(dead_code, reason = "only the simulator reads them"))]
+    pub members: Vec<String>,
     pub failure: Failure,
     /// The advice, if its commands are not complete yet. It replaces that of `failure`.
     pub remedy: Option<Remedy>,
@@ -35,18 +39,25 @@ pub(crate) struct Refusal {
     /// The goal with all of these statements.
     pub(super) stated: Goal,
     /// The draft that was refused, for people.
-    pub text: Option<String>,
-}
-
-impl From<Failure> for Objection {
-    fn from(failure: Failure) -> Self {
-        Self { failure, remedy: None, statement: None, lead: None }
-    }
+    pub draft: Option<Description>,
 }
 
 impl Objection {
-    pub(super) fn advising(failure: Failure, remedy: Remedy) -> Self {
-        Self { remedy: Some(remedy), ..failure.into() }
+    pub(crate) fn new(reason: Reason, failure: Failure) -> Self {
+        Self { reason, members: Vec::new(), failure, remedy: None, statement: None, lead: None }
+    }
+
+    /// See [`Reason::PassedOn`].
+    pub(super) fn passed_on(failure: Failure) -> Self {
+        Self::new(Reason::PassedOn, failure)
+    }
+
+    pub(super) fn advising(reason: Reason, failure: Failure, remedy: Remedy) -> Self {
+        Self { remedy: Some(remedy), ..Self::new(reason, failure) }
+    }
+
+    pub(super) fn naming(self, members: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { members: members.into_iter().map(Into::into).collect(), ..self }
     }
 
     pub(super) fn unless(self, statement: Statement) -> Self {
@@ -92,19 +103,29 @@ impl Refusal {
     }
 }
 
-/// The failure if a member whose host could not be asked is not serving requests.
+/// The objection if a member whose host could not be asked is not serving requests.
 pub(crate) fn still_down(survey: &Survey, goal: &Goal) -> Option<Objection> {
-    let (mut names, reasons): (Vec<_>, Vec<_>) =
-        survey.absent_down(goal).into_iter().map(|(member, why)| (member.label(), why)).unzip();
+    let down = survey.absent_down(goal);
+    let is_unreached = down.iter().any(|(_, host)| host.is_some());
+    let reason =
+        if is_unreached { Reason::DownMemberUnreached } else { Reason::DownMemberNotAsked };
+    let describe = |(member, host): (&Voter, Option<&UnreachedHost>)| {
+        let name = member.label();
+        let not_asked = || format!("the host of {name} was not asked");
+        let cause = host.map_or_else(not_asked, UnreachedHost::describe);
+        (name, cause)
+    };
+    let (mut names, causes): (Vec<_>, Vec<_>) = down.into_iter().map(describe).unzip();
     names.sort_unstable();
     let message = format!(
         "the cluster is serving requests, but a member is still down\n{}",
-        reasons.join("\n")
+        causes.join("\n")
     );
     let reach =
         "run this command again when the hosts are reachable with ssh, or give their ssh addresses";
     let failure = Failure::new(Code::Failed, message);
-    (!names.is_empty()).then(|| Planner { survey, goal }.without_hosts(failure, reach, names))
+    (!names.is_empty())
+        .then(|| Planner { survey, goal }.without_hosts(reason, failure, reach, names))
 }
 
 /// The sorted labels of the hosts' members.
@@ -118,6 +139,7 @@ impl Planner<'_> {
     /// Adds the choices for the members `names`, whose hosts take no part. `reach` begins the advice.
     pub(super) fn without_hosts(
         &self,
+        reason: Reason,
         failure: Failure,
         reach: &str,
         names: Vec<String>,
@@ -140,7 +162,9 @@ impl Planner<'_> {
         let advice = Advice::from(text)
             .describing(named)
             .describing([without.purpose("recover without these members")]);
-        Objection::from(failure.remedy(advice)).unless(Statement::Exclude(names))
+        Objection::new(reason, failure.remedy(advice))
+            .naming(&names)
+            .unless(Statement::Exclude(names))
     }
 
     /// A sentence if the archives receive the cluster's writes, which proves that it has a quorum.
@@ -174,7 +198,8 @@ impl Planner<'_> {
                  members' hosts reachable with ssh, or give their ssh addresses with --host",
             );
             let failure = objection.failure.clone().append(&evidence);
-            *objection = failure.remedy(remedy.describing([goal.with_named_hosts()])).into();
+            objection.failure = failure.remedy(remedy.describing([goal.with_named_hosts()]));
+            objection.statement = None;
         }
         Ok(())
     }
@@ -199,7 +224,10 @@ impl Planner<'_> {
                  --initial-advertise-peer-urls, --start-command and --stop-command",
             );
             let remedy = remedy.describing([self.goal.with_named_hosts()]);
-            return Failure::refused(only.describe()).remedy(remedy).into();
+            return Objection::new(
+                Reason::OnlyHostUnreached,
+                Failure::refused(only.describe()).remedy(remedy),
+            );
         }
         let reasons: Vec<_> = hosts.iter().map(|host| host.describe()).collect();
         let failure = Failure::refused(format!(
@@ -208,22 +236,29 @@ impl Planner<'_> {
             reasons.join("\n")
         ));
         let reach = "make these hosts reachable with ssh, or give their ssh addresses";
-        self.without_hosts(failure, reach, labels(&hosts))
+        self.without_hosts(Reason::HostsUnreached, failure, reach, labels(&hosts))
     }
 
     /// The objection to keeping a cluster at `revision`, because `source` has the higher one `newer`.
-    pub(super) fn outdated_cluster(&self, revision: i64, source: &str, newer: i64) -> Objection {
+    pub(super) fn outdated_cluster(
+        &self,
+        reason: Reason,
+        revision: i64,
+        source: &str,
+        newer: i64,
+    ) -> Objection {
         let failure = Failure::refused(format!(
             "the cluster is serving requests at revision {revision}, but {source} has revision \
              {newer}. The cluster was started with an empty or old data directory"
         ));
-        self.keep_or_discard(failure, source, None)
+        self.keep_or_discard(reason, failure, source, None)
     }
 
     /// Adds the choice between restoring the cluster from `source`, which is the data of `member` if that
     /// must be named, and continuing without it.
     pub(super) fn keep_or_discard(
         &self,
+        reason: Reason,
         failure: Failure,
         source: &str,
         member: Option<&str>,
@@ -238,7 +273,7 @@ impl Planner<'_> {
                 if member.is_some() { compare_data_remedy() } else { keep_data_remedy() },
                 Advice::from(DISCARD).describing([discard])
             ];
-            return Objection::advising(failure, remedy).unless(Statement::AcceptLoss);
+            return Objection::advising(reason, failure, remedy).unless(Statement::AcceptLoss);
         }
         let mut flags =
             Vec::from_iter(member.map(|name| format!("--from {}", quote_for_display(name))));
@@ -261,7 +296,7 @@ impl Planner<'_> {
         };
         let advice = Advice::from(text)
             .describing([restore.purpose(Action::RecoverNewest.purpose()), discard]);
-        let objection = Objection::from(failure.remedy(advice));
+        let objection = Objection::new(reason, failure.remedy(advice));
         Objection {
             statement: member.is_none().then_some(Statement::AllowHealthyCluster),
             ..objection

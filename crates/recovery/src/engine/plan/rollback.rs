@@ -1,6 +1,6 @@
 //! Drafts the return to the state before a recovery.
 
-use super::{Draft, Expected, Kind, Planner, Step, Stop};
+use super::{Draft, Expected, Kind, Objection, Planner, Reason, Step, Stop};
 use crate::engine::survey::{Survey, SurveyedHost};
 use crate::etcd_calls::MemberView;
 use crate::member::{HostStep, StateAfterUndo};
@@ -19,12 +19,16 @@ impl Planner<'_> {
             && survey.later_recovery.is_none()
         {
             if let Some(named) = survey.unreached(goal).iter().find(|host| host.member.is_none()) {
-                return Err(named.failure.clone().into());
+                return Err(Objection::passed_on(named.failure.clone()).into());
             }
             let message = format!("recovery {} was not found on these hosts", goal.id);
             let remedy = "check the ID. It is in the output of the recovery, and in the names of the \
                           old data directories (*.fenced-ID)";
-            return Err(Failure::new(Code::NotFound, message).remedy(remedy).into());
+            return Err(Objection::new(
+                Reason::RecoveryNotFound,
+                Failure::new(Code::NotFound, message).remedy(remedy),
+            )
+            .into());
         }
         let voters = survey.restored_voters();
         let is_member =

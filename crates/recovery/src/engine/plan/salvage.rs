@@ -1,6 +1,6 @@
 //! Chooses a salvage of a member's corrupt data, if that loses less than any other source.
 
-use super::{Objection, Planner, Stop};
+use super::{Objection, Planner, Reason, Stop};
 use crate::engine::backup::Backup;
 use crate::engine::goal::Statement;
 use crate::engine::survey::{Answer, Question};
@@ -24,11 +24,13 @@ impl<'a> Planner<'a> {
                 let may_salvage = survey.unopened_backup().is_none() || goal.accepts_loss();
                 let salvaged = if may_salvage { self.salvage_any(&corrupt)? } else { None };
                 match (salvaged, &survey.backup) {
-                    (None, Err(failure)) if corrupt.is_empty() || may_salvage => Err(failure.clone().into()),
-                    (None, Err(failure)) => Err(failure
-                        .clone()
-                        .append("if the backup is lost, add --accept-loss to salvage the corrupt data instead")
-                        .into()),
+                    (None, Err(failure)) if corrupt.is_empty() || may_salvage => {
+                        Err(Objection::passed_on(failure.clone()).into())
+                    }
+                    (None, Err(failure)) => {
+                        let hint = "if the backup is lost, add --accept-loss to salvage the corrupt data instead";
+                        Err(Objection::passed_on(failure.clone().append(hint)).into())
+                    }
                     (salvaged, _) => Ok(salvaged),
                 }
             }
@@ -91,7 +93,7 @@ impl<'a> Planner<'a> {
                 .arg("--accept-loss")
                 .purpose("recover the cluster from the salvaged data")
         ));
-        Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
+        Err(Objection::new(Reason::LossySalvage, failure).unless(Statement::AcceptLoss).into())
     }
 
     /// The newest salvage without loss, and the first host whose salvage has loss.
@@ -108,7 +110,7 @@ impl<'a> Planner<'a> {
                 }
                 Err(failure) if has_loss(failure) => _ = lossy.get_or_insert(*host),
                 Err(failure) if matches!(failure.code, Code::BadData | Code::NotFound) => {}
-                Err(failure) => return Err(failure.clone().into()),
+                Err(failure) => return Err(Objection::passed_on(failure.clone()).into()),
             }
         }
         Ok((newest, lossy))

@@ -1,6 +1,6 @@
 //! Drafts the recovery of a cluster that has no quorum, or whose data the user wants to replace.
 
-use super::{Draft, Expected, Kind, Objection, Planner, Source, Step, Stop};
+use super::{Draft, Expected, Kind, Objection, Planner, Reason, Source, Step, Stop};
 
 use crate::engine::backup::Backup;
 use crate::engine::goal::Statement;
@@ -44,7 +44,7 @@ impl Planner<'_> {
         let survey = self.survey;
         let salvaged = self.salvage_if_best()?;
         if let (Err(failure), Some("backup")) = (&survey.backup, self.goal.chosen_source()) {
-            return Err(failure.clone().into());
+            return Err(Objection::passed_on(failure.clone()).into());
         }
         let backup = salvaged.or(survey.backup());
         let (source, revision) = match (self.choose(backup)?, backup) {
@@ -57,9 +57,11 @@ impl Planner<'_> {
             }
             (RecoverySource::BackupFacts, None) => {
                 let remedy = advice!("give a backup: ", self.goal.with_backup());
-                return Err(Failure::usage("no backup was given to recover from")
-                    .remedy(remedy)
-                    .into());
+                return Err(Objection::new(
+                    Reason::NoBackupGiven,
+                    Failure::usage("no backup was given to recover from").remedy(remedy),
+                )
+                .into());
             }
         };
         let all = survey.select(|_| true);
@@ -136,12 +138,11 @@ impl Planner<'_> {
                     Err(several @ NoSource::SeveralClusters) => Err(self.no_source(several).into()),
                     // The data of running members is known only after they are stopped.
                     _ if hosts.iter().any(|host| host.is_running) => Ok(RecoverySource::Restart),
-                    _ => Err(Failure::refused(
+                    _ => Err(Objection::new(Reason::NoQuorumToStart, Failure::refused(
                         "cannot use --from start: the members with intact and current data do not \
                          form a quorum",
                     )
-                    .remedy(REMOVE_FROM)
-                    .into()),
+                    .remedy(REMOVE_FROM)).into()),
                 };
             }
             Some(name) => name,
@@ -154,15 +155,16 @@ impl Planner<'_> {
         let why = host.fault_message().unwrap_or("the member has no data");
         let message =
             format!("cannot use --from {name}, because the member's data is not intact\n{why}");
-        Err(Failure::refused(message).remedy(REMOVE_FROM).into())
+        Err(Objection::new(Reason::SourceNotIntact, Failure::refused(message).remedy(REMOVE_FROM))
+            .into())
     }
 
     /// The index of the host whose member `--from` names.
-    fn source_host(&self, name: &str) -> Result<usize, Failure> {
+    fn source_host(&self, name: &str) -> Result<usize, Stop> {
         self.survey.hosts.iter().position(|host| host.name == name).ok_or_else(|| {
-            Failure::usage(format!(
-                "invalid --from {name}: none of the hosts has a member with that name"
-            ))
+            let message =
+                format!("invalid --from {name}: none of the hosts has a member with that name");
+            Objection::new(Reason::UnknownSource, Failure::usage(message)).into()
         })
     }
 
@@ -171,12 +173,13 @@ impl Planner<'_> {
         let from = |source: &str| goal.with_source(Some(source));
         match reason {
             NoSource::SeveralClusters => {
-                let found = survey.hosts.iter().filter_map(|host| {
-                    let data = host.facts()?;
-                    Some(format!(
-                        "{} has data of cluster {:x} up to revision {}",
-                        host.name, data.cluster, data.revision
-                    ))
+                let with_data =
+                    survey.hosts.iter().filter_map(|host| Some((&host.name, host.facts()?)));
+                let found = with_data.clone().map(|(name, data)| {
+                    format!(
+                        "{name} has data of cluster {:x} up to revision {}",
+                        data.cluster, data.revision
+                    )
                 });
                 let of_backup =
                     survey.backup().map(|it| format!("the backup has revision {}", it.revision));
@@ -188,13 +191,14 @@ impl Planner<'_> {
                     "select the member with the correct data with --from NAME{or_backup}, or omit the \
                      hosts of the other clusters"
                 ));
-                Failure::refused(format!("the hosts have data from different clusters: {found}"))
-                    .remedy(
-                        remedy
-                            .describing([choose.purpose(Action::RecoverMember.purpose())])
-                            .describing(backup),
-                    )
-                    .into()
+                let remedy = remedy
+                    .describing([choose.purpose(Action::RecoverMember.purpose())])
+                    .describing(backup);
+                let failure = Failure::refused(format!(
+                    "the hosts have data from different clusters: {found}"
+                ));
+                Objection::new(Reason::SeveralClusters, failure.remedy(remedy))
+                    .naming(with_data.map(|(name, _)| name))
             }
             NoSource::WalMayBeNewer(at) => {
                 let name = &survey.hosts[at].name;
@@ -209,13 +213,13 @@ impl Planner<'_> {
                     from(name).purpose(Action::RecoverMember.purpose()),
                     from("backup").purpose(FROM_BACKUP),
                 ];
-                Failure::refused(format!(
+                let failure = Failure::refused(format!(
                     "cannot determine the newest source: the backup is newer than the database \
                      of {name}, but that member's write-ahead log (WAL) has {entries} that the \
                      database lacks. The WAL may be newer than the backup"
                 ))
-                .remedy(Advice::from(text).describing(choices))
-                .into()
+                .remedy(Advice::from(text).describing(choices));
+                Objection::new(Reason::WalMayBeNewer, failure)
             }
             NoSource::AddressesChanged(at) => {
                 let moved: Vec<_> =
@@ -233,15 +237,17 @@ impl Planner<'_> {
                      restore: ",
                     from("start").purpose("start the members with their data")
                 ));
-                Objection::from(failure).unless(Statement::From(name.clone()))
+                Objection::new(Reason::AddressesChanged, failure)
+                    .naming(moved)
+                    .unless(Statement::From(name.clone()))
             }
             NoSource::NoData if !survey.unreached(goal).is_empty() => self.unreached_objection(),
-            NoSource::NoData => Failure::refused(
-                "nothing to recover from: no host has intact data, and no backup was given",
-            )
-            .of_kind(FailureKind::NothingToRecover)
-            .remedy(self.no_data_remedy())
-            .into(),
+            NoSource::NoData => {
+                let message =
+                    "nothing to recover from: no host has intact data, and no backup was given";
+                let failure = Failure::refused(message).of_kind(FailureKind::NothingToRecover);
+                Objection::new(Reason::NoData, failure.remedy(self.no_data_remedy()))
+            }
         }
     }
 

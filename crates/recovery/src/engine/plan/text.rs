@@ -1,8 +1,8 @@
 //! Describes a plan for people.
 
-use super::{Draft, Kind, Loss, Planner, Source, Step};
+use super::{Claim, Description, Draft, Kind, Loss, Planner, Source, Step};
 use crate::engine::backup::Backup;
-use crate::engine::survey::{Answer, CopyId, Question, SurveyedHost, UnreachedHost};
+use crate::engine::survey::{Answer, CopyId, Doubt, Question, SurveyedHost};
 use crate::member::data_dir::DataDirState;
 use crate::member::{HostReport, Obstacle, StateAfterUndo};
 use crate::plan::members::is_quorum;
@@ -13,6 +13,7 @@ use rekindle_ops::runtime::time::format_time;
 use rekindle_os::text::escape_controls;
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::ops::Add;
 
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
@@ -26,11 +27,11 @@ pub(crate) fn member_source_label(name: &str) -> String {
 }
 
 impl Planner<'_> {
-    pub(super) fn text(&self, draft: &Draft) -> String {
+    pub(super) fn text(&self, draft: &Draft) -> Description {
         let id = &self.goal.id;
         match &draft.kind {
-            Kind::Inspect => String::new(),
-            Kind::Start => self.hosts_text(None) + &self.start_text(draft),
+            Kind::Inspect => Description::default(),
+            Kind::Start => self.hosts_text(None) + self.start_text(draft),
             Kind::Restore(source) => self.restore_text(draft, source),
             Kind::Resume => {
                 let steps = draft.steps.iter().filter(|step| step.is_for_one_member());
@@ -39,20 +40,21 @@ impl Planner<'_> {
                 } else {
                     "some hosts"
                 };
-                format!(
+                let mut text = Description::from(format!(
                     "Will resume {id}: the restored data is already in place on {state}. etcd will be \
                      started on the hosts where it is not running.\n"
-                ) + &steps
-                    .map(|step| format!("  then: {}\n", self.describe(step)))
-                    .collect::<String>()
-                    + &self.warnings_text()
+                ));
+                text.extend(steps.map(|step| format!("  then: {}\n", self.describe(step))));
+                text + self.warnings_text()
             }
             Kind::Repair => {
-                self.repair_text(draft) + &self.losses_text(draft) + &self.warnings_text()
+                Description::from(self.repair_text(draft))
+                    + self.losses_text(draft)
+                    + self.warnings_text()
             }
             Kind::Replace => self.replace_text(draft),
             Kind::Rollback => {
-                self.rollback_text() + &self.losses_text(draft) + &self.kubelets_text(draft)
+                self.rollback_text() + self.losses_text(draft) + self.kubelets_text(draft)
             }
             Kind::RollbackReplace => {
                 let host = &self.survey.hosts[0];
@@ -61,6 +63,7 @@ impl Planner<'_> {
                     host.set_aside.display(),
                     host.name
                 )
+                .into()
             }
         }
     }
@@ -130,16 +133,17 @@ impl Planner<'_> {
     }
 
     /// What the survey could not find out, and what the user may not expect.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    pub(super) fn warnings(&self) -> Vec<Description> {
         let Self { survey, goal } = *self;
-        let mut warnings: Vec<_> =
-            survey.unreached(goal).iter().map(|host| host.describe()).collect();
+        let mut warnings: Vec<Description> =
+            survey.unreached(goal).iter().map(|host| host.describe().into()).collect();
         warnings.extend(survey.learners.iter().filter(|it| !goal.is_excluded(it)).map(|learner| {
             format!(
                 "{} is a learner. If this recovery restores or replaces any member, the learner \
                  will become a voting member",
                 escape_controls(&learner.label())
             )
+            .into()
         }));
         warnings.extend(survey.reports().filter(|it| it.has_moved && goal.all_members()).map(
             |it| {
@@ -147,9 +151,10 @@ impl Planner<'_> {
                     "{} has a new address, which will become its peer URL",
                     escape_controls(&it.name)
                 )
+                .into()
             },
         ));
-        warnings.extend(self.doubts());
+        warnings.extend(self.doubts().map(Description::from));
         // It may also be a proxy or a host that is gone, so it is no objection.
         let is_unknown = |url: &&String| {
             survey.are_all_stopped(goal) && survey.reports().all(|it| !it.client_urls.contains(url))
@@ -159,37 +164,37 @@ impl Planner<'_> {
                 "the endpoint {url} does not answer. If its member is not in this plan, \
                  add the member's host with --host"
             )
+            .into()
         }));
         if survey.backup().is_some_and(|backup| backup.compact_revision.is_some()) {
             let old = self.cannot_compact();
             warnings.extend(old.map(|why| {
-                format!("{why}. All key versions since the base backup will be restored")
+                format!("{why}. All key versions since the base backup will be restored").into()
             }));
         }
-        warnings.extend(self.salvage_warnings());
+        warnings.extend(self.salvage_warnings().into_iter().map(Description::from));
         warnings
     }
 
     /// The copies and servers that could not be read.
-    fn doubts(&self) -> impl Iterator<Item = String> {
+    fn doubts(&self) -> impl Iterator<Item = Claim> {
         let survey = self.survey;
-        let unread = survey.unread.iter().map(|failure| failure.message.clone());
-        unread.chain(survey.doubts.iter().cloned()).chain(self.unreadable_disks())
+        let unread =
+            survey.unread.iter().map(|failure| Doubt::UnreadBackup(failure.message.clone()));
+        let disks = self.unreadable_disks().map(|(_, doubt)| doubt);
+        unread.chain(survey.doubts.iter().cloned()).chain(disks).map(Claim::Doubt)
     }
 
-    /// A sentence for each member whose data may exist, but cannot be read.
-    pub(super) fn unreadable_disks(&self) -> impl Iterator<Item = String> {
+    /// The name of each member whose data may exist but cannot be read, with the doubt about it.
+    pub(super) fn unreadable_disks(&self) -> impl Iterator<Item = (&str, Doubt)> {
         self.survey.reports().filter(|host| host.is_unreadable()).map(|host| {
-            format!(
-                "the data of {} cannot be read, and may have newer writes. Cause: {}",
-                escape_controls(&host.name),
-                host.fault_message().unwrap_or_default()
-            )
+            let cause = host.fault_message().unwrap_or_default().to_owned();
+            (&*host.name, Doubt::UnreadableDisk { member: host.name.clone(), cause })
         })
     }
 
-    fn warnings_text(&self) -> String {
-        self.warnings().iter().map(|warning| format!("  warning: {warning}\n")).collect()
+    fn warnings_text(&self) -> Description {
+        self.warnings().into_iter().map(Description::warning).fold(Description::default(), Add::add)
     }
 
     /// The lines that will change in the settings of the host at position `number` of `question`.
@@ -201,7 +206,7 @@ impl Planner<'_> {
     }
 
     /// The state of each host and of the backup.
-    fn hosts_text(&self, salvaged: Option<&Backup>) -> String {
+    fn hosts_text(&self, salvaged: Option<&Backup>) -> Description {
         let Self { survey, goal } = *self;
         let mut text = format!("Recovery plan ({}):\n", goal.id);
         for host in &survey.hosts {
@@ -226,7 +231,7 @@ impl Planner<'_> {
                     format_time(time)
                 )
             });
-            let name = Backup::location_in(name);
+            let name = name.location();
             let _ =
                 writeln!(text, "  backup ({name}): revision {revision}{}", age.unwrap_or_default());
         }
@@ -234,7 +239,7 @@ impl Planner<'_> {
             let _ = writeln!(text, "  warning: --{flag} differs between the hosts: {values}");
         }
         text.extend(survey.reports().flat_map(|it| &it.obstacles).map(Obstacle::warning));
-        text + &self.warnings_text()
+        Description::from(text) + self.warnings_text()
     }
 
     /// Whether a draft that restores nothing sets intact data aside, or a copy may have other writes.
@@ -254,12 +259,12 @@ impl Planner<'_> {
             || matches!(self.survey.answer(&Question::Archived), Some(Ok(Answer::Archived(found))) if found.left.is_some())
     }
 
-    fn start_text(&self, draft: &Draft) -> String {
-        let mut text =
-            "The members with intact data form a quorum and will be started. No restore is needed"
-                .to_owned();
+    fn start_text(&self, draft: &Draft) -> Description {
+        let mut text = Description::from(
+            "The members with intact data form a quorum and will be started. No restore is needed",
+        );
         text += if self.may_lose(draft) { ".\n" } else { ", and no data will be lost.\n" };
-        text += &self.losses_text(draft);
+        text += self.losses_text(draft);
         for step in &draft.steps {
             if let Step::Remove(_) = step {
                 let _ = writeln!(text, "  then: {}", self.describe(step));
@@ -288,31 +293,33 @@ impl Planner<'_> {
         text
     }
 
-    fn restore_text(&self, draft: &Draft, source: &Source) -> String {
+    fn restore_text(&self, draft: &Draft, source: &Source) -> Description {
         let Self { survey, goal } = *self;
         let wal = self.unapplied_wal(source).map(|wal| wal.text()).unwrap_or_default();
         let mut text = match source {
-            Source::Host(at) => format!(
-                "{}All members will be restored from {}.\n{wal}  any writes that did not reach {} will be lost\n{}",
-                self.hosts_text(None),
-                member_source_label(&survey.hosts[*at].name),
-                survey.hosts[*at].name,
-                self.losses_text(draft)
-            ),
-            Source::Backup(backup) if backup.is_salvaged => format!(
-                "{}All members will be restored from {}.\n  that data is damaged, so some keys \
-                 may be missing or wrong. The salvage report in this output has the details\n",
-                self.hosts_text(Some(backup)),
-                backup.name
-            ),
-            Source::Backup(backup) => format!(
-                "{}All members will be restored from the backup.\n{wal}{}",
-                self.hosts_text(None),
-                self.backup_loss(draft, backup)
-            ),
+            Source::Host(at) => {
+                let name = &survey.hosts[*at].name;
+                self.hosts_text(None)
+                    + Claim::RestoresMember(name.clone())
+                    + format!("\n{wal}  any writes that did not reach {name} will be lost\n")
+                    + self.losses_text(draft)
+            }
+            Source::Backup(backup) if backup.is_salvaged => {
+                self.hosts_text(Some(backup))
+                    + Claim::RestoresSalvage(backup.name.to_string())
+                    + "\n  that data is damaged, so some keys may be missing or wrong. The salvage \
+                       report in this output has the details\n"
+            }
+            Source::Backup(backup) => {
+                self.hosts_text(None)
+                    + Claim::RestoresBackup
+                    + "\n"
+                    + wal
+                    + self.backup_loss(draft, backup)
+            }
         };
         if goal.options.bump_revision.is_none() {
-            text += &self.bump_text(source);
+            text += self.bump_text(source);
         }
         let sets = self.voter_sets(source);
         let omitted: BTreeSet<_> =
@@ -367,7 +374,7 @@ impl Planner<'_> {
                  {after}and start etcd with the restored data ({})",
                 host.name, host.stops, host.starts
             );
-            text += &self.changed_lines(&self.restored_settings(), at, "    ");
+            text += self.changed_lines(&self.restored_settings(), at, "    ");
         }
         text
     }
@@ -398,7 +405,7 @@ impl Planner<'_> {
     }
 
     /// What a restore of the backup loses, apart from what the comparisons show.
-    fn backup_loss(&self, draft: &Draft, backup: &Backup) -> String {
+    fn backup_loss(&self, draft: &Draft, backup: &Backup) -> Description {
         let survey = self.survey;
         let is_running = survey.reports().any(|it| it.is_running);
         let has_data = survey.reports().any(|it| it.data.is_some());
@@ -409,14 +416,15 @@ impl Planner<'_> {
                 "{}  these hosts will run a separate copy of the backed-up cluster. No other host \
                  will be changed\n",
                 if is_running || has_data { own } else { "" }
-            );
+            )
+            .into();
         }
         let is_older = |loss: &Loss| {
             let [own, of_backup] =
                 loss.comparison.surplus.each_ref().map(|it| Some(it.as_ref()?.until));
             own < of_backup
         };
-        let mut text = if !has_data && is_running {
+        let summary = if !has_data && is_running {
             "  any writes after this backup will be lost. etcd is running, and its data will be moved \
              aside without inspection\n"
         } else if !has_data {
@@ -428,10 +436,11 @@ impl Planner<'_> {
              was started with an empty or old data directory\n"
         } else {
             ""
-        }
-        .to_owned();
-        text += &self.losses_text(draft);
-        text.extend(backup.later_changes.iter().map(|line| format!("  {line}\n")));
+        };
+        let mut text = Description::from(summary) + self.losses_text(draft);
+        text.extend(
+            backup.later_changes.iter().cloned().map(Claim::LaterChange).map(Description::line),
+        );
         text
     }
 
@@ -473,21 +482,22 @@ impl Planner<'_> {
         text
     }
 
-    fn replace_text(&self, draft: &Draft) -> String {
+    fn replace_text(&self, draft: &Draft) -> Description {
         let host = &self.survey.hosts[0];
         let steps: Vec<_> = draft.steps.iter().filter(|step| step.is_for_one_member()).collect();
         if steps.is_empty() {
-            return "The member is healthy. Components that were stopped together with etcd will be started again.\n".to_owned();
+            return "The member is healthy. Components that were stopped together with etcd will be started again.\n".into();
         }
-        let mut text = format!(
+        let mut text = Description::from(format!(
             "Will replace member {} ({}) in these steps:\n",
             host.name,
             host.data_dir.display()
-        );
+        ));
         for (number, step) in steps.into_iter().enumerate() {
-            let _ = writeln!(text, "  {}. {}", number + 1, self.describe(step));
+            let claim = Claim::Step(step.clone(), self.describe(step));
+            text += Description::line(Description::from(format!("{}. ", number + 1)) + claim);
             if let Step::Join { has_data, .. } = step {
-                text += &self.changed_lines(&self.joining_settings(0, !has_data), 0, "       ");
+                text += self.changed_lines(&self.joining_settings(0, !has_data), 0, "       ");
             }
         }
         if host.evidence().is_some_and(|own| own.revision > 1) {
@@ -506,12 +516,12 @@ impl Planner<'_> {
         if host.evidence().is_some_and(|own| own.revision == 0) && !host.is_unreadable() {
             text += "  warning: the member's database cannot be read, so it was not compared with the cluster\n";
         }
-        text.extend(self.doubts().map(|doubt| format!("  warning: {doubt}\n")));
+        text.extend(self.doubts().map(Description::warning));
         text
     }
 
-    fn rollback_text(&self) -> String {
-        let mut text = format!("Rollback plan ({}):\n", self.goal.id);
+    fn rollback_text(&self) -> Description {
+        let mut text = Description::from(format!("Rollback plan ({}):\n", self.goal.id));
         for host in &self.survey.hosts {
             let first = if host.is_activated {
                 "stop etcd and move the restored data aside, then "
@@ -541,8 +551,9 @@ impl Planner<'_> {
             };
             let _ = writeln!(text, "  {} ({}): {action}", host.name, host.data_dir.display());
         }
-        let unreached = self.survey.unreached(self.goal).into_iter().map(UnreachedHost::describe);
-        text.extend(unreached.chain(self.doubts()).map(|doubt| format!("  warning: {doubt}\n")));
+        let unreached = self.survey.unreached(self.goal);
+        text.extend(unreached.iter().map(|host| Description::warning(host.describe())));
+        text.extend(self.doubts().map(Description::warning));
         text
     }
 }

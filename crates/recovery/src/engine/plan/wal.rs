@@ -1,7 +1,7 @@
 //! Entries that are only in a stopped member's WAL. Rekindle replays them. If it cannot replay all,
 //! an etcd binary applies them to a copy, or the user must accept the loss of the rest.
 
-use super::{Objection, Planner, Source};
+use super::{Objection, Planner, Reason, Source};
 use crate::engine::goal::Statement;
 use crate::engine::survey::SurveyedHost;
 use crate::member::ReplayReport;
@@ -59,7 +59,7 @@ impl Planner<'_> {
         // etcd cannot read more of this WAL than Rekindle can.
         let not_applied = replay.map_or(0, |replay| replay.not_applied);
         let rest = Some(Rest { entries: not_applied, reason: fault.to_string() });
-        Some(UnappliedWal { entries, source_name: backup.name.clone(), rest, etcd: None })
+        Some(UnappliedWal { entries, source_name: backup.name.to_string(), rest, etcd: None })
     }
 
     /// Requires `--allow-wal-loss` if a restore from `source` loses entries. Confirming the plan is not
@@ -68,7 +68,7 @@ impl Planner<'_> {
         if self.goal.options.data.allow_wal_loss {
             return None;
         }
-        let failure = self.newer_corrupt_wal(source).or_else(|| {
+        let objection = self.newer_corrupt_wal(source).or_else(|| {
             let Some(UnappliedWal { source_name, rest: Some(rest), etcd: None, .. }) =
                 self.unapplied_wal(source)
             else {
@@ -85,13 +85,15 @@ impl Planner<'_> {
                  must be on the host that has the WAL\n  - To continue and lose the rest of the \
                  WAL, add --allow-wal-loss",
             );
-            Some(failure.or_again_with(["--allow-wal-loss"], "recover without the rest of the WAL"))
+            let failure =
+                failure.or_again_with(["--allow-wal-loss"], "recover without the rest of the WAL");
+            Some(Objection::new(Reason::UnappliedWal, failure))
         })?;
-        Some(Objection::from(failure).unless(Statement::AllowWalLoss))
+        Some(objection.unless(Statement::AllowWalLoss))
     }
 
-    /// The failure if Rekindle chose `source` itself, and a member's corrupt WAL may have later writes.
-    fn newer_corrupt_wal(&self, source: &Source) -> Option<Failure> {
+    /// The objection if Rekindle chose `source` itself, and a member's corrupt WAL may have later writes.
+    fn newer_corrupt_wal(&self, source: &Source) -> Option<Objection> {
         if self.goal.chosen_source().is_some() || self.goal.accepts_loss() {
             return None;
         }
@@ -122,7 +124,9 @@ impl Planner<'_> {
              - To continue and lose any newer writes of {0}, add --allow-wal-loss",
             host.name
         ));
-        Some(failure.or_again_with(["--allow-wal-loss"], "recover without the corrupt WAL"))
+        let failure =
+            failure.or_again_with(["--allow-wal-loss"], "recover without the corrupt WAL");
+        Some(Objection::new(Reason::CorruptWalMayBeNewer, failure))
     }
 }
 

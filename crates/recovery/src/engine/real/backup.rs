@@ -3,7 +3,7 @@
 use crate::engine::RecoverOptions;
 use crate::engine::backup::{Backup, SourceDataDir};
 use crate::member::restore_source::{exact_point, storage_for_restore};
-use crate::member::{ReplayReport, VotersAt, evidence};
+use crate::member::{BackupLabel, ReplayReport, VotersAt, evidence};
 use rekindle_archive::points::Selector;
 use rekindle_etcd::Revision;
 use rekindle_ops::restore::data_dir::{
@@ -112,7 +112,7 @@ impl Backup {
             let location = name.rsplit_once('@').map_or(&*name, |it| it.0);
             let (revision, time) = (base.revision().get(), base.time());
             return Ok(Self {
-                name: format!("{location}@{revision} of {}", format_time(time)),
+                name: BackupLabel::of_point(location, revision, &format_time(time)),
                 revision,
                 cluster: Some(base.entry.cluster().0),
                 highest_revision: base.archive.highest_revision()?.get(),

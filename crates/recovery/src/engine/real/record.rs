@@ -3,6 +3,7 @@
 //! A record names commands to run, so only its owner uses it. It contains no secrets.
 
 use crate::engine::{Goal, RecoverOptions};
+use crate::member::BackupLabel;
 use clap::{Args, Command, FromArgMatches};
 use rekindle_ops::access::arguments::ToArgs;
 use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
@@ -27,7 +28,7 @@ struct Record {
     /// The source and the restore point as the user gave them.
     given_source: Vec<String>,
     /// The label of the backup, once it is chosen.
-    source_label: Option<String>,
+    source_label: Option<BackupLabel>,
     /// Whether the cluster served requests before the recovery.
     was_serving: bool,
 }

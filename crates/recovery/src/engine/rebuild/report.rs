@@ -130,7 +130,7 @@ impl RebuildReport {
                 + &lines("  ", &report.gaps)
         };
         text += &key_value_lines(&[
-            ("restore point", survey.old.backup.name.clone()),
+            ("restore point", survey.old.backup.name.to_string()),
             ("deployment", report.deployment.to_owned()),
         ]);
         let row = |host: &OldHostReport| {

@@ -230,7 +230,7 @@ impl SiteSurvey {
         };
         self.signs_of_life
             .extend(survey.watch_commits(world, &goal)?.map(|commits| commits.to_string()));
-        self.doubts = survey.doubts;
+        self.doubts = survey.doubts.iter().map(ToString::to_string).collect();
         Ok(())
     }
 }

@@ -7,12 +7,15 @@ use super::api::addresses;
 use super::host::{Machine, address_in};
 use super::incidents::{BASTION, UNRELATED};
 use super::model::Model;
-use super::world::{ARCHIVE, Countdown, Mishap, QUOTA_EXCEEDED, SimulatedWorld, command};
+use super::told::{Told, address_of};
+use super::world::{ARCHIVE, Countdown, Mishap, SimulatedWorld, command};
 use crate::doctor::checks::{ArchiveFacts, DataDirFacts, check_archive, check_data_dir, conclude};
+use crate::engine::plan::Reason;
 use crate::engine::{self, Goal, Intent, RecoverOptions, Replacement};
 use crate::etcd_calls::{Change, ClusterView};
 use crate::health::{FindingKind, evaluate};
 use crate::member::Corruption;
+use crate::remedy::Action;
 use crate::replace::ReplaceOptions;
 use clap::{Args, Command, FromArgMatches};
 use jiff::Timestamp;
@@ -122,27 +125,19 @@ impl<'a> Administrator<'a> {
                 commands *= usize::from(!typed.1.iter().any(|word| word == "--rollback"));
                 continue;
             };
-            if ["--force-new-cluster", QUOTA_EXCEEDED].iter().any(|it| failure.message.contains(it))
+            let told = self.model.lock().told.clone();
+            if told.objects(Reason::ForcesNewCluster) || failure.kind == FailureKind::QuotaExceeded
             {
                 commands = 0;
             }
-            if failure.kind == FailureKind::NothingToRecover
-                || failure.message.starts_with("cannot find the hosts")
-            {
+            if failure.kind == FailureKind::NothingToRecover {
                 let mut model = self.model.lock();
-                if failure.kind == FailureKind::NothingToRecover && model.best_copy(|_| true) > 0 {
+                if model.best_copy(|_| true) > 0 {
                     model.fail("a copy is left, but Rekindle says that none is", failure.message);
                     return false;
                 }
-                if model.is_exempt() {
-                    return false;
-                }
             }
-            // The refusal to start diverged members has commands of its own.
-            let message = &failure.message;
-            next = if message.contains("the members have diverged")
-                && !message.contains("raft index")
-            {
+            next = if told.objects(Reason::RunningMembersDiverged) {
                 Some((typed.0, words("compare")))
             } else {
                 self.follow(&typed, &failure)
@@ -316,31 +311,28 @@ impl<'a> Administrator<'a> {
     /// The first suggestion of a failure whose statements are true. Does what the failure asks of a person.
     fn follow(&self, (here, line): &Typed, failure: &Failure) -> Option<Typed> {
         let mut model = self.model.lock();
-        if failure.message.contains("--force-new-cluster") {
+        if model.told.objects(Reason::ForcesNewCluster) {
             model.tell("force-new-cluster is removed from the settings");
             model.machines.iter_mut().for_each(|machine| machine.forces_new_cluster = false);
             return Some((*here, line.clone()));
         }
-        if failure.message.contains(QUOTA_EXCEEDED) {
+        if failure.kind == FailureKind::QuotaExceeded {
             model.tell("the quota is raised");
             model.is_near_quota = false;
             return Some((*here, line.clone()));
         }
-        if failure.to_string().contains("KeepData") && model.true_leader().is_some() {
+        let mut remedies = model.told.objections.iter().flat_map(|it| &it.remedy);
+        if remedies.any(|it| it.suggests(Action::KeepData)) && model.true_leader().is_some() {
             model.tell("the current data is kept, with a backup");
             model.back_up();
             return None;
         }
         let mut hosts = model.hosts_with_power();
-        let is_named = |at: &usize| {
-            [',', ')'].iter().any(|end| failure.message.contains(&format!("m{at}{end}")))
-        };
-        let named = Vec::from_iter(model.select(|it| it.has_power).into_iter().filter(is_named));
+        let mut named = model.select(|it| it.has_power);
+        let noticed = model.told.noticed_members();
+        named.retain(|at| noticed.contains(at));
         let has_hosts = line.iter().any(|it| it.starts_with("--host"));
-        if has_hosts
-            && !named.is_empty()
-            && failure.message.contains("on hosts that are not part of this recovery")
-        {
+        if has_hosts && !named.is_empty() && model.told.objects(Reason::QuorumLeftOut) {
             let more = named.iter().map(|at| format!("--host=h{at}"));
             return Some((*here, line.iter().cloned().chain(more).collect()));
         }
@@ -349,10 +341,11 @@ impl<'a> Administrator<'a> {
             .iter()
             .map(|at| if at == here { "here".to_owned() } else { format!("h{at}") })
             .collect();
+        let candidates = model.told.named(Reason::SeveralClusters);
         let keeper = model
             .select(|it| it.has_power && !it.is_unrelated)
             .into_iter()
-            .find(|at| model.has_best_copy(*at) && failure.message.contains(&format!("m{at} ")));
+            .find(|at| model.has_best_copy(*at) && candidates.contains(at));
         let has_moved = |it: &Machine| {
             it.moved_to.is_some_and(|at| at != *here && model.machines[at].has_power)
         };
@@ -365,8 +358,7 @@ impl<'a> Administrator<'a> {
                 let word = |argument: &Argument| match (argument, &*argument.text()) {
                     (Argument::Literal(word), _) => Some(word.clone()),
                     (_, "HOSTS")
-                        if (is_renumbered
-                            || !failure.message.contains("could not be inspected"))
+                        if (is_renumbered || !model.told.has_uninspected_host())
                             && !line.contains(&"--host".to_owned()) =>
                     {
                         Some(hosts.join(","))
@@ -380,7 +372,7 @@ impl<'a> Administrator<'a> {
                 let typed =
                     words(&suggestion.argv.iter().map(word).collect::<Option<Vec<_>>>()?.join(" "));
                 let there = suggestion.host.as_ref().map_or(*here, |host| address_in(&host.text()));
-                let is_true = |word: &str| model.is_true(word, line, &failure.message);
+                let is_true = |word: &str| model.is_true(word, line);
                 let is_gone = |id: u64| {
                     let mut listed = model
                         .machines
@@ -416,9 +408,10 @@ impl<'a> Administrator<'a> {
         mishap: Option<(usize, Mishap)>,
     ) -> Result<(), Failure> {
         self.model.lock().tell(format!("m{here}$ {}", line.join(" ")));
+        self.model.lock().told = Told::default();
         let line_text = line.join(" ").replace("-member ", "-member=");
         for name in line_text.split(' ').filter_map(|word| word.strip_prefix("--exclude-member=")) {
-            let (mut model, at) = (self.model.lock(), address_in(name.trim_start_matches('m')));
+            let (mut model, at) = (self.model.lock(), address_of(name));
             // The administrator may take silence for death only if the archive contradicts that.
             if model.reaches(*here, at) || !model.archive_shows_quorum(*here) || mishap.is_some() {
                 model.cut_power(at, true);
@@ -448,7 +441,7 @@ impl<'a> Administrator<'a> {
         if model.earlier_truth.contains_key(&goal.id) && !self.ids.contains(&goal.id) {
             self.ids.push(goal.id.clone());
         }
-        model.check_command(&before, &goal, &events, result.is_ok());
+        model.check_command(&before, &goal, result.is_ok());
         if let Err(failure) = &result
             && mishap.is_none()
             && !before.is_disturbed()
@@ -552,21 +545,20 @@ impl Model {
         (!self.one_in(3)).then_some(mishap)
     }
 
-    /// Whether a word of a suggestion states the truth. The command `line` has failed with `message`.
-    fn is_true(&self, word: &str, line: &[String], message: &str) -> bool {
+    /// Whether a word of a suggestion states the truth. The command `line` has just failed.
+    fn is_true(&self, word: &str, line: &[String]) -> bool {
+        let forked = self.told.named(Reason::ForkedFromBackup);
         match word.split_once('=') {
             Some(("--exclude-member", name)) => {
-                let at = address_in(name.trim_start_matches('m'));
+                let at = address_of(name);
                 let machine = &self.machines[self.machines[at].moved_to.unwrap_or(at)];
                 machine.is_gone || machine.is_retired
             }
             Some(("--from", name)) if name.starts_with('m') => {
                 self.has_best_copy(name[1..].parse().unwrap())
             }
-            Some(("--from", "start")) if message.contains("correct: the data of m") => {
-                let is_kept =
-                    |at: &usize| message.contains(&format!("correct: the data of m{at} "));
-                (0..self.machines.len()).filter(is_kept).any(|at| self.has_best_copy(at))
+            Some(("--from", "start")) if !forked.is_empty() => {
+                forked.iter().any(|at| self.has_best_copy(*at))
             }
             Some(("--from", "start")) => {
                 self.hosts_with_power().iter().any(|at| self.has_best_copy(*at))
@@ -584,16 +576,11 @@ impl Model {
                 id.and_then(|id| self.earlier_truth.get(id))
                     .is_some_and(|it| it.starts_with(&self.truth))
             }
-            _ if message.contains("and the backup have different writes") => self
+            _ if !forked.is_empty() => self
                 .hosts_with_power()
                 .iter()
                 .any(|at| self.group_of(*at).is_some() && self.has_best_copy(*at)),
-            _ => {
-                let named = message
-                    .split_once("the data of m")
-                    .and_then(|(_, rest)| rest.split(' ').next());
-                named.and_then(|at| at.parse().ok()).is_some_and(|at| !self.has_best_copy(at))
-            }
+            _ => self.told.member_at_risk().is_some_and(|at| !self.has_best_copy(at)),
         }
     }
 

@@ -248,7 +248,7 @@ impl Model {
             key: Vec::new(),
             digest,
         }));
-        report.chosen_backup.clone_from(&operation.chosen_backup);
+        report.chosen_backup = operation.chosen_backup.clone().map(Into::into);
         report.initial_peers = machine
             .initial_cluster
             .iter()

@@ -9,7 +9,6 @@ use super::incidents::UNRELATED;
 use super::model::{History, Model, shared_part};
 use crate::engine::{Goal, Intent};
 use rekindle_ops::runtime::error::Failure;
-use rekindle_ops::runtime::recording::UiEvent;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 
@@ -123,29 +122,19 @@ impl Model {
     }
 
     /// A command loses only what its flags accept and its plan states, and exit code 0 is true.
-    pub(super) fn check_command(
-        &mut self,
-        before: &Self,
-        goal: &Goal,
-        events: &[UiEvent],
-        has_succeeded: bool,
-    ) {
-        let printed = String::from_iter(events.iter().filter_map(|event| match event {
-            UiEvent::Printed(text) => Some(&**text),
-            _ => None,
-        }));
-        self.check_stated_loss(before, goal, &printed, has_succeeded);
-        self.check_consent(before, goal, &printed, has_succeeded);
+    pub(super) fn check_command(&mut self, before: &Self, goal: &Goal, has_succeeded: bool) {
+        self.check_stated_loss(before, goal, has_succeeded);
+        self.check_consent(before, goal, has_succeeded);
         match goal.intent {
             _ if !has_succeeded || self.has_ended() => {}
-            Intent::Rollback => self.check_rollback(before, goal, &printed),
+            Intent::Rollback => self.check_rollback(before, goal),
             Intent::RollbackReplace => {
                 let machine = &self.machines[self.command.here];
                 if machine.fence.is_some() || machine.data.is_none() {
                     self.fail("exit code 0, but the rollback is incomplete", "");
                 }
             }
-            _ => self.check_recovery(goal, &printed),
+            _ => self.check_recovery(goal),
         }
     }
 
@@ -173,7 +162,7 @@ impl Model {
 
     /// Of the copies that the command could read, none loses more than the plan states. The writes since the
     /// command began do not count.
-    fn check_stated_loss(&mut self, before: &Self, goal: &Goal, plan: &str, has_succeeded: bool) {
+    fn check_stated_loss(&mut self, before: &Self, goal: &Goal, has_succeeded: bool) {
         let Some(kept) = self.kept_history(before, goal, has_succeeded) else { return };
         let is_set_aside = |at: usize, old: &Data| {
             let mut left = self.machines[at].live_copies();
@@ -194,8 +183,8 @@ impl Model {
         let lost = of_disks
             .chain(archived.map(|point| lacking(&point.writes[..before.archived_part()])))
             .max();
-        let (lost, stated) = (lost.unwrap_or_default(), stated_loss(plan));
-        if lost > stated && lacks_comparison(plan) {
+        let (lost, stated) = (lost.unwrap_or_default(), self.told.stated_loss());
+        if lost > stated && self.told.lacks_comparison() {
             self.exemptions.insert(Exemption::UncountedLoss);
         } else if lost > stated {
             self.fail(
@@ -206,13 +195,13 @@ impl Model {
     }
 
     /// No write loses its last copy, unless the command's flags accept that.
-    fn check_consent(&mut self, before: &Self, goal: &Goal, printed: &str, has_succeeded: bool) {
+    fn check_consent(&mut self, before: &Self, goal: &Goal, has_succeeded: bool) {
         let is_rollback = goal.intent == Intent::Rollback;
         let earlier = self.earlier_truth.get(&goal.id).cloned().filter(|_| is_rollback);
         // An unreadable disk is only a warning if the other members' own data continues.
         let is_unread = before.best_copy(|it| !it.is_unreadable) <= self.best_copy(|_| true)
-            && printed.contains("cannot be read, and may have newer writes")
-            && !printed.contains("will be restored");
+            && self.told.has_unreadable_disk()
+            && !self.told.restores();
         let is_lost = self.best_copy(|_| true) < self.truth.len();
         // The stored choice of a recovery's source is no consent to its rollback.
         let has_consent = if is_rollback { goal.accepts_loss() } else { goal.is_choice() };
@@ -239,7 +228,7 @@ impl Model {
     }
 
     /// After a rollback, the restored cluster is gone, and each host that took part has its old data.
-    fn check_rollback(&mut self, before: &Self, goal: &Goal, printed: &str) {
+    fn check_rollback(&mut self, before: &Self, goal: &Goal) {
         let mut restored = BTreeSet::new();
         let mut is_complete = true;
         for at in &self.command.inspected {
@@ -259,7 +248,7 @@ impl Model {
         let mut clusters = self.leaders().into_iter().map(|at| self.data(at).cluster);
         if !is_complete || clusters.any(|cluster| restored.contains(&cluster)) {
             self.fail("exit code 0, but the rollback is incomplete", "");
-        } else if printed.contains("is serving requests again") && self.leaders().is_empty() {
+        } else if self.told.serves_again() && self.leaders().is_empty() {
             self.fail("exit code 0, but no cluster serves", "");
         }
     }
@@ -281,7 +270,7 @@ impl Model {
     }
 
     /// After a recovery, a cluster serves with the newest data that the command could reach.
-    fn check_recovery(&mut self, goal: &Goal, plan: &str) {
+    fn check_recovery(&mut self, goal: &Goal) {
         let Some(data) = self.recovered_leader(goal).map(|at| self.data(at)) else {
             return self.fail("exit code 0, but no cluster serves", "");
         };
@@ -299,18 +288,18 @@ impl Model {
             return;
         }
         // The promotion of a learner moves no data.
-        if goal.intent == Intent::Replace && !plan.contains("with an empty data directory") {
+        if goal.intent == Intent::Replace && !self.told.joins_empty() {
             return;
         }
         let mut settings =
             data.members.iter().flat_map(|it| &self.machines[it.address].initial_cluster);
         let knows_best_copy = data.members.len() > 1 && settings.any(|at| self.has_best_copy(*at));
-        let is_uncompared = lacks_comparison(plan);
-        let exemption = if is_uncompared && plan.contains("will be restored from the data of") {
+        let is_uncompared = self.told.lacks_comparison();
+        let exemption = if is_uncompared && self.told.restores_member() {
             Exemption::UncomparedSource
         } else if is_uncompared
             || self.command.has_missed_archive
-            || plan.contains("was not compared with its backups")
+            || self.told.lacks_archive_comparison()
         {
             Exemption::UncomparedCopy
         } else if self.archive.is_none() && !data.is_restored && !knows_best_copy {
@@ -365,16 +354,4 @@ impl Model {
         }
         self.fault.is_none()
     }
-}
-
-/// Whether a plan says that it could not compare two copies.
-fn lacks_comparison(plan: &str) -> bool {
-    plan.contains("The two could not be compared")
-        || plan.contains("all writes made since the recovery may")
-}
-
-/// The highest number of revisions that a plan says will be lost.
-fn stated_loss(plan: &str) -> usize {
-    let lines = plan.lines().filter(|line| line.contains("will be lost"));
-    lines.filter_map(|line| line.split_whitespace().next()?.parse().ok()).max().unwrap_or_default()
 }

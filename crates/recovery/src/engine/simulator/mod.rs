@@ -14,6 +14,7 @@ mod incidents;
 mod invariants;
 mod model;
 mod scenarios;
+mod told;
 mod world;
 
 use super::plan::{DISABLED_RULE, rule_names};

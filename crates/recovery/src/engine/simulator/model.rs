@@ -7,6 +7,7 @@ use super::etcd::{Data, Listed};
 use super::exemptions::Exemption;
 use super::host::Machine;
 use super::invariants::Command;
+use super::told::Told;
 use crate::engine::Goal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -79,6 +80,8 @@ pub(super) struct Model {
     pub has_own_endpoints: bool,
     /// The command that runs, or ran last.
     pub command: Command,
+    /// What that command has told the administrator.
+    pub told: Told,
     /// The history that clients rely on.
     pub truth: History,
     /// The restored clusters whose data the administrator chose, and that have not served yet.

@@ -4,8 +4,10 @@
 
 use super::administrator::Administrator;
 use super::model::Model;
+use crate::engine::plan::{Claim, Reason};
 use parking_lot::Mutex;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice::Advice;
 use std::time::Duration;
 
 /// The models of some seeds that have an archive and three or more members.
@@ -40,17 +42,10 @@ fn succeeds(model: &Mutex<Model>, here: usize, line: &str) -> bool {
     run(model, here, line).is_ok()
 }
 
-fn assert_refused(model: &Mutex<Model>, here: usize, line: &str, reason: &str) {
-    let message = run(model, here, line).err().map(|it| it.to_string()).unwrap_or_default();
-    assert!(
-        message.contains(reason),
-        "{reason}
-{}",
-        model.lock().story.join(
-            "
-"
-        )
-    );
+fn assert_refused(model: &Mutex<Model>, here: usize, line: &str, reason: Reason) {
+    assert!(!succeeds(model, here, line), "{line}");
+    let model = model.lock();
+    assert!(model.told.objects(reason), "{reason:?}\n{}", model.story.join("\n"));
 }
 
 /// Like [`clusters`], with this release on all hosts, and with the members' machines.
@@ -91,9 +86,7 @@ fn running_members_at_new_addresses_need_no_exclusion() {
         }
         let hosts = (first + 1..model.lock().machines.len()).map(|at| format!(",h{at}"));
         let line = format!("recover --all-members --host=here{}", String::from_iter(hosts));
-        let words = line.split(' ').map(str::to_owned).collect();
-        let refusal = Administrator::new(&model).run(&(first, words), None).unwrap_err();
-        assert!(refusal.message.contains("data still has the old URLs"), "{refusal}");
+        assert_refused(&model, first, &line, Reason::AddressesChanged);
         let line = format!("{line} --from=m{first}");
         assert!(succeeds(&model, first, &line), "{}", model.lock().story.join("\n"));
     }
@@ -124,7 +117,7 @@ fn members_with_different_revisions_at_one_index_are_not_started() {
     for (model, members) in current_clusters() {
         model.lock().machines[3].data.as_mut().unwrap().has_skipped = true;
         crash(&mut model.lock(), &members);
-        assert_refused(&model, 2, "recover --all-members", "the members have diverged");
+        assert_refused(&model, 2, "recover --all-members", Reason::StoppedMembersDiverged);
         assert!(succeeds(&model, 2, "recover --all-members --from=m2"));
     }
 }
@@ -140,7 +133,7 @@ fn a_stalled_cluster_that_has_grown_since_its_backup_is_not_stopped() {
             model.machines[2].data = None;
             members.iter().for_each(|at| model.machines[*at].stalled_until = Duration::MAX);
         }
-        assert_refused(&model, 3, "recover --all-members", "cannot determine whether");
+        assert_refused(&model, 3, "recover --all-members", Reason::ServiceUnknown);
     }
 }
 
@@ -149,12 +142,7 @@ fn a_member_with_an_unreadable_disk_joins_no_other_cluster() {
     for (model, _) in current_clusters() {
         crash(&mut model.lock(), &[2]);
         model.lock().machines[2].is_unreadable = true;
-        assert_refused(
-            &model,
-            2,
-            "replace --endpoints=h1",
-            "does not belong to the cluster at the endpoints",
-        );
+        assert_refused(&model, 2, "replace --endpoints=h1", Reason::ForeignCluster);
     }
 }
 
@@ -180,8 +168,9 @@ fn a_rollback_without_old_data_states_its_loss() {
             2,
             "recover --resume=recover-7 --rollback --allow-healthy-cluster"
         ));
-        let story = model.lock().story.join("\n");
-        assert!(story.contains("all writes made since the recovery may be lost"), "{story}");
+        let model = model.lock();
+        let is_stated = model.told.claims.iter().any(|it| matches!(it, Claim::UncomparedRollback));
+        assert!(is_stated, "{}", model.story.join("\n"));
     }
 }
 
@@ -198,6 +187,9 @@ fn the_backup_is_a_choice_if_the_members_have_different_writes() {
             (0..20).for_each(|_| model.write());
             crash(&mut model, &[2]);
         }
-        assert_refused(&model, 3, "recover --all-members", "--from=backup");
+        let failure = run(&model, 3, "recover --all-members").unwrap_err();
+        let mut arguments =
+            failure.remedy.iter().flat_map(Advice::suggestions).flat_map(|it| &it.argv);
+        assert!(arguments.any(|it| it.text() == "--from=backup"), "{failure}");
     }
 }

@@ -6,13 +6,14 @@ use super::api::addresses;
 use super::host::{address_in, client_url, voter};
 use super::model::{Assumption, Model, Point, shared_part};
 use crate::engine::execute::Permit;
+use crate::engine::plan::{Claim, Objection};
 use crate::engine::world::{
     Archived, DataCopy, Fetch, Host, HostChange, Note, Target, World, for_each,
 };
 use crate::engine::{self, Backup, Goal, Intent, RecoverOptions};
 use crate::etcd_calls::{Change, ClusterView, Proof, Query, Reply, Write};
 use crate::member::history::{HistoryReply, HistoryRequest};
-use crate::member::{Availability, HostReport, HostStep, VoterSets, VotersAt};
+use crate::member::{Availability, HostReport, HostStep, Rejection, VoterSets, VotersAt};
 use crate::remedy::{Action, Part, Remedy};
 use parking_lot::{Mutex, MutexGuard};
 use rekindle_archive::HistoryEvent;
@@ -32,7 +33,6 @@ use std::path::Path;
 use std::time::Duration;
 
 pub(super) const ARCHIVE: &str = "archive";
-pub(super) const QUOTA_EXCEEDED: &str = "database space exceeded";
 
 /// What goes wrong during a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -256,7 +256,7 @@ impl Model {
         if !self.is_near_quota || options.revisions.compact {
             return Ok(());
         }
-        Err(Failure::refused(QUOTA_EXCEEDED))
+        Err(Failure::refused("database space exceeded").of_kind(FailureKind::QuotaExceeded))
     }
 
     /// The restore point `archive@NUMBER`, the latest, or a file on the coordinating host.
@@ -323,10 +323,8 @@ impl World for SimulatedWorld<'_> {
         let seen = observed.as_ref().map(ClusterView::of);
         report.availability = seen.map(|seen| match seen.revision {
             Some(revision) => Availability::Serves(revision),
-            None if seen.is_serving => {
-                Availability::Rejected(Availability::NEEDS_PASSWORD.to_owned())
-            }
-            None if is_rejected => Availability::Rejected("rejected".to_owned()),
+            None if seen.is_serving => Availability::Rejected(Rejection::NeedsPassword),
+            None if is_rejected => Availability::Rejected(Rejection::Other("rejected".to_owned())),
             None => Availability::Silent,
         });
         Ok(report)
@@ -490,7 +488,7 @@ impl World for SimulatedWorld<'_> {
         _: &PointOptions,
         _: &[MemberEvidence],
     ) -> Result<Backup, Failure> {
-        let model = self.call_archive()?;
+        let mut model = self.call_archive()?;
         let point = model.point(location)?;
         let is_latest = location == Path::new(ARCHIVE);
         let name = if is_latest {
@@ -514,6 +512,7 @@ impl World for SimulatedWorld<'_> {
         let later_changes = Vec::from_iter(
             (later > 0).then(|| format!("{later} revisions in the archive will be lost")),
         );
+        model.told.later_writes.extend(later_changes.iter().map(|line| (line.clone(), later)));
         Ok(Backup {
             cluster: Some(point.cluster),
             size_max: 1,
@@ -534,7 +533,9 @@ impl World for SimulatedWorld<'_> {
         request: HistoryRequest,
     ) -> Result<HistoryReply, Failure> {
         let writes = match copy {
-            DataCopy::Backup(backup) => self.call_archive()?.point(Path::new(&backup.name))?.writes,
+            DataCopy::Backup(backup) => {
+                self.call_archive()?.point(Path::new(backup.name.location()))?.writes
+            }
             DataCopy::Member(host) | DataCopy::Restored(host) => {
                 let model = self.ask_host(host.connection)?;
                 let machine = &model.machines[host.connection];
@@ -656,6 +657,14 @@ impl World for SimulatedWorld<'_> {
 
     fn health_text(&self) -> String {
         String::new()
+    }
+
+    fn on_claims(&self, claims: &[Claim]) {
+        self.model.lock().told.claims.extend_from_slice(claims);
+    }
+
+    fn on_objections(&self, objections: &[Objection]) {
+        self.model.lock().told.objections.extend_from_slice(objections);
     }
 
     fn now(&self) -> Moment {

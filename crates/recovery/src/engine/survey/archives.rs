@@ -2,8 +2,8 @@
 //!
 //! An archive that cannot be read shows nothing, and becomes a warning of the plan.
 
-use super::Survey;
 use super::service::POLL_INTERVAL;
+use super::{Doubt, Survey};
 use crate::engine::goal::Goal;
 use crate::engine::world::{Archived, DataCopy, World};
 use crate::etcd_calls::{ClusterView, Query, Reply};
@@ -21,8 +21,6 @@ use std::time::Duration;
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 /// The archive is watched for at most this long.
 const WATCH_TIME_MAX: Duration = Duration::from_mins(1);
-const NOT_COMPARED: &str = "the cluster was not compared with its backups";
-const NOT_WATCHED: &str = "cannot tell whether the absent members still commit writes";
 
 /// How an available cluster relates to its archives.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,20 +56,20 @@ impl Survey {
         world: &dyn World,
     ) -> Result<ArchiveComparison, Failure> {
         if self.cluster.healthy().count() == 0 {
-            self.add_doubt(NOT_COMPARED, "no member has answered this host");
+            self.add_doubt(Doubt::NotCompared("no member has answered this host".to_owned()));
             return Ok(ArchiveComparison::default());
         }
         let disks = self.reports().filter_map(HostReport::evidence);
         let members = evidence::with_running(disks, &self.cluster);
         let archives = world.read_archives(&self.cluster, &members, self.backup());
         let mut found = ArchiveComparison::default();
-        for archive in self.readable(archives, NOT_COMPARED) {
+        for archive in self.readable(archives, Doubt::NotCompared) {
             let expected = archive.expected.map(|end| end.revision.get());
             found.expected_revision = found.expected_revision.max(expected);
             match self.left_history(world, archive) {
                 Ok(left) => found.left = found.left.or(left),
                 Err(failure) if failure.code == Code::Interrupted => return Err(failure),
-                Err(failure) => self.add_doubt(NOT_COMPARED, &failure.message),
+                Err(failure) => self.add_doubt(Doubt::NotCompared(failure.message)),
             }
         }
         Ok(found)
@@ -101,7 +99,8 @@ impl Survey {
     /// Whether an archive expects the writes of another cluster of the restored `cluster`.
     pub(super) fn has_successor(&mut self, world: &dyn World, cluster: u64) -> bool {
         let view = ClusterView { id: Some(cluster), is_restored: true, ..ClusterView::default() };
-        let archives = self.readable(world.read_archives(&view, &[], self.backup()), NOT_COMPARED);
+        let archives =
+            self.readable(world.read_archives(&view, &[], self.backup()), Doubt::NotCompared);
         archives.iter().filter_map(|archive| archive.expected).any(|end| end.cluster.0 != cluster)
     }
 
@@ -113,7 +112,7 @@ impl Survey {
         });
         let on_disks = replies.map(|reply| reply.revision).max();
         let Some((cluster, own)) = self.restored_cluster().zip(on_disks) else { return false };
-        self.newest_archived(world, cluster, NOT_COMPARED).is_some_and(|(last, _)| last > own)
+        self.newest_archived(world, cluster, Doubt::NotCompared).is_some_and(|(last, _)| last > own)
     }
 
     /// Watches the archives for revisions of this cluster that were committed since the survey began. It
@@ -130,7 +129,8 @@ impl Survey {
         let patience = patience.min(WATCH_TIME_MAX);
         let age = |time: Moment| world.now().0.saturating_sub(time.0).try_into().unwrap_or(0);
         for cluster in clusters {
-            let Some((mut from, seen)) = self.newest_archived(world, cluster, NOT_WATCHED) else {
+            let Some((mut from, seen)) = self.newest_archived(world, cluster, Doubt::NotWatched)
+            else {
                 continue;
             };
             let limit = world.elapsed() + WATCH_TIME_MAX;
@@ -138,14 +138,13 @@ impl Survey {
                 world.elapsed() + patience.saturating_sub(Duration::from_millis(age(seen)));
             while world.elapsed() < deadline {
                 if world.elapsed() >= limit {
-                    self.add_doubt(
-                        NOT_WATCHED,
-                        "the archive is still receiving delayed writes from an earlier time",
-                    );
+                    let cause =
+                        "the archive is still receiving delayed writes from an earlier time";
+                    self.add_doubt(Doubt::NotWatched(cause.to_owned()));
                     break;
                 }
                 world.pause(POLL_INTERVAL)?;
-                let newest = self.newest_archived(world, cluster, NOT_WATCHED);
+                let newest = self.newest_archived(world, cluster, Doubt::NotWatched);
                 let Some((to, seen)) = newest.filter(|(to, _)| *to > from) else { continue };
                 if seen > self.time {
                     return Ok(Some(Commits { cluster, from, to }));
@@ -162,27 +161,26 @@ impl Survey {
         &mut self,
         world: &dyn World,
         cluster: u64,
-        effect: &str,
+        doubt: fn(String) -> Doubt,
     ) -> Option<(i64, Moment)> {
         let view = ClusterView { id: Some(cluster), ..ClusterView::default() };
-        let archives = self.readable(world.read_archives(&view, &[], self.backup()), effect);
+        let archives = self.readable(world.read_archives(&view, &[], self.backup()), doubt);
         archives.iter().filter_map(|archive| archive.newest).max_by_key(|(_, seen)| *seen)
     }
 
-    /// The archives that could be read. Each other one becomes a warning that begins with `effect`.
+    /// The archives that could be read. The failure of each other one is the cause of a `doubt`.
     fn readable(
         &mut self,
         archives: Vec<Result<Archived, Failure>>,
-        effect: &str,
+        doubt: fn(String) -> Doubt,
     ) -> Vec<Archived> {
         let warn = |archive: Result<Archived, Failure>| {
-            archive.inspect_err(|failure| self.add_doubt(effect, &failure.message)).ok()
+            archive.map_err(|failure| self.add_doubt(doubt(failure.message))).ok()
         };
         archives.into_iter().filter_map(warn).collect()
     }
 
-    fn add_doubt(&mut self, effect: &str, cause: &str) {
-        let doubt = format!("{effect}: {cause}");
+    fn add_doubt(&mut self, doubt: Doubt) {
         if !self.doubts.contains(&doubt) {
             self.doubts.push(doubt);
         }

@@ -1,7 +1,7 @@
 //! Takes a survey, and brings it up to date.
 
 use super::compare::relate;
-use super::{Question, Survey, SurveyedHost, is_empty_archive};
+use super::{Doubt, Question, Survey, SurveyedHost, is_empty_archive};
 use crate::engine::backup::Backup;
 use crate::engine::goal::{Goal, Intent};
 use crate::engine::world::{DataCopy, Host, World, all_or_first_failure, for_each};
@@ -123,10 +123,7 @@ impl Survey {
         }
         match world.query(self.via.as_ref(), &endpoints, Query::Observe(OBSERVE_TIMEOUT)) {
             Ok(Reply::Cluster(view)) if view.id.is_some() => self.rival = view,
-            _ => self.doubts.push(format!(
-                "another cluster answers at {}, but its members could not be listed",
-                endpoints.join(", ")
-            )),
+            _ => self.doubts.push(Doubt::UnlistedRival(endpoints)),
         }
     }
 

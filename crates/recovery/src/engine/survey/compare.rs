@@ -8,6 +8,7 @@ use crate::engine::world::{DataCopy, World};
 use crate::member::history::HistoryRequest;
 use crate::member::{HostReport, NewerKeyCounts};
 use rekindle_archive::position::{Position, Relation, Window};
+use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 
@@ -39,6 +40,13 @@ pub(crate) struct Surplus {
     pub until: i64,
     /// The keys that they have changed, if those could be counted.
     pub keys: Option<NewerKeyCounts>,
+}
+
+impl Surplus {
+    /// The number of revisions, unless a restore has bumped the revision among them.
+    pub(crate) fn revisions(&self) -> Option<u64> {
+        Some(self.until.abs_diff(self.after)).filter(|revisions| *revisions < DEFAULT_BUMP / 2)
+    }
 }
 
 impl Comparison {

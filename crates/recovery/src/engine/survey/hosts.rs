@@ -1,7 +1,7 @@
 //! Finds the hosts of a recovery: those that the user named, and those of the other members.
 
 use super::roster::{Roster, voter_at};
-use super::{Survey, SurveyedHost, UnreachedHost, look_step};
+use super::{Doubt, Survey, SurveyedHost, UnreachedHost, look_step};
 use crate::engine::backup::Backup;
 use crate::engine::goal::Goal;
 use crate::engine::world::{Host, Target, World, for_each};
@@ -212,11 +212,9 @@ impl Survey {
             match found {
                 Ok(found) if found.1.data.as_ref().is_some_and(is_other) => self.add_host(found),
                 Ok(_) => {}
-                Err(failure) => self.doubts.push(format!(
-                    "the former member {} may have other data, but its host could not be inspected ({})",
-                    peer.label(),
-                    failure.message
-                )),
+                Err(failure) => self
+                    .doubts
+                    .push(Doubt::FormerMember { member: peer.label(), cause: failure.message }),
             }
         }
         Ok(())

@@ -4,7 +4,6 @@
 
 use super::Survey;
 use crate::plan::members::is_quorum;
-use rekindle_config::static_pod::HELD_DIR;
 use rekindle_protocol::restore_job::EmptyStart;
 use std::collections::BTreeSet;
 
@@ -29,8 +28,8 @@ impl Survey {
             Some(EmptyStart::Joins) => false,
             Some(EmptyStart::Token(_)) => !has_own_ids,
             Some(EmptyStart::Unknown) => true,
-            // A released host shows a static pod only in this text. Its manifest gets the state `existing`.
-            None => !report.stops.contains(HELD_DIR),
+            // On a released host, the manifest of a static pod gets the state `existing`.
+            None => !report.is_static_pod(),
         });
         let names: Vec<_> = exposed.map(|report| &*report.name).collect();
         let reason = match self.reports().find(|report| report.empty_start.is_none()) {

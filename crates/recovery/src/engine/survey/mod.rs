@@ -6,6 +6,7 @@
 mod archives;
 mod collect;
 mod compare;
+mod doubt;
 mod hosts;
 mod member_ids;
 mod questions;
@@ -23,6 +24,7 @@ use crate::plan::recover::{HostFacts, MemberData, Voter};
 pub(super) use archives::{ArchiveComparison, Commits};
 pub(super) use collect::{Relay, look_step};
 pub(super) use compare::{Comparison, CopyId, Surplus};
+pub(super) use doubt::Doubt;
 pub(super) use questions::{Answer, Question};
 use rekindle_archive::format::header::Moment;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
@@ -52,7 +54,7 @@ pub(crate) struct Survey {
     /// Why an archive or a journal that may have newer data was not read.
     pub unread: Vec<Failure>,
     /// Other facts that could not be had. The plan warns about them.
-    pub doubts: Vec<String>,
+    pub doubts: Vec<Doubt>,
     /// When the survey began.
     pub time: Moment,
     /// When the cluster was last observed, on the world's clock.
@@ -189,23 +191,22 @@ impl Survey {
             && self.reports().all(|host| !host.is_running)
     }
 
-    /// The listed members that are down, and whose hosts should have taken part. Each has the reason.
-    pub(super) fn absent_down(&self, goal: &Goal) -> Vec<(&Voter, String)> {
+    /// The listed members that are down, and whose hosts should have taken part. Each has its host, if
+    /// that was asked in vain.
+    pub(super) fn absent_down(&self, goal: &Goal) -> Vec<(&Voter, Option<&UnreachedHost>)> {
         let unreached = self.unreached(goal);
         let down =
             self.cluster.members.iter().filter(|it| !it.is_available()).map(|it| &it.identity);
         let absent =
             down.filter(|it| !goal.is_excluded(it) && !self.hosts.iter().any(|host| host.has(it)));
-        let reason = |member: &Voter| {
-            let is_it = |host: &&&UnreachedHost| {
+        let host_of = |member: &Voter| {
+            let is_it = |host: &&UnreachedHost| {
                 host.member.as_ref().is_some_and(|it| it.has_any_url(&member.peer_urls))
             };
-            let unfound = || {
-                goal.all_members().then(|| format!("the host of {} was not asked", member.label()))
-            };
-            unreached.iter().find(is_it).map(|host| host.describe()).or_else(unfound)
+            unreached.iter().copied().find(is_it)
         };
-        absent.filter_map(|member| Some((member, reason(member)?))).collect()
+        let with_hosts = absent.map(|member| (member, host_of(member)));
+        with_hosts.filter(|(_, host)| host.is_some() || goal.all_members()).collect()
     }
 
     /// The `members` that are on none of the hosts, and that the engine therefore cannot stop.

@@ -16,7 +16,8 @@ use rekindle_protocol::exit::Code;
 pub(crate) enum Question {
     /// The data of the members that are running. The answer is in the hosts' reports.
     LiveData,
-    /// Whether these hosts can start etcd with `initial_cluster`: `Lines` that will change on each.
+    /// Whether these hosts can start etcd with `initial_cluster`: `Lines` that will change on each, or
+    /// `ForcesNewCluster`.
     Settings { hosts: Vec<usize>, initial_cluster: String, joins: bool },
     /// What can be salvaged from a host's corrupt data: `Backup`.
     Salvage { host: usize, accept_loss: bool },
@@ -53,6 +54,8 @@ pub(crate) enum Answer {
     Flag(bool),
     Revision(i64),
     Lines(Vec<Vec<String>>),
+    /// A host refuses the settings, because its etcd has `--force-new-cluster`.
+    ForcesNewCluster(Box<Failure>),
     Backup(Box<Backup>),
     Comparison(Box<Comparison>),
     Commits(Commits),
@@ -121,7 +124,7 @@ impl Survey {
                         (initial_cluster.clone(), *joins && host.features.relays);
                     world.inspect(&host.host, &HostStep::Compare { initial_cluster, join })
                 });
-                Answer::Lines(all_or_first_failure(ui, lines)?)
+                all_or_first_failure(ui, lines).map(Answer::Lines).or_else(read_settings_failure)?
             }
             Question::Salvage { host, accept_loss } => {
                 let host = &self.hosts[*host];
@@ -182,5 +185,15 @@ impl Survey {
         let step = HostStep::Read { restore };
         let read = for_each(world, &self.hosts, |host| world.inspect(&host.host, &step));
         all_or_first_failure(ui, read).map(drop)
+    }
+}
+
+/// Interprets a host's failure of `on-host compare`. Released hosts tell of `--force-new-cluster` only in its
+/// message.
+fn read_settings_failure(failure: Failure) -> Result<Answer, Failure> {
+    if failure.message.contains("--force-new-cluster") {
+        Ok(Answer::ForcesNewCluster(Box::new(failure)))
+    } else {
+        Err(failure)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A majority does not prove which side is right, so divergence alone never replaces a member.
 
-use super::super::{Draft, Kind, Objection, Planner, Step, Stop, still_down};
+use super::super::{Draft, Kind, Objection, Planner, Reason, Step, Stop, still_down};
 use crate::engine::goal::Statement;
 use crate::engine::survey::Question;
 use crate::etcd_calls::{MemberView, Query};
@@ -40,7 +40,13 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         let message = "cannot tell which data is correct: etcd has raised the CORRUPT alarm, and \
              too few voting members agree on the HashKV";
         // A member whose host could not be asked may complete a majority.
-        let unclear = || Objection::advising(Failure::refused(message), inconsistency_remedy());
+        let unclear = || {
+            Objection::advising(
+                Reason::CorruptAlarm,
+                Failure::refused(message),
+                inconsistency_remedy(),
+            )
+        };
         return Err(still_down(planner.survey, planner.goal).unwrap_or_else(unclear).into());
     }
     if planner.goal.accepts_loss() {
@@ -50,7 +56,9 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         let failure = Failure::refused(format!("cannot tell which data is correct: {divergence}"));
         let remedy =
             inconsistency_remedy().then(". To continue with the leader's data, add --accept-loss");
-        return Err(Objection::advising(failure, remedy).unless(Statement::AcceptLoss).into());
+        return Err(Objection::advising(Reason::RunningMembersDiverged, failure, remedy)
+            .unless(Statement::AcceptLoss)
+            .into());
     }
     // A busy member answers, so it counts as compared.
     let is_uncompared = |member: &&MemberView| cluster.uncompared.contains(&member.identity.id);
@@ -60,7 +68,11 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             member.identity.label()
         );
         let remedy = "run this command again when that member answers";
-        return Err(Failure::new(Code::Transient, message).remedy(remedy).into());
+        return Err(Objection::new(
+            Reason::MemberUncompared,
+            Failure::new(Code::Transient, message).remedy(remedy),
+        )
+        .into());
     }
     Ok(())
 }
@@ -93,5 +105,5 @@ fn started_members_agree(planner: Planner<'_>) -> Result<(), Stop> {
         ". To start them as they are, run ",
         from("start").purpose("start the members with their data")
     );
-    Err(failure.remedy(remedy).into())
+    Err(Objection::new(Reason::StoppedMembersDiverged, failure.remedy(remedy)).into())
 }

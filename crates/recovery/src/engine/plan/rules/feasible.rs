@@ -1,7 +1,7 @@
 //! Feasible to the end: each step will work in the state that the earlier ones leave, and the data that the
 //! plan relies on exists. A plan that would fail at its fourth step is refused before its first.
 
-use super::super::{Draft, Kind, Objection, Planner, Source, Step, Stop, still_down};
+use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop, still_down};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::Question;
 use crate::etcd_calls::{ClusterView, MemberState, MemberView};
@@ -23,11 +23,12 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             let moves_data = planner.restores(draft) || is_running;
             Obstacle::ensure_none_blocks(
                 survey.reports().flat_map(|host| host.obstacles_if(moves_data)),
-            )?;
+            )
+            .map_err(Objection::passed_on)?;
             if let Some(why) = planner.cannot_compact().filter(|_| goal.options.compact) {
-                return Err(Failure::refused(why)
-                    .remedy("upgrade rekindle on those hosts, or remove --compact")
-                    .into());
+                let failure = Failure::refused(why)
+                    .remedy("upgrade rekindle on those hosts, or remove --compact");
+                return Err(Objection::new(Reason::CannotCompact, failure).into());
             }
             if planner.restores(draft) {
                 can_be_decrypted(
@@ -42,7 +43,8 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         }
         Kind::Start if goal.options.compact => return Err(compact_without_restore(planner).into()),
         Kind::Restore(source) => {
-            Obstacle::ensure_none_blocks(survey.reports().flat_map(|host| &host.obstacles))?;
+            Obstacle::ensure_none_blocks(survey.reports().flat_map(|host| &host.obstacles))
+                .map_err(Objection::passed_on)?;
             can_be_decrypted(planner, source.missing_key())?;
             planner.ask(planner.restored_settings())?;
             hosts_can_receive(planner, source)?;
@@ -68,7 +70,8 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             Step::Join { has_data, .. } => (0, Some(!has_data)),
             _ => continue,
         };
-        Obstacle::ensure_none_blocks(survey.hosts[at].obstacles_if(joins.is_some()))?;
+        Obstacle::ensure_none_blocks(survey.hosts[at].obstacles_if(joins.is_some()))
+            .map_err(Objection::passed_on)?;
         joins.map(|joins| planner.ask(planner.joining_settings(at, joins))).transpose()?;
     }
     Ok(())
@@ -85,7 +88,7 @@ fn can_be_decrypted(planner: Planner<'_>, missing_key: Option<&str>) -> Result<(
     let failure = Failure::refused(why)
         .remedy("add the key, and run this command again. To restore without it, add --accept-loss")
         .or_again_with(["--accept-loss"], "restore values that cannot be decrypted");
-    Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
+    Err(Objection::new(Reason::MissingKey, failure).unless(Statement::AcceptLoss).into())
 }
 
 /// The database travels through the standard input and output of the ssh command.
@@ -97,11 +100,12 @@ fn hosts_can_receive(planner: Planner<'_>, source: &Source) -> Result<(), Stop> 
     }
     let refuse = |why: &str| {
         let failure = Failure::refused(format!("cannot transfer the database over ssh\n{why}"));
-        Err(Stop::from(failure.remedy(
+        let failure = failure.remedy(
             "remove -t and -n from --ssh\n  \
              - If --ssh is a script, make it pass standard input and output unchanged\n  \
              - If sudo needs a terminal, turn off its `requiretty` for this user",
-        )))
+        );
+        Err(Stop::from(Objection::new(Reason::CannotTransfer, failure)))
     };
     if let Some(host) = survey.hosts.iter().find(|host| host.has_terminal) {
         return refuse(&format!(
@@ -116,7 +120,9 @@ fn hosts_can_receive(planner: Planner<'_>, source: &Source) -> Result<(), Stop> 
     }
     match planner.answer(Question::Carries(remote))? {
         Ok(_) => Ok(()),
-        Err(failure) if failure.kind == FailureKind::HostUnreachable => Err(failure.clone().into()),
+        Err(failure) if failure.kind == FailureKind::HostUnreachable => {
+            Err(Objection::passed_on(failure.clone()).into())
+        }
         Err(failure) => refuse(&failure.message),
     }
 }
@@ -174,7 +180,8 @@ fn remove(
     }
     let failure = Failure::refused("no quorum would remain after the removal of a running member")
         .remedy("start the members that are down, and run this command again");
-    Err(still_down(planner.survey, planner.goal).unwrap_or_else(|| failure.into()).into())
+    let objection = Objection::new(Reason::NoQuorumAfterRemoval, failure);
+    Err(still_down(planner.survey, planner.goal).unwrap_or(objection).into())
 }
 
 /// Adds the member of the host at index `at`, first as a learner and then as a voter.
@@ -202,7 +209,7 @@ fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(),
             Action::Recover,
             " promotes that learner, and then replaces this member"
         ];
-        return Err(Objection::advising(failure, remedy).into());
+        return Err(Objection::advising(Reason::OtherLearner, failure, remedy).into());
     }
     // A member at a new address keeps serving, but etcd counts it as down.
     let is_elsewhere = |it: &&MemberView| {
@@ -221,7 +228,12 @@ fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(),
                 Intent::Replace => Action::Recover.into(),
                 _ => remedy![advice!(planner.goal.with_named_hosts())],
             };
-            return Err(Objection::advising(failure, remedy.then(command)).into());
+            return Err(Objection::advising(
+                Reason::PeerUnreachable,
+                failure,
+                remedy.then(command),
+            )
+            .into());
         }
     }
     let identity = Voter { id: 0, name: host.name.clone(), peer_urls: host.peer_urls.clone() };
@@ -249,7 +261,7 @@ fn no_quorum(serving: usize, voters: usize) -> Objection {
         "restart the crashed members that have intact data first. If that is not possible, run ",
         Action::Recover
     ];
-    Objection::advising(failure, remedy)
+    Objection::advising(Reason::NoQuorum, failure, remedy)
 }
 
 /// The objection to a new member while the member `down` is listed.
@@ -266,7 +278,7 @@ fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Obje
     } else {
         "With one more member, too few members would be running for a quorum"
     };
-    Failure::refused(format!(
+    let failure = Failure::refused(format!(
         "cannot add a member: member {:x} ({}) is down too. {rule}",
         down.id,
         down.label()
@@ -278,8 +290,8 @@ fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Obje
             down.label()
         ),
         planner.remove_command(down)
-    ))
-    .into()
+    ));
+    Objection::new(Reason::OtherMemberDown, failure)
 }
 
 /// The members that have the restored data must be able to serve, so that the others can join them.
@@ -313,7 +325,7 @@ fn restored_data_is_a_quorum(planner: Planner<'_>, draft: &Draft) -> Result<(), 
     } else {
         advice!("start a new recovery with ", goal.same_hosts().purpose(Action::Recover.purpose()))
     };
-    Err(failure.remedy(remedy).into())
+    Err(Objection::new(Reason::RestoredDataLost, failure.remedy(remedy)).into())
 }
 
 fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
@@ -339,7 +351,9 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
              - To restore an earlier state, replace POINT with a time or revision, and run ",
             Action::RecoverPoint
         ];
-        return Err(Objection::advising(Failure::refused(message), remedy).into());
+        return Err(
+            Objection::advising(Reason::OldDataDeleted, Failure::refused(message), remedy).into()
+        );
     }
     for old in
         survey.reports().filter_map(|host| host.data.as_ref()).filter(|_| survey.is_activated())
@@ -350,30 +364,30 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
                 "cannot roll back {id}: automatic recovery is enabled for the new cluster, so the \
                  Rekindle agents would stop any etcd that starts with the old data"
             ));
-            return Err(failure
-                .remedy(advice!(
-                    format!(
-                        "restore the old data as a new cluster. In this command, OLD-DATA-DIR is \
-                         a member's old data directory (its name ends in .fenced-{id}): "
-                    ),
-                    recover.purpose("recover the cluster from its old data")
-                ))
-                .into());
+            let remedy = advice!(
+                format!(
+                    "restore the old data as a new cluster. In this command, OLD-DATA-DIR is \
+                     a member's old data directory (its name ends in .fenced-{id}): "
+                ),
+                recover.purpose("recover the cluster from its old data")
+            );
+            return Err(Objection::new(Reason::OldClusterSuperseded, failure.remedy(remedy)).into());
         }
     }
     Ok(())
 }
 
-fn compact_without_restore(planner: Planner<'_>) -> Failure {
+fn compact_without_restore(planner: Planner<'_>) -> Objection {
     let intact = planner.survey.reports().filter(|host| host.fault.is_none());
     let newest = intact.max_by_key(|host| host.data.as_ref().map(|data| data.revision));
-    Failure::refused(
+    let failure = Failure::refused(
         "--compact has no effect: a quorum of members has intact data, so they would be restarted, not restored",
     )
     .remedy(format!(
         "add --from={} to restore all members from that member's data, or remove --compact",
         quote_for_display(newest.map_or("backup", |host| &host.name))
-    ))
+    ));
+    Objection::new(Reason::CompactWithoutRestore, failure)
 }
 
 impl Planner<'_> {

@@ -1,7 +1,7 @@
 //! The part of [the newest copy](super::newest_copy) that protects the data which an unfinished replacement
 //! has moved aside.
 
-use super::super::{Draft, Objection, Planner, Stop, member_source_label};
+use super::super::{Draft, Objection, Planner, Reason, Stop, member_source_label};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::SurveyedHost;
 use crate::remedy::Action;
@@ -49,5 +49,7 @@ pub(super) fn objection(planner: Planner<'_>, host: &SurveyedHost) -> Objection 
         Advice::from("\n  - To continue without those writes, add --accept-loss")
             .describing([discard.purpose("continue without those writes")])
     );
-    Objection::from(failure.remedy(remedy)).unless(Statement::AcceptLoss)
+    Objection::new(Reason::SetAsideDataIsAhead, failure.remedy(remedy))
+        .naming([&host.name])
+        .unless(Statement::AcceptLoss)
 }

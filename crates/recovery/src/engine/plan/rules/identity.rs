@@ -1,7 +1,7 @@
 //! Identity: a member joins only the cluster that its settings, its data and the command's endpoints
 //! agree on. A source that says nothing is no contradiction.
 
-use super::super::{Draft, Kind, Objection, Planner, Source, Stop};
+use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Stop};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::SurveyedHost;
 use crate::member::data_dir::DataDirState;
@@ -20,14 +20,18 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     }
     same_recovery(planner, draft)?;
     if let Some(original) = survey.backup().and_then(|backup| backup.original.as_ref()) {
-        copy_is_apart(planner, original)?;
+        copy_is_apart(planner, original).map_err(Objection::passed_on)?;
     }
     let mismatches: Vec<_> =
         survey.reports().filter_map(|host| host.settings_mismatch.as_deref()).collect();
     if !mismatches.is_empty() && !matches!(draft.kind, Kind::Rollback | Kind::RollbackReplace) {
         let remedy = "change `member` in that host's configuration, or the command's flags, to match \
                       etcd's own settings";
-        return Err(Failure::refused(mismatches.join("\n")).remedy(remedy).into());
+        return Err(Objection::new(
+            Reason::SettingsMismatch,
+            Failure::refused(mismatches.join("\n")).remedy(remedy),
+        )
+        .into());
     }
     if matches!(draft.kind, Kind::Repair | Kind::Replace) {
         draft.replaced().into_iter().try_for_each(|at| belongs_to_cluster(planner, draft, at))?;
@@ -53,7 +57,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             }
             false => Advice::from(format!("use --resume {later} instead")),
         };
-        return Err(failure.remedy(remedy).into());
+        return Err(Objection::new(Reason::RecoveryOutdated, failure.remedy(remedy)).into());
     }
     // The stored restore point was the newest one only at that time.
     let has_begun = survey.reports().any(|host| host.was_running.is_some() || host.is_prepared);
@@ -66,7 +70,11 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             "cannot resume recovery {}: that recovery was not found on any host",
             goal.id
         ));
-        return Err(failure.remedy(advice!("start a new recovery, as in ", again)).into());
+        return Err(Objection::new(
+            Reason::NothingToResume,
+            failure.remedy(advice!("start a new recovery, as in ", again)),
+        )
+        .into());
     }
     let is_unchosen = goal.intent == Intent::Recover
         && !survey.is_activated()
@@ -91,22 +99,25 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             "\n  - To roll back, run ",
             rollback
         );
-        return Err(Objection::from(failure.remedy(remedy)).unless(statement).into());
+        return Err(Objection::new(Reason::BackupOmitted, failure.remedy(remedy))
+            .unless(statement)
+            .into());
     }
     let given = match &draft.kind {
         Kind::Resume => survey.backup(),
         Kind::Restore(Source::Backup(backup)) => Some(&**backup),
         _ => None,
     };
-    match (given.filter(|backup| backup.is_explicit && !backup.is_salvaged), survey.restored_from()) {
-        (Some(backup), Some(before)) if backup.name != before => Err(Failure::refused(format!(
-            "cannot resume with a different source: this recovery was started from {before}"
-        ))
-        .remedy(
-            "give the same source again, or add --rollback. If the restored data is already in place on \
-             a host, omit the restore point",
-        )
-        .into()),
+    match (given.filter(|backup| backup.is_explicit && !backup.is_salvaged), survey.restored_from())
+    {
+        (Some(backup), Some(before)) if *backup.name != *before => {
+            let failure = Failure::refused(format!(
+                "cannot resume with a different source: this recovery was started from {before}"
+            ));
+            let remedy = "give the same source again, or add --rollback. If the restored data is already \
+                          in place on a host, omit the restore point";
+            Err(Objection::new(Reason::DifferentSource, failure.remedy(remedy)).into())
+        }
         _ => Ok(()),
     }
 }
@@ -142,13 +153,12 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
             host.name, old.identity.id
         ));
         let remove = planner.remove_command(&old.identity);
-        return Err(failure
-            .remedy(advice!(
-                "if this host takes that member's place, remove the member with ",
-                remove,
-                ", then run this command again"
-            ))
-            .into());
+        let remedy = advice!(
+            "if this host takes that member's place, remove the member with ",
+            remove,
+            ", then run this command again"
+        );
+        return Err(Objection::new(Reason::NameAtOtherAddress, failure.remedy(remedy)).into());
     }
     // A replacement that has begun has passed this check, and has removed the old member since.
     let own = host.evidence();
@@ -194,5 +204,5 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
         "choose one:\n  - Set --endpoints to this member's own cluster\n  \
          - To give up this member's data and join the cluster at the current endpoints, add --accept-loss",
     );
-    Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
+    Err(Objection::new(Reason::ForeignCluster, failure).unless(Statement::AcceptLoss).into())
 }

@@ -3,7 +3,7 @@
 
 use super::super::lead::Lead;
 use super::super::{
-    Draft, Kind, Loss, Objection, Planner, Source, Step, Stop, member_source_label,
+    Draft, Kind, Loss, Objection, Planner, Reason, Source, Step, Stop, member_source_label,
 };
 use super::half_replaced;
 use super::serving::{
@@ -133,7 +133,7 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
              2. If there is still no answer, start a new recovery with ",
             again
         );
-        return Err(unknown_service(&silent).remedy(remedy).into());
+        return Err(unknown_service(&silent, remedy).into());
     } else {
         survey.is_unavailable(goal)
     };
@@ -144,7 +144,11 @@ fn recovery_is_unfinished(planner: Planner<'_>) -> Result<(), Stop> {
         "cannot resume {}: that recovery has finished, and the cluster has failed again since then",
         goal.id
     ));
-    Err(failure.remedy(advice!("start a new recovery with ", again)).into())
+    Err(Objection::new(
+        Reason::RecoveryFinished,
+        failure.remedy(advice!("start a new recovery with ", again)),
+    )
+    .into())
 }
 
 /// How the available cluster relates to its backups. `recover` compares an opened backup with the disk of a
@@ -167,7 +171,12 @@ fn lacks_archived_writes(planner: Planner<'_>) -> Result<Option<Objection>, Stop
     if let Some(expected) = expected_revision
         && let Some(revision) = planner.cluster_revision_below(expected)?
     {
-        return Ok(Some(planner.outdated_cluster(revision, "the backup", expected)));
+        return Ok(Some(planner.outdated_cluster(
+            Reason::BackupIsAhead,
+            revision,
+            "the backup",
+            expected,
+        )));
     }
     let Some(left) = left else { return Ok(None) };
     let failure = Failure::refused(format!(
@@ -185,7 +194,10 @@ fn lacks_archived_writes(planner: Planner<'_>) -> Result<Option<Objection>, Stop
         )
         .describing([discard.purpose("continue without those writes")])
     ];
-    Ok(Some(Objection::advising(failure, remedy).unless(Statement::AcceptLoss)))
+    Ok(Some(
+        Objection::advising(Reason::BackupHasOtherWrites, failure, remedy)
+            .unless(Statement::AcceptLoss),
+    ))
 }
 
 /// Neither a host nor the archive may have writes that the members who stay lack.
@@ -266,7 +278,9 @@ fn started_history_is_the_only_one(planner: Planner<'_>, draft: &Draft) -> Resul
             goal.with_named_hosts(),
             ". To start this member anyway, add --accept-loss"
         ));
-        return Err(Objection::from(failure).unless(Statement::AcceptLoss).into());
+        return Err(Objection::new(Reason::MemberWasLeftOut, failure)
+            .unless(Statement::AcceptLoss)
+            .into());
     }
     let mut leads = with_state(StateAfterUndo::Stopped)
         .filter_map(|at| Some((at, planner.lead_over_data(at, &kept)?)));
@@ -334,7 +348,7 @@ fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Re
     } else {
         remedy
     };
-    Err(failure.remedy(remedy).into())
+    Err(Objection::new(Reason::MembersForked, failure.remedy(remedy)).into())
 }
 
 fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection {
@@ -358,9 +372,12 @@ fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection 
                 " on that member's host, and recover from that file. To continue without those writes, run ",
                 discard.purpose("continue without those writes")
             );
-            Objection::from(failure.remedy(remedy)).unless(Statement::AcceptLoss)
+            Objection::new(Reason::CorruptMemberIsAhead, failure.remedy(remedy))
+                .unless(Statement::AcceptLoss)
         }
-        Lead::Revision { own, cluster } => planner.outdated_cluster(cluster, &source, own),
+        Lead::Revision { own, cluster } => {
+            planner.outdated_cluster(Reason::MemberIsAhead, cluster, &source, own)
+        }
         Lead::Unknown => {
             let failure = Failure::refused(format!(
                 "cannot compare {source} with the cluster. The etcd user lacks permission to read the keys"
@@ -369,17 +386,24 @@ fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection 
             let failure = failure
                 .remedy(remedy)
                 .or_again_with(["--accept-loss"], "continue without the comparison");
-            return Objection::from(failure).unless(Statement::AcceptLoss);
+            return Objection::new(Reason::ComparisonDenied, failure)
+                .naming([&host.name])
+                .unless(Statement::AcceptLoss);
         }
         Lead::History => {
             let failure = Failure::refused(format!(
                 "{source} has committed writes that the other members do not have. Those members \
                  may have been started empty or from older data"
             ));
-            planner.keep_or_discard(failure, &source, Some(&host.name))
+            planner.keep_or_discard(
+                Reason::MemberHasOtherWrites,
+                failure,
+                &source,
+                Some(&host.name),
+            )
         }
     };
-    Objection { lead: Some(lead), ..objection }
+    Objection { lead: Some(lead), ..objection.naming([&host.name]) }
 }
 
 /// A restore loses what only an unread source has, so the user must then choose the source exactly.
@@ -430,13 +454,14 @@ fn no_source_may_be_newer(planner: Planner<'_>, source: &Source) -> Result<(), S
         "\n  - To continue and risk losing newer writes, run ",
         command.purpose("recover the cluster from the source in the plan")
     ));
-    Err(Objection { statement, ..failure.into() }.into())
+    Err(Objection { statement, ..Objection::new(Reason::SourceMayBeNewer, failure) }.into())
 }
 
 /// A disk that cannot be read now may have the newest data.
 fn every_disk_was_read(planner: Planner<'_>) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
-    let reasons: Vec<_> = planner.unreadable_disks().collect();
+    let (names, reasons): (Vec<_>, Vec<_>) =
+        planner.unreadable_disks().map(|(name, doubt)| (name, doubt.to_string())).unzip();
     let is_chosen = goal.chosen_source().is_some() || survey.is_backup_chosen(goal);
     if reasons.is_empty() || is_chosen || goal.accepts_loss() {
         return Ok(());
@@ -450,7 +475,10 @@ fn every_disk_was_read(planner: Planner<'_>) -> Result<(), Stop> {
          - To continue and lose any newer writes on the disk, run ",
         without.purpose("recover without that disk")
     );
-    Err(Objection::from(failure.remedy(remedy)).unless(Statement::AcceptLoss).into())
+    Err(Objection::new(Reason::UnreadableDisk, failure.remedy(remedy))
+        .naming(names)
+        .unless(Statement::AcceptLoss)
+        .into())
 }
 
 /// No endpoint may lead to a member that is on none of the hosts, and that `is_ahead`.
@@ -495,7 +523,7 @@ fn left_out_server(planner: Planner<'_>, endpoint: &str, state: &str) -> Objecti
     };
     let remedy =
         remedy.then(". To continue without its data, stop that member, or add --accept-loss");
-    Objection::advising(failure, remedy).unless(Statement::AcceptLoss)
+    Objection::advising(Reason::ServerLeftOut, failure, remedy).unless(Statement::AcceptLoss)
 }
 
 /// A sentence if the corrupt data of `host` is ahead of the data of `source`.

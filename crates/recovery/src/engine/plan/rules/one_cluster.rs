@@ -1,7 +1,7 @@
 //! No second cluster: before anything starts, every process that could found or continue another cluster
 //! is stopped, or is stated to be gone. While a quorum serves, this covers only the hosts that are started.
 
-use super::super::{Draft, Kind, Planner, Source, Step, Stop};
+use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop};
 use crate::engine::goal::Intent;
 use crate::engine::survey::{Question, SurveyedHost};
 use crate::member::{MemberDataReport, StateAfterUndo, VoterSets, VotersAt};
@@ -95,9 +95,9 @@ fn forces_no_new_cluster(planner: Planner<'_>, at: usize) -> Result<(), Stop> {
             "{}: etcd has --force-new-cluster in {place}, so it would drop all other members when it starts",
             host.name
         );
-        return Err(Failure::refused(message)
-            .remedy("remove that flag, and run this command again")
-            .into());
+        let failure =
+            Failure::refused(message).remedy("remove that flag, and run this command again");
+        return Err(Objection::new(Reason::ForcesNewCluster, failure).into());
     }
     if host.features.relays {
         return Ok(());
@@ -105,14 +105,11 @@ fn forces_no_new_cluster(planner: Planner<'_>, at: usize) -> Result<(), Stop> {
     // A released host tells of the flag only by refusing a list of several members.
     let initial_cluster =
         format!("{},other=http://other.invalid:2380", planner.survey.initial_cluster());
-    match planner.answer(Question::Settings { hosts: vec![at], initial_cluster, joins: false })? {
-        Err(failure)
-            if failure.kind == FailureKind::HostUnreachable
-                || failure.message.contains("--force-new-cluster") =>
-        {
-            Err(failure.clone().into())
-        }
-        _ => Ok(()),
+    let question = Question::Settings { hosts: vec![at], initial_cluster, joins: false };
+    match planner.answer(question.clone())? {
+        // The list is made up, so the host may refuse it for other reasons.
+        Err(failure) if failure.kind != FailureKind::HostUnreachable => Ok(()),
+        _ => planner.ask(question).map(drop),
     }
 }
 
@@ -139,7 +136,14 @@ fn no_member_is_left_out(planner: Planner<'_>) -> Result<(), Stop> {
         "this recovery needs a host (--host) for every member. These members have none: {}",
         names.join(", ")
     ));
-    Err(planner.without_hosts(failure, "add the hosts of these members", names).into())
+    Err(planner
+        .without_hosts(
+            Reason::MembersWithoutHosts,
+            failure,
+            "add the hosts of these members",
+            names,
+        )
+        .into())
 }
 
 /// In each possible set of voters, those on other hosts must be fewer than a quorum.
@@ -195,8 +199,12 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
                  their peer URLs or IDs",
             );
         }
-        let mut objection =
-            planner.without_hosts(failure, "add the hosts of the old cluster's members", names);
+        let mut objection = planner.without_hosts(
+            Reason::QuorumLeftOut,
+            failure,
+            "add the hosts of the old cluster's members",
+            names,
+        );
         let options = &goal.options;
         let may_be_copy = !options.copy
             && !goal.all_members()
@@ -228,15 +236,14 @@ fn excluded_quorum_commits_nothing(planner: Planner<'_>, voters: &[Voter]) -> Re
         names.join(", ")
     ));
     let anyway = goal.same_command().arg("--allow-live-peers");
-    Err(failure
-        .remedy(advice!(
-            format!(
-                "choose one:\n  - Repair the network\n  - Stop etcd on {}\n  - To create a second cluster anyway, run ",
-                names.join(", ")
-            ),
-            anyway.purpose("recover although the excluded members are running")
-        ))
-        .into())
+    let remedy = advice!(
+        format!(
+            "choose one:\n  - Repair the network\n  - Stop etcd on {}\n  - To create a second cluster anyway, run ",
+            names.join(", ")
+        ),
+        anyway.purpose("recover although the excluded members are running")
+    );
+    Err(Objection::new(Reason::ExcludedQuorumCommits, failure.remedy(remedy)).into())
 }
 
 impl Planner<'_> {

@@ -1,6 +1,6 @@
 //! The part of [the newest copy](super::newest_copy) that protects a cluster which serves, or may serve.
 
-use super::super::{Draft, Objection, Planner, Stop};
+use super::super::{Draft, Objection, Planner, Reason, Stop};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Question, Service, SurveyedHost};
 use crate::plan::members::is_quorum;
@@ -16,14 +16,19 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
     if goal.options.allow_healthy_cluster {
         return Ok(());
     }
-    let revision = match survey.service(goal)? {
+    let revision = match survey.service(goal).map_err(Objection::passed_on)? {
         Service::Serves(revision) => revision,
         Service::Unavailable => return Ok(()),
         Service::Unknown(silent) => return Err(may_be_serving(planner, &silent).into()),
     };
     if let Some(backup) = survey.backup().filter(|it| !goal.options.copy && it.revision > revision)
     {
-        let objection = planner.outdated_cluster(revision, "the backup", backup.revision);
+        let objection = planner.outdated_cluster(
+            Reason::BackupIsAhead,
+            revision,
+            "the backup",
+            backup.revision,
+        );
         // No member needs a repair, so --accept-loss would have nothing to continue.
         let restore = goal.stating(&Statement::AllowHealthyCluster).same_command();
         let restore =
@@ -39,7 +44,9 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
             .append("its members follow different leaders. Some may have formed a second cluster")
             .remedy("if that persists, add --allow-healthy-cluster to stop all members and compare their data")
             .or_again_with(["--allow-healthy-cluster"], "stop all members and compare their data");
-        return Err(Objection::from(failure).unless(Statement::AllowHealthyCluster).into());
+        return Err(Objection::new(Reason::ClusterServes, failure)
+            .unless(Statement::AllowHealthyCluster)
+            .into());
     }
     if survey.holds_any_host() && goal.options.interrupted.id.is_some() {
         let remedy = advice!(
@@ -47,7 +54,7 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
             planner.rollback_command(&goal.id),
             ". To replace the cluster's data anyway, add --allow-healthy-cluster"
         );
-        return Err(Objection::from(failure.remedy(remedy))
+        return Err(Objection::new(Reason::ClusterServes, failure.remedy(remedy))
             .unless(Statement::AllowHealthyCluster)
             .into());
     }
@@ -56,7 +63,9 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
         let failure = failure
             .remedy("add --allow-healthy-cluster to replace the cluster's data anyway")
             .or_again_with(["--allow-healthy-cluster"], "replace the cluster's data");
-        return Err(Objection::from(failure).unless(Statement::AllowHealthyCluster).into());
+        return Err(Objection::new(Reason::ClusterServes, failure)
+            .unless(Statement::AllowHealthyCluster)
+            .into());
     }
     let remedy = if goal.all_members() {
         remedy!["choose one:\n  - To see whether a problem remains, run ", Action::Doctor]
@@ -68,6 +77,7 @@ pub(super) fn cluster_does_not_serve(planner: Planner<'_>, draft: &Draft) -> Res
         ]
     };
     Err(Objection::advising(
+        Reason::ClusterServes,
         failure,
         remedy.then("\n  - To restore from a backup anyway, add --allow-healthy-cluster"),
     )
@@ -113,15 +123,19 @@ pub(super) fn no_second_cluster_is_stopped(
     ))
     .remedy("add --accept-loss to stop the second cluster. Its writes will remain in the old data directories")
     .or_again_with(["--accept-loss"], "continue without those writes");
-    Err(Objection::from(failure).unless(Statement::AcceptLoss).into())
+    Err(Objection::new(Reason::SecondClusterServes, failure)
+        .naming(names)
+        .unless(Statement::AcceptLoss)
+        .into())
 }
 
-pub(super) fn unknown_service(silent: &[String]) -> Failure {
-    Failure::refused(format!(
+pub(super) fn unknown_service(silent: &[String], remedy: Advice) -> Objection {
+    let failure = Failure::refused(format!(
         "cannot determine whether the cluster is serving requests: {} did not answer, but may be \
          running. Possible causes are a slow disk, a defragmentation or a network fault",
         silent.join(", ")
-    ))
+    ));
+    Objection::new(Reason::ServiceUnknown, failure.remedy(remedy)).naming(silent)
 }
 
 /// The objection to stopping members that may be a serving majority.
@@ -129,7 +143,6 @@ fn may_be_serving(planner: Planner<'_>, silent: &[String]) -> Objection {
     let Planner { survey, goal } = planner;
     let is_chosen = survey.is_backup_chosen(goal) || goal.intent == Intent::Rollback;
     let statement = if is_chosen { Statement::AllowHealthyCluster } else { Statement::AllowStop };
-    let failure = unknown_service(silent);
     let remedy = advice!(
         "check etcd on each host that did not answer\n  - Wait a minute, and run this command \
          again\n  - To continue even if this stops a working cluster, run ",
@@ -137,7 +150,7 @@ fn may_be_serving(planner: Planner<'_>, silent: &[String]) -> Objection {
             .same_command()
             .purpose("stop the members even if they are available")
     );
-    Objection::from(failure.remedy(remedy)).unless(statement)
+    unknown_service(silent, remedy).unless(statement)
 }
 
 /// A rollback sets aside all writes since the recovery, even if the restored cluster is down now.
@@ -155,7 +168,7 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
             it.has_writes || (it.has_served && has_finished && is_any_unknown)
         })
     };
-    let (state, flag, statement) = match survey.service(goal)? {
+    let (state, flag, statement) = match survey.service(goal).map_err(Objection::passed_on)? {
         Service::Unknown(silent) => return Err(may_be_serving(planner, &silent).into()),
         Service::Serves(revision) => (
             format!("the cluster is serving requests (revision {revision})"),
@@ -180,5 +193,5 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
     ))
     .remedy(format!("add {flag} to roll back anyway"))
     .or_again_with([flag], Action::RecoverRollback.purpose());
-    Err(Objection::from(failure).unless(statement).into())
+    Err(Objection::new(Reason::RollbackLosesWrites, failure).unless(statement).into())
 }

@@ -1,7 +1,7 @@
 //! The part of [feasible to the end](super::feasible) that concerns etcd's version: no plan relies on an etcd that
 //! is too old for the data which it would get.
 
-use super::super::{Draft, Kind, Planner, Source, Step, Stop};
+use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop};
 use crate::engine::backup::Backup;
 use crate::engine::survey::{Survey, SurveyedHost};
 use crate::plan::members::is_quorum;
@@ -15,12 +15,10 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     match &draft.kind {
         Kind::Restore(Source::Backup(backup)) => {
             let Some(why) = planner.newer_backup(backup, Boots::No) else { return Ok(()) };
-            Err(Failure::refused(format!("etcd cannot start with this backup\n{why}"))
-                .remedy(
-                    "choose one:\n  - Install the backup's etcd version on all hosts\n  \
-                - Restore a backup that was taken with the installed version",
-                )
-                .into())
+            let failure = Failure::refused(format!("etcd cannot start with this backup\n{why}"));
+            let remedy = "choose one:\n  - Install the backup's etcd version on all hosts\n  \
+                - Restore a backup that was taken with the installed version";
+            Err(Objection::new(Reason::BackupTooNew, failure.remedy(remedy)).into())
         }
         // Before 3.6, etcd starts on a restore of newer data.
         Kind::Restore(Source::Host(at))
@@ -62,23 +60,23 @@ fn can_join(survey: &Survey, host: &SurveyedHost) -> Result<(), Stop> {
     if installed.line().is_none_or(|own| own >= line) {
         return Ok(());
     }
-    Err(Failure::refused(format!(
+    let failure = Failure::refused(format!(
         "etcd cannot join the cluster: the other members have etcd {line}, but the host of {} has etcd {}",
         host.name, installed.version
     ))
-    .remedy(format!("install etcd {line} on that host. Then run this command again"))
-    .into())
+    .remedy(format!("install etcd {line} on that host. Then run this command again"));
+    Err(Objection::new(Reason::ClusterTooNew, failure).into())
 }
 
 fn accepts_own_data(host: &SurveyedHost) -> Result<(), Stop> {
     let Some(installed) = &host.installed else { return Ok(()) };
     let Some(line) = &installed.newer_data else { return Ok(()) };
-    Err(Failure::refused(format!(
+    let failure = Failure::refused(format!(
         "the installed etcd is too old: the data of {} is from etcd {line}, but its host has etcd {}",
         host.name, installed.version
     ))
-    .remedy(format!("install etcd {line} on that host again. Then run this command again"))
-    .into())
+    .remedy(format!("install etcd {line} on that host again. Then run this command again"));
+    Err(Objection::new(Reason::DataTooNew, failure).into())
 }
 
 impl Planner<'_> {

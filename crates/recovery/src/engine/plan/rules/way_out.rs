@@ -2,7 +2,7 @@
 //!
 //! Operations therefore never interleave, and a host that has died can be excluded at any time.
 
-use super::super::{Draft, Kind, Objection, Planner, Stop};
+use super::super::{Draft, Kind, Objection, Planner, Reason, Stop};
 use crate::advice::flags::flag;
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::SurveyedHost;
@@ -55,7 +55,7 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let failure = first.failure.clone();
     // Without any host, an exclusion would leave nothing to recover.
     if roster.is_empty() || survey.hosts.is_empty() {
-        return Err(failure.into());
+        return Err(Objection::passed_on(failure).into());
     }
     if names.is_empty() {
         let without = planner.survey.with_present_hosts(goal).same_command();
@@ -64,7 +64,7 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             ". If the host has no member, run ",
             without.purpose("recover without that host")
         );
-        return Err(failure.remedy(remedy).into());
+        return Err(Objection::new(Reason::NamedHostUnreached, failure.remedy(remedy)).into());
     }
     let without = goal.same_command().args(names.iter().map(|name| flag("exclude-member", name)));
     let listed = names.join(", ");
@@ -77,7 +77,9 @@ fn named_hosts_answer(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         format!("\n  - Only if {hosts} permanently switched off, continue without {listed}: "),
         without.purpose("recover without these members")
     );
-    Err(Objection::from(failure.remedy(remedy)).unless(Statement::Exclude(names)).into())
+    Err(Objection::new(Reason::NamedHostUnreached, failure.remedy(remedy))
+        .unless(Statement::Exclude(names))
+        .into())
 }
 
 /// A host that cannot read its record of this recovery is alive, and may run the restored data.
@@ -95,7 +97,9 @@ fn records_are_readable(planner: Planner<'_>) -> Result<(), Stop> {
         "\n  - If you cannot repair it, stop that host's etcd permanently, and run ",
         without.purpose("continue without that member")
     );
-    Err(Objection::from(host.failure.clone().remedy(remedy)).unless(statement).into())
+    Err(Objection::new(Reason::CorruptRecord, host.failure.clone().remedy(remedy))
+        .unless(statement)
+        .into())
 }
 
 /// The data that another operation has moved aside would count as lost.
@@ -106,7 +110,7 @@ fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objecti
         host.name
     ));
     if id.starts_with(auto_recovery::FENCE_PREFIX) {
-        return Objection::advising(failure, do_not_intervene());
+        return Objection::advising(Reason::ForeignFence, failure, do_not_intervene());
     }
     let mut hosts = planner.survey.hosts.iter();
     let is_interleaved =
@@ -129,7 +133,7 @@ fn foreign_fence(planner: Planner<'_>, host: &SurveyedHost, id: &str) -> Objecti
         let by_id = Advice::from(text).describing(planner.goal.resume_or_rollback(id));
         by_id.then(without_coordinator(planner, host, id))
     };
-    failure.remedy(remedy).into()
+    Objection::new(Reason::ForeignFence, failure.remedy(remedy))
 }
 
 /// The complete commands for the recovery `id`, if the host that started it may be among those that are gone.

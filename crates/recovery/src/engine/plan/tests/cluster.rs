@@ -5,8 +5,8 @@
 use super::facts::{Facts, HostFacts};
 use crate::etcd_calls::{ClusterView, Proof, Query, Reply, Write};
 use crate::health::{EndpointProbe, ObservedCluster, ObservedMember};
-use crate::member::Availability;
 use crate::member::history::HistoryRequest;
+use crate::member::{Availability, Rejection};
 use crate::plan::members::is_quorum;
 use crate::test_history::position_of;
 use rekindle_client::{Header, Identity, Status};
@@ -131,10 +131,8 @@ impl Facts {
         let view = self.observe(&[]);
         match view.revision {
             Some(revision) => Availability::Serves(revision),
-            None if view.is_serving => {
-                Availability::Rejected(Availability::NEEDS_PASSWORD.to_owned())
-            }
-            None if host.rejects => Availability::Rejected(REJECTED.to_owned()),
+            None if view.is_serving => Availability::Rejected(Rejection::NeedsPassword),
+            None if host.rejects => Availability::Rejected(Rejection::Other(REJECTED.to_owned())),
             None => Availability::Silent,
         }
     }

@@ -2,12 +2,13 @@
 
 #![cfg(test)]
 
-use super::super::{Kind, Plan};
+use super::super::{Description, Kind, Plan, Reason};
 use super::facts::Facts;
 use super::world::{ARCHIVE, ScenarioWorld};
 use crate::engine::survey::Survey;
 use crate::engine::world::World;
 use crate::engine::{Goal, Intent, RecoverOptions, decide};
+use crate::member::BackupLabel;
 use crate::replace::ReplaceOptions;
 use clap::Parser;
 use rekindle_ops::runtime::error::Failure;
@@ -25,6 +26,13 @@ enum Command {
     Replace(Box<ReplaceOptions>),
 }
 
+/// What a command prints, and the reasons if the planner refuses it.
+#[derive(Default)]
+pub(super) struct Output {
+    pub text: String,
+    pub reasons: Vec<Reason>,
+}
+
 fn goal(facts: &Facts, line: &str) -> Result<Goal, clap::Error> {
     let archives = Vec::from_iter(facts.archive.as_ref().map(|_| ARCHIVE.to_owned()));
     let mut options = match Command::try_parse_from(line.split_whitespace())? {
@@ -40,12 +48,13 @@ fn goal(facts: &Facts, line: &str) -> Result<Goal, clap::Error> {
     let is_recalled = facts.cluster.recalled;
     let source = options.source.as_ref().map(|source| source.display().to_string());
     let selects_point = source.as_ref().is_some_and(|source| source.contains('@'));
-    options.interrupted.source_label = source.filter(|_| is_recalled);
+    options.interrupted.source_label = source.filter(|_| is_recalled).map(BackupLabel::new);
     let targets = &options.hosts.targets;
     Ok(Goal {
         intent: if options.interrupted.rollback { Intent::Rollback } else { Intent::Recover },
         id: options.interrupted.id.clone().unwrap_or_else(|| ID.to_owned()),
-        has_local_member: targets.is_empty() || targets.iter().any(|host| host == LOCAL_HOST),
+        has_local_member: !facts.cluster.bastion
+            && (targets.is_empty() || targets.iter().any(|host| host == LOCAL_HOST)),
         selects_point,
         names_point: selects_point,
         is_recalled,
@@ -55,41 +64,41 @@ fn goal(facts: &Facts, line: &str) -> Result<Goal, clap::Error> {
     })
 }
 
-/// What the command `line` prints. The error is a mistake in the scenario.
-pub(super) fn run(facts: &Facts, line: &str) -> Result<String, String> {
+/// Runs the command `line`. The error is a mistake in the scenario.
+pub(super) fn run(facts: &Facts, line: &str) -> Result<Output, String> {
     let goal = goal(facts, line).map_err(|error| error.to_string())?;
     let (_, ui) = RecordingUi::with_context(Answer::No);
-    let mut printed = String::new();
+    let mut output = Output::default();
     let world = ScenarioWorld { facts, goal: &goal, ui: &ui, clock: &Default::default() };
-    if let Err(failure) = plan(world, &mut printed) {
-        printed += &format!("{failure}[exit code {}]", failure.code as u8);
+    if let Err(failure) = plan(world, &mut output) {
+        output.text += &format!("{failure}[exit code {}]", failure.code as u8);
     }
     if !world.elapsed().is_zero() {
-        printed += &format!("\n[the command has waited {} s]", world.elapsed().as_secs());
+        output.text += &format!("\n[the command has waited {} s]", world.elapsed().as_secs());
     }
-    Ok(printed)
+    Ok(output)
 }
 
-fn plan(world: ScenarioWorld<'_>, printed: &mut String) -> Result<(), Failure> {
+fn plan(world: ScenarioWorld<'_>, output: &mut Output) -> Result<(), Failure> {
     let mut goal = world.goal.clone();
     let mut survey = Survey::take(&world, world.ui, &mut goal)?;
-    let mut plan = plan_once(world, &mut survey, &goal, printed)?;
+    let mut plan = plan_once(world, &mut survey, &goal, output)?;
     if let Kind::Inspect = plan.kind {
-        *printed += "[etcd is stopped, so that its data can be inspected]\n";
+        output.text += "[etcd is stopped, so that its data can be inspected]\n";
         let mut facts = world.facts.clone();
         for host in &survey.hosts {
             facts.hosts.get_mut(&host.name).unwrap().recovery.get_or_insert("held".to_owned());
         }
         let world = ScenarioWorld { facts: &facts, ..world };
         survey.refresh(&world, &goal)?;
-        plan = plan_once(world, &mut survey, &goal, printed)?;
+        plan = plan_once(world, &mut survey, &goal, output)?;
     }
-    *printed += &plan.text(&survey, &goal);
+    output.text += plan.text(&survey, &goal).text();
     // The text of the other plans lists their steps.
     if matches!(plan.kind, Kind::Repair) {
         let steps: Vec<_> =
             plan.steps.iter().map(|step| Plan::describe(step, &survey, &goal)).collect();
-        *printed += &format!("[steps: {}]", steps.join("; "));
+        output.text += &format!("[steps: {}]", steps.join("; "));
     }
     Ok(())
 }
@@ -98,11 +107,12 @@ fn plan_once(
     world: ScenarioWorld<'_>,
     survey: &mut Survey,
     goal: &Goal,
-    printed: &mut String,
+    output: &mut Output,
 ) -> Result<Plan, Failure> {
     let (_, ui) = RecordingUi::with_context(Answer::No);
     decide(&world, &ui, survey, goal)?.map_err(|refusal| {
-        printed.extend(refusal.text.clone());
+        output.text.extend(refusal.draft.iter().map(Description::text));
+        output.reasons.extend(refusal.objections.iter().map(|objection| objection.reason));
         refusal.into_failure(|remedy| world.advise(remedy, &survey.cluster))
     })
 }

@@ -182,6 +182,9 @@ pub(super) struct ClusterFacts {
     /// The command comes from the record of an earlier run.
     #[arg(long)]
     pub recalled: bool,
+    /// The command runs on a host that has no member.
+    #[arg(long)]
+    pub bastion: bool,
 }
 
 /// The configured archive, `/backups`. `/backups@80` is its restore point at revision 80.

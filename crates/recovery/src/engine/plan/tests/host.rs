@@ -184,8 +184,10 @@ impl Facts {
             newer_data: report.evidence().map(|_| "3.7".to_owned()),
         });
         report.is_left_out = host.left_out;
-        report.chosen_backup = host.chosen.clone().filter(|_| host.recovery.is_some());
-        report.backup_of_fence = host.chosen.clone().filter(|_| host.fenced.is_some());
+        report.chosen_backup =
+            host.chosen.clone().map(Into::into).filter(|_| host.recovery.is_some());
+        report.backup_of_fence =
+            host.chosen.clone().map(Into::into).filter(|_| host.fenced.is_some());
         report.forces_new_cluster = host.force_new_cluster.then(|| "etcd.service".to_owned());
         report.obstacles.extend(host.lacks_certificate.then(|| Obstacle {
             message: format!("{}: etcd's --cert-file /etc/etcd/tls.crt does not exist", host.name),

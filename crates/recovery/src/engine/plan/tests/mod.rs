@@ -20,6 +20,7 @@ mod host;
 mod refusals;
 mod world;
 
+use command::Output;
 use facts::Facts;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -30,19 +31,13 @@ const RESULT: &str = "\n----\n";
 /// The column at which results are wrapped.
 const WIDTH: usize = 110;
 
-fn planner_directory() -> PathBuf {
-    Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap()).join("src/engine/plan")
-}
-
-/// The sorted entries of a directory.
-fn entries(directory: &Path) -> Vec<PathBuf> {
+/// The sorted paths of the scenario files.
+fn scenario_files() -> Vec<PathBuf> {
+    let directory =
+        Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap()).join("src/engine/plan/tests/testdata");
     let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()).collect();
     paths.sort();
     paths
-}
-
-fn scenario_files() -> Vec<PathBuf> {
-    entries(&planner_directory().join("tests/testdata"))
 }
 
 /// Each scenario of a file, with its recorded result.
@@ -52,14 +47,15 @@ fn scenarios(file: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// The present result of a scenario.
-fn run(scenario: &str) -> Result<String, String> {
+fn run(scenario: &str) -> Result<Output, String> {
     if !scenario.starts_with("# ") {
         return Err("a scenario begins with a comment that states its rule".to_owned());
     }
     let (facts, command) = scenario.rsplit_once("\n$ ").ok_or("the scenario has no command")?;
     let facts = Facts::parse(facts.lines().filter(|line| !line.starts_with('#')))?;
-    let printed = command::run(&facts, command)?;
-    Ok(printed.lines().filter(|line| !line.is_empty()).map(wrap).collect::<Vec<_>>().join("\n"))
+    let output = command::run(&facts, command)?;
+    let lines: Vec<_> = output.text.lines().filter(|line| !line.is_empty()).map(wrap).collect();
+    Ok(Output { text: lines.join("\n"), ..output })
 }
 
 fn wrap(mut line: &str) -> String {
@@ -84,7 +80,7 @@ fn scenarios_have_their_recorded_results() {
         let mut blocks = Vec::new();
         for (scenario, recorded) in scenarios(&fs::read_to_string(&path).unwrap()) {
             let place = format!("{}:\n{scenario}", path.display());
-            let result = run(scenario).unwrap_or_else(|error| panic!("{place}\n{error}"));
+            let result = run(scenario).unwrap_or_else(|error| panic!("{place}\n{error}")).text;
             if result != recorded && !is_recording {
                 differences.push(format!("{place}\n---- recorded\n{recorded}\n---- now\n{result}"));
             }
