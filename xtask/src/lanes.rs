@@ -84,3 +84,16 @@ pub(crate) fn run() -> Result<ExitCode> {
     let error = lanes.args(env::args_os().skip(1)).exec();
     Err(error).with_context(|| checkout::missing(&lanes))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_contributors_guide_lists_every_slow_lane() {
+        let guide = std::fs::read_to_string(checkout::root().join("CONTRIBUTING.md")).unwrap();
+        for Lane { name, .. } in LANES {
+            assert!(guide.contains(&format!("`cargo xtask {name}")), "{name}");
+        }
+    }
+}
