@@ -76,8 +76,12 @@ fn the_next_member_is_tried_when_one_fails_midway() {
 
 /// Starts a save that stalls in the middle of its stream.
 fn hanging_save(proxy: &Proxy, target: &Target) -> Child {
-    let mut child =
-        target.save(&proxy.url()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // Under `nohup`, the save would inherit an ignored SIGHUP.
+    let (save, mut command) = (target.save(&proxy.url()), Command::new("/usr/bin/env"));
+    command.env_clear().envs(save.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.arg("--default-signal").arg(save.get_program()).args(save.get_args());
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
     let part = target.file().with_added_extension("part");
     let deadline = Instant::now() + Duration::from_secs(60);
     // The partial file is the only sign of progress.
