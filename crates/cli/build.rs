@@ -1,4 +1,5 @@
-//! Sets `REKINDLE_VERSION` for `--version`: the package's version, and the commit if it is known.
+//! Sets `REKINDLE_VERSION` for `--version`: the package's version, and the commit if it is known. Also
+//! sets how a debug build is linked.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,6 +9,13 @@ const ROOT: &str = "../..";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    // Relocating the unoptimised binary takes a large part of each start, and the tests start it
+    // thousands of times.
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug")
+        && std::env::var("CARGO_CFG_TARGET_ENV").is_ok_and(|libc| libc == "gnu")
+    {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
     let commit = commit().map(|commit| format!(" ({commit})")).unwrap_or_default();
     println!("cargo::rustc-env=REKINDLE_VERSION={}{commit}", env!("CARGO_PKG_VERSION"));
 }

@@ -5,6 +5,7 @@
 //!
 //! No function sleeps for a fixed time. Each waits for a condition, up to a deadline.
 
+mod admission;
 pub mod certs;
 pub mod content;
 pub mod doubles;
@@ -22,6 +23,7 @@ mod tools;
 pub mod turns;
 pub mod watch_proxy;
 
+pub use admission::wait_for_admission;
 pub use ports::HeldPort;
 use std::time::{Duration, Instant};
 pub use tools::{Version, tool};

@@ -93,16 +93,18 @@ fn unit(filters: &[String]) -> Result<Count> {
     let targets = integration_tests()?.into_iter().filter(|name| !runs_real_servers(name));
     let mut runs = vec![cargo_test(&["--lib"]), cargo_test(&["--bins"])];
     runs.extend(targets.map(|target| cargo_test(&["--test", &target])));
-    let queue = Mutex::new(runs.into_iter());
-    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
     let exclusions = Exclusions::for_unit_tests();
-    let work = || -> Result<Count> {
-        let run = |mut cargo: Command| {
-            cargo.arg("--").args(filters);
-            count_possible_tests(cargo, &exclusions, Shown::ByBinary)
-        };
-        std::iter::from_fn(&next).map(run).sum()
-    };
+    two_at_a_time(runs, |mut cargo| {
+        cargo.arg("--").args(filters);
+        count_possible_tests(cargo, &exclusions, Shown::ByBinary)
+    })
+}
+
+/// Runs the items in their order on two threads, and adds up the results.
+fn two_at_a_time<T: Send>(items: Vec<T>, run: impl Fn(T) -> Result<Count> + Sync) -> Result<Count> {
+    let queue = Mutex::new(items.into_iter());
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work = || -> Result<Count> { std::iter::from_fn(&next).map(&run).sum() };
     thread::scope(|threads| {
         let other = threads.spawn(work);
         [work(), other.join().unwrap_or_else(|panic| resume_unwind(panic))].into_iter().sum()
@@ -113,20 +115,20 @@ fn doc(_: &[String]) -> Result<Count> {
     count_tests(cargo_test(&["--doc"]), Shown::ByLine)
 }
 
+/// Runs the target `real`, which has most of the tests, beside the others.
 fn real(filters: &[String]) -> Result<Count> {
-    let targets: Vec<String> =
-        integration_tests()?.into_iter().filter(|name| runs_real_servers(name)).collect();
-    if targets.is_empty() {
-        return Ok(Count::default()); // Without a target, cargo would run every test.
-    }
-    let mut cargo = cargo_test(&[]);
-    for target in targets {
-        cargo.args(["--test", &target]);
-    }
-    // These tests mostly wait for servers, so one thread per core would leave the cores idle.
-    let threads = 3 * available_parallelism().map_or(2, NonZero::get);
-    cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
-    count_possible_tests(cargo, &Exclusions::for_real_tests(), Shown::ByLine)
+    let mut targets = integration_tests()?;
+    targets.retain(|name| runs_real_servers(name));
+    let cores = available_parallelism().map_or(2, NonZero::get);
+    let exclusions = Exclusions::for_real_tests();
+    two_at_a_time(targets, |target| {
+        // The load decides how many of these threads run: see `crates/testkit/src/admission.rs`.
+        let (threads, shown) =
+            if target == "real" { (6 * cores, Shown::ByLine) } else { (cores, Shown::ByBinary) };
+        let mut cargo = cargo_test(&["--test", &target]);
+        cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
+        count_possible_tests(cargo, &exclusions, shown)
+    })
 }
 
 /// The seeds of the disaster test that every run includes: two lost members beside a learner, two

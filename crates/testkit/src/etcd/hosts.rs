@@ -50,12 +50,19 @@ impl Certificates {
     }
 }
 
+/// A shell function: whether the process `$1` has a thread that has not exited. It starts no process,
+/// because it is polled.
+const RUNS: &str = "runs() { read -r _ _ state _ 2>/dev/null < /proc/$1/stat || return 1; \
+                    set -- /proc/$1/task/*; [ $state != Z ] || [ $# -gt 1 ]; }";
+
 /// How etcd is run.
 struct Run<'a> {
     etcd: PathBuf,
     supervised: bool,
     certificates: Option<&'a Certificates>,
     flags: &'a [String],
+    /// Whether etcd skips its fsyncs. The tests kill processes, which loses nothing that was written.
+    skips_fsync: bool,
 }
 
 /// The description of a cluster of [`Hosts`]. [`HostsSetup::start`] starts it.
@@ -98,7 +105,8 @@ impl HostsSetup {
         let Self { version, members, supervised, certificates, .. } = self;
         let directory = scratch("rekindle-hosts-");
         let (etcd, flags) = (version.binary("etcd"), &self.flags);
-        let run = Run { etcd, supervised, certificates: certificates.as_ref(), flags };
+        let skips_fsync = version != Version::V3_4;
+        let run = Run { etcd, supervised, certificates: certificates.as_ref(), flags, skips_fsync };
         let hosts = (0..members.0).map(|number| Host::new(directory.path(), number, &run));
         let hosts = hosts.collect();
         let cluster = Hosts { version, hosts, certificates, _directory: directory };
@@ -468,8 +476,9 @@ impl Host {
         // shows the lag.
         let flags = format!(
             "--name {name} --data-dir {data} --listen-client-urls {client_url} --advertise-client-urls {client_url} \
-             --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url} --quota-backend-bytes 2147483648 --backend-batch-interval 2s --heartbeat-interval 50 \
-             --election-timeout 500{} {}",
+             --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url} --quota-backend-bytes 2147483648 --backend-batch-interval 2s\
+             {}{} {}",
+            if run.skips_fsync { " --unsafe-no-fsync" } else { "" },
             run.certificates.map(flags).unwrap_or_default(),
             run.flags.join(" ")
         );
@@ -488,8 +497,8 @@ impl Host {
         // A member without quorum takes seconds to shut down, so the script falls back to SIGKILL.
         // A zombie keeps its sockets until all its threads have exited.
         let stop = format!(
-            "touch {at}/held\nfor file in {at}/pid {at}/child; do\n[ -e $file ] || continue\npid=$(cat $file)\n\
-             kill -CONT $pid 2>/dev/null; kill $pid 2>/dev/null\ntries=0\nwhile [ -e /proc/$pid ] && {{ ! grep -q '^State:.Z' /proc/$pid/status || [ -n \"$(ls /proc/$pid/task | grep -v ^$pid$)\" ]; }}; do\n\
+            "{RUNS}\ntouch {at}/held\nfor file in {at}/pid {at}/child; do\n[ -e $file ] || continue\npid=$(cat $file)\n\
+             kill -CONT $pid 2>/dev/null; kill $pid 2>/dev/null\ntries=0\nwhile runs $pid; do\n\
              tries=$((tries + 1)); [ $tries -lt ${{PATIENCE:-50}} ] || kill -KILL $pid 2>/dev/null\nsleep 0.02\ndone\n\
              rm -f $file\ndone\ntrue"
         );

@@ -402,7 +402,8 @@ impl Setup {
     }
 }
 
-/// A temporary directory for a test's files.
+/// A temporary directory for a server's files, once the test may start a server.
 pub(crate) fn scratch(prefix: &str) -> TempDir {
+    crate::wait_for_admission();
     TempDir::with_prefix(prefix).expect("a temporary directory")
 }
