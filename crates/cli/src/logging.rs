@@ -170,14 +170,13 @@ pub(crate) fn failure(failure: &Failure) {
 
 /// Prints a failure as one line of JSON, if a program may be reading.
 pub(crate) fn failure_for_programs(failure: &Failure) {
-    let is_wanted = match mode() {
-        Mode::Child => true,
-        Mode::HostStep => !std::io::stderr().is_terminal(),
-        Mode::Command | Mode::Foreground | Mode::Service(_) => WANTS_JSON.load(Ordering::Relaxed),
+    let failure = match mode() {
+        Mode::HostStep if std::io::stderr().is_terminal() => return,
+        Mode::Child | Mode::HostStep => failure.for_parent(),
+        _ if WANTS_JSON.load(Ordering::Relaxed) => failure.into(),
+        Mode::Command | Mode::Foreground | Mode::Service(_) => return,
     };
-    if is_wanted {
-        write(&(printable_json(&Diagnostic::Failure(failure.into()).to_json()) + "\n"));
-    }
+    write(&(printable_json(&Diagnostic::Failure(failure).to_json()) + "\n"));
 }
 
 /// Implements `eprint!`: writes text for people, in colour on a terminal.

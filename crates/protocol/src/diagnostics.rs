@@ -82,6 +82,9 @@ pub struct CommandFailure {
     pub message: String,
     /// Advice for the administrator.
     pub remedy: Option<String>,
+    /// The text of `remedy` in parts, for a parent process that adapts it. Older releases send none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remedy_parts: Vec<RemedyPart>,
     /// Whether the command is known to have had no effect.
     pub unchanged: bool,
     /// What kind of failure this is.
@@ -94,6 +97,28 @@ pub struct CommandFailure {
     /// The restore points among which the user must choose.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<PointCandidate>,
+}
+
+/// A piece of a remedy's text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RemedyPart {
+    /// The text, with the punctuation that joins it to the other parts.
+    pub text: String,
+    /// When the text may be left out.
+    pub role: Role,
+}
+
+/// The function of a part of a remedy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Role {
+    /// Asks the user to repeat the command. A caller that knows a better command leaves it out.
+    RunAgain,
+    /// Text that is always shown. A role of a newer release is read as this one.
+    #[default]
+    #[serde(other)]
+    Plain,
 }
 
 /// A restore point that an ambiguous request may mean.
@@ -252,6 +277,13 @@ error: the same failure as text"#;
         assert_eq!(failure.reason(), "interrupted\ndetail\nwhat to do: wait");
         assert!(failure.unchanged);
         assert_eq!(decode("Killed\n{\"other\": 1}\n").1, None);
+    }
+
+    #[test]
+    fn a_role_of_a_newer_release_is_plain_text() {
+        let line = r#"{"rekindle":"failure","remedy_parts":[{"text":"a","role":"future"}]}"#;
+        let part = RemedyPart { text: "a".to_owned(), role: Role::Plain };
+        assert_eq!(decode(line).1.unwrap().remedy_parts, [part]);
     }
 
     #[test]

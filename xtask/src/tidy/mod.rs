@@ -3,6 +3,7 @@
 //! Every rule is a pure function from the project to findings, with tests that trigger it. The last
 //! test here checks the checkout itself, so that the test suite enforces the rules.
 
+mod advice;
 mod allowed;
 mod architecture;
 mod cycles;
@@ -69,6 +70,7 @@ impl fmt::Display for Finding {
 }
 
 const RULES: &[fn(&Project) -> Vec<Finding>] = &[
+    advice::check,
     architecture::check,
     cycles::check,
     dependencies::check,

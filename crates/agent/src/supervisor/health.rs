@@ -120,6 +120,7 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
     }
 }
 
+#[expect(clippy::result_large_err, reason = "returned once for each child process")]
 fn check_once(
     context: &ClusterContext,
     history: Option<&Path>,

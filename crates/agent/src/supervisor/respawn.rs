@@ -82,6 +82,7 @@ pub(super) fn run(context: &Arc<ClusterContext>, command: &impl SupervisedProces
 }
 
 /// Runs the process once, until it exits or the agent stops.
+#[expect(clippy::result_large_err, reason = "returned once for each child process")]
 fn run_once(
     context: &Arc<ClusterContext>,
     command: &impl SupervisedProcess,

@@ -15,7 +15,7 @@ mod unit;
 
 pub(crate) use api_server::{Readiness, wait_until_ready};
 pub(crate) use command::{passes_flag, run as run_command, source_of_force_new_cluster};
-pub(crate) use exit::{EtcdExit, ExitWatch, RUN_AGAIN, V2_REMEDY, full_disk_failure};
+pub(crate) use exit::{EtcdExit, ExitWatch, V2_REMEDY, full_disk_failure};
 pub(crate) use installed::version_of;
 pub(crate) use join::is_plain_value;
 pub use rekindle_config::etcd_flags::{

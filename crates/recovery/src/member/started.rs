@@ -17,6 +17,7 @@ use rekindle_ops::local_etcd::{LocalEtcd, Selector, selected};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -180,11 +181,12 @@ impl LocalMember {
             _ => return Ok(false),
         };
         let message = format!("{}: etcd started as {actual} instead of {expected}", self.name);
-        Err(self.stop_after_failure(Failure::new(Code::Failed, message).remedy(
+        Err(self.stop_after_failure(Failure::new(Code::Failed, message).remedy(advice!(
             "make sure that etcd is started with this data directory and with the given \
              --initial-cluster and --initial-cluster-state. A start command receives these values \
-             as ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE. Then run this command again",
-        )))
+             as ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE",
+            advice::run_again()
+        ))))
     }
 
     /// Handles a start that timed out. If a process listens at the peer URL but does not use this

@@ -108,9 +108,24 @@ impl Failure {
     /// The failure that a child process reported before it exited with `code`.
     pub fn of_child(code: Code, failure: CommandFailure) -> Self {
         let CommandFailure {
-            kind, path, message, remedy, suggestions, candidates, unchanged, ..
+            kind,
+            path,
+            message,
+            remedy,
+            remedy_parts,
+            suggestions,
+            candidates,
+            unchanged,
+            ..
         } = failure;
-        let remedy = remedy.map(|text| Advice::from(text).describing(suggestions));
+        let remedy = remedy.map(|text| {
+            let advice = if remedy_parts.is_empty() {
+                advice::older_release::read(&text)
+            } else {
+                Advice::from_remedy_parts(remedy_parts)
+            };
+            advice.describing(suggestions)
+        });
         Self {
             code,
             kind,
@@ -121,6 +136,12 @@ impl Failure {
             remedy,
             unchanged,
         }
+    }
+
+    /// The failure as [`Failure::of_child`] reads it: the documented fields, and the remedy's parts.
+    pub fn for_parent(&self) -> CommandFailure {
+        let remedy_parts = self.remedy.as_ref().map(Advice::to_remedy_parts).unwrap_or_default();
+        CommandFailure { remedy_parts, ..self.into() }
     }
 
     /// The remedy as people read it. Empty if there is none.
@@ -212,6 +233,7 @@ impl From<&Failure> for CommandFailure {
             code: Some(failure.code as u8),
             message: failure.message.clone(),
             remedy: remedy.map(Advice::to_string),
+            remedy_parts: Vec::new(),
             unchanged: failure.unchanged,
             kind: failure.kind,
             candidates: failure.candidates.clone(),
@@ -390,6 +412,14 @@ mod tests {
             (Code::from_exit_code(None), Code::from_exit_code(Some(255))),
             (Code::Failed, Code::Failed)
         );
+    }
+
+    #[test]
+    fn a_parent_gets_the_parts_of_a_remedy() {
+        let failure = Failure::refused("it runs").remedy(advice!("wait", advice::run_again()));
+        let mut decoder = Decoder::default();
+        decoder.push(&Diagnostic::Failure(failure.for_parent()).to_json());
+        assert_eq!(Failure::of_child(failure.code, decoder.finish().unwrap()), failure);
     }
 
     #[test]

@@ -6,7 +6,6 @@ use crate::engine::plan::{Expected, Kind, Plan, Step};
 use crate::engine::survey::{Relay, look_step};
 use crate::engine::world::HostChange;
 use crate::etcd_calls::{Change, MemberView};
-use crate::host::RUN_AGAIN;
 use crate::member::{HostStep, MemberIdentity};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
@@ -109,11 +108,7 @@ impl Executor<'_> {
         goal.options.hosts.all_members = true;
         let again = goal.same_hosts().purpose("recover the remaining members");
         let remedy = match failure.remedy.clone().filter(|_| failure.code != Code::Transient) {
-            Some(remedy) => advice!(
-                remedy.map_text(|text| text.replace(RUN_AGAIN, "")),
-                ". Then continue with ",
-                again
-            ),
+            Some(remedy) => advice!(remedy.without_run_again(), ". Then continue with ", again),
             None => advice!("continue with ", again),
         };
         failure.remedy(remedy).with_progress("the other members keep serving requests")

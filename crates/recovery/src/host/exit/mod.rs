@@ -10,13 +10,12 @@ pub(super) use logs::keep_output;
 use super::ServiceManager;
 use fatal_line::FatalLine;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime};
 
-/// The end of a remedy, unless the caller knows a better command.
-pub(crate) const RUN_AGAIN: &str = ". Then run this command again";
 /// Time for which a wait continues after an exit that every start would repeat.
 const SHORT_PATIENCE: Duration = Duration::from_secs(1);
 /// The same after any other exit. A supervisor may wait 15 s before it restarts etcd.
@@ -85,16 +84,17 @@ impl EtcdExit {
 
     /// The failure of a command that has started the member `name`.
     pub(crate) fn failure(&self, name: &str) -> Failure {
-        let again = if self.cause().is_some_and(ExitCause::is_in_data) { "" } else { RUN_AGAIN };
+        let is_in_data = self.cause().is_some_and(ExitCause::is_in_data);
+        let again = (!is_in_data).then(advice::run_again);
         Failure::new(Code::Failed, format!("{name}: {}", self.describe()))
-            .remedy(format!("{}{again}", self.remedy()))
+            .remedy(advice!(self.remedy(), again.unwrap_or_default()))
     }
 }
 
 /// The failure for a member that has not started on a full disk. etcd cannot log that if its log is there too.
 pub(crate) fn full_disk_failure(name: &str) -> Failure {
     Failure::new(Code::Failed, format!("{name}: etcd is not running, and its disk is full"))
-        .remedy(format!("{}{RUN_AGAIN}", cause::FULL_DISK_REMEDY))
+        .remedy(advice!(cause::FULL_DISK_REMEDY, advice::run_again()))
 }
 
 /// Decides when a wait for one etcd has become useless.

@@ -1,6 +1,9 @@
 //! Advice for the administrator: text, and the commands that it suggests.
 
+pub mod older_release;
+
 use crate::command::ShellCommand;
+use rekindle_protocol::diagnostics::{RemedyPart, Role};
 use rekindle_protocol::suggestion::Suggestion;
 use std::fmt::{self, Display};
 
@@ -32,6 +35,13 @@ enum Part {
     Command(Suggestion),
     /// A command that is not displayed, because the text describes it.
     Described(Suggestion),
+    /// Parts that a caller may leave out together.
+    Group(Role, Advice),
+}
+
+/// The last sentence of a remedy, unless the caller knows a better command.
+pub fn run_again() -> Advice {
+    Advice::from(". Then run this command again").in_role(Role::RunAgain)
 }
 
 impl Advice {
@@ -57,48 +67,96 @@ impl Advice {
 
     /// The suggested commands, in the order of the text.
     pub fn suggestions(&self) -> impl Iterator<Item = &Suggestion> {
-        self.parts.iter().filter_map(|part| match part {
-            Part::Text(_) => None,
+        self.leaves().into_iter().filter_map(|part| match part {
             Part::Command(suggestion) | Part::Described(suggestion) => Some(suggestion),
+            _ => None,
         })
     }
 
     /// Replaces each suggestion.
     pub fn map_suggestions(self, change: impl Fn(Suggestion) -> Suggestion) -> Self {
-        let parts = self.parts.into_iter().map(|part| match part {
-            Part::Text(_) => part,
-            Part::Command(suggestion) => Part::Command(change(suggestion)),
-            Part::Described(suggestion) => Part::Described(change(suggestion)),
-        });
-        Self { parts: parts.collect() }
+        self.map_leaves(&|part| match part {
+            Part::Command(suggestion) => vec![Part::Command(change(suggestion))],
+            Part::Described(suggestion) => vec![Part::Described(change(suggestion))],
+            part => vec![part],
+        })
     }
 
     /// Replaces each suggestion that people see. The others must keep matching their description.
     pub fn map_displayed(self, change: impl Fn(Suggestion) -> Suggestion) -> Self {
-        let parts = self.parts.into_iter().map(|part| match part {
-            Part::Command(suggestion) => Part::Command(change(suggestion)),
-            Part::Text(_) | Part::Described(_) => part,
-        });
-        Self { parts: parts.collect() }
+        self.map_leaves(&|part| match part {
+            Part::Command(suggestion) => vec![Part::Command(change(suggestion))],
+            part => vec![part],
+        })
     }
 
     /// Shows people another form of each command for this host. Programs get the same suggestions as before.
     pub fn display_as(self, form: impl Fn(&ShellCommand) -> ShellCommand) -> Self {
-        let parts = self.parts.into_iter().flat_map(|part| match part {
+        self.map_leaves(&|part| match part {
             Part::Command(suggestion) if suggestion.host.is_none() => {
                 let text = format!("`{}`", form(&ShellCommand::from(&suggestion)));
                 vec![Part::Text(text), Part::Described(suggestion)]
             }
             part => vec![part],
-        });
-        Self { parts: parts.collect() }
+        })
     }
 
     /// Replaces the text around the suggestions.
     pub fn map_text(self, change: impl Fn(&str) -> String) -> Self {
-        let parts = self.parts.into_iter().map(|part| match part {
-            Part::Text(text) => Part::Text(change(&text)),
-            command => command,
+        self.map_leaves(&|part| match part {
+            Part::Text(text) => vec![Part::Text(change(&text))],
+            part => vec![part],
+        })
+    }
+
+    /// Leaves out [`run_again`].
+    pub fn without_run_again(self) -> Self {
+        self.without_groups(&|role, _| role == Role::RunAgain)
+    }
+
+    /// The text for a parent process. The suggestions are sent separately.
+    pub fn to_remedy_parts(&self) -> Vec<RemedyPart> {
+        let is_group = |part: &Part| matches!(part, Part::Group(..));
+        let runs = self.parts.chunk_by(|one, next| !is_group(one) && !is_group(next));
+        let to_part = |run: &[Part]| RemedyPart {
+            text: Self { parts: run.to_vec() }.to_string(),
+            role: if let [Part::Group(role, _)] = run { *role } else { Role::Plain },
+        };
+        runs.map(to_part).collect()
+    }
+
+    /// The text that a child process has sent.
+    pub fn from_remedy_parts(parts: Vec<RemedyPart>) -> Self {
+        let parts = parts.into_iter().map(|part| Self::from(part.text).in_role(part.role));
+        parts.fold(Self::default(), Self::then)
+    }
+
+    fn in_role(self, role: Role) -> Self {
+        if role == Role::Plain { self } else { Self { parts: vec![Part::Group(role, self)] } }
+    }
+
+    fn without_groups(self, is_left_out: &dyn Fn(Role, &Self) -> bool) -> Self {
+        let parts = self.parts.into_iter().filter_map(|part| match part {
+            Part::Group(role, group) if is_left_out(role, &group) => None,
+            Part::Group(role, group) => Some(Part::Group(role, group.without_groups(is_left_out))),
+            part => Some(part),
+        });
+        Self { parts: parts.collect() }
+    }
+
+    /// All parts in order, with the contents of each group in its place.
+    fn leaves(&self) -> Vec<&Part> {
+        let leaves = self.parts.iter().flat_map(|part| match part {
+            Part::Group(_, group) => group.leaves(),
+            part => vec![part],
+        });
+        leaves.collect()
+    }
+
+    fn map_leaves(self, change: &dyn Fn(Part) -> Vec<Part>) -> Self {
+        let parts = self.parts.into_iter().flat_map(|part| match part {
+            Part::Group(role, group) => vec![Part::Group(role, group.map_leaves(change))],
+            part => change(part),
         });
         Self { parts: parts.collect() }
     }
@@ -134,6 +192,7 @@ impl Display for Advice {
             Part::Text(text) => f.write_str(text),
             Part::Command(suggestion) => write!(f, "`{}`", ShellCommand::from(suggestion)),
             Part::Described(_) => Ok(()),
+            Part::Group(_, group) => group.fmt(f),
         })
     }
 }
@@ -142,6 +201,14 @@ impl Display for Advice {
 mod tests {
     use super::*;
     use crate::command::Input;
+
+    #[test]
+    fn a_request_to_run_again_can_be_left_out_in_another_process() {
+        let sent = advice!("a", "b", run_again(), "c").to_remedy_parts();
+        let roles: Vec<_> = sent.iter().map(|part| part.role).collect();
+        assert_eq!(roles, [Role::Plain, Role::RunAgain, Role::Plain]);
+        assert_eq!(Advice::from_remedy_parts(sent).without_run_again(), advice!("ab", "c"));
+    }
 
     #[test]
     fn people_get_text_and_programs_get_arguments() {
