@@ -1,13 +1,13 @@
 //! Removes advice that only `rekindle restore` can follow from the failures of other commands.
 //!
-//! `recover` and `reconfigure` restore with the same code, but accept only some of its flags. The
-//! advice may come from an older release on another host, so it is available only as text.
+//! `recover` and `reconfigure` restore with the same code, but accept only some of its flags. Advice
+//! that names one of the others must do so in an [`alternative`](rekindle_os::advice::alternative).
 
 use super::definition;
 use crate::commands::Command;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_os::advice::Advice;
-use rekindle_os::command::{Input, ShellCommand};
+use rekindle_os::advice::{Advice, older_release};
+use rekindle_os::command::Input;
 use rekindle_protocol::suggestion::Suggestion;
 
 /// Flags of `restore` that advice also names as etcd's own.
@@ -60,59 +60,40 @@ impl RejectedFlags {
         rejected
     }
 
-    /// Removes the parts of the remedy that advise one of these flags.
+    /// Removes the alternatives and suggestions that need one of these flags.
     pub(crate) fn remove_from(&self, failure: Failure) -> Failure {
         let Some(remedy) = &failure.remedy else { return failure };
         let rejected = self.list();
-        let names_flag = |text: &str| {
-            let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-            words.any(|word| rejected.iter().any(|flag| flag == word))
-        };
-        // A flag after `rekindle`, or in backticks, belongs to that command.
-        let is_wrong = |clause: &&str| {
-            clause.split('`').step_by(2).any(|text| text.split("rekindle ").take(1).any(names_flag))
-        };
-        let text = remedy.to_string();
-        let without_wrong = |line: &str| {
-            let sentences = line.split(". ").map(|sentence| {
-                let choices = sentence.split(", or ").map(|choice| {
-                    let clauses = choice.split("; ").take_while(|it| !is_wrong(it));
-                    join(clauses.map(str::to_owned), "; ")
-                });
-                join(choices, ", or ")
-            });
-            join(sentences, ". ")
-        };
-        // Only the number of a step may be left of a line.
-        let lines = text.lines().map(without_wrong).filter(|it| it.contains(char::is_alphabetic));
-        let kept = join(lines, "\n");
-        if kept == text {
+        let is_rejected = |flag: &str| rejected.iter().any(|other| other == flag);
+        let kept = remedy.clone().without_alternatives(is_rejected);
+        let kept = older_release::without_flags(kept, is_rejected);
+        let text = close_gaps(&kept.to_string());
+        if text == remedy.to_string() {
             return failure;
         }
-        let is_kept = |suggestion: &&Suggestion| {
-            let line = ShellCommand::from(*suggestion).to_string();
-            if suggestion.argv.first() == Some(&Input::COMMAND.into()) {
-                !names_flag(&line)
-            } else {
-                kept.contains(&line) || !text.contains(&line)
-            }
+        let is_usable = |suggestion: &&Suggestion| {
+            let mut arguments = suggestion.argv.iter();
+            arguments.next() != Some(&Input::COMMAND.into())
+                || !arguments.any(|argument| argument.text().split('=').take(1).any(is_rejected))
         };
-        let suggestions: Vec<_> = remedy.suggestions().filter(is_kept).cloned().collect();
-        let kept = if kept.is_empty() || kept.ends_with(':') { USE_RESTORE } else { &kept };
-        failure.remedy(Advice::from(kept).describing(suggestions))
+        let text = if text.is_empty() || text.ends_with(':') { USE_RESTORE } else { &text };
+        failure.remedy(Advice::from(text).describing(kept.suggestions().filter(is_usable).cloned()))
     }
 }
 
-fn join(parts: impl Iterator<Item = String>, separator: &str) -> String {
-    parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join(separator)
+/// Removes what a caller has put around a remedy that is now empty: a step's number, or a full stop.
+fn close_gaps(text: &str) -> String {
+    let lines = text.lines().filter(|line| line.contains(char::is_alphabetic));
+    Vec::from_iter(lines.map(|line| line.trim_start_matches(". "))).join("\n")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rekindle_os::advice;
 
     #[test]
-    fn only_advice_that_the_command_can_follow_is_kept() {
+    fn advice_of_an_older_release_loses_the_clauses_with_rejected_flags() {
         let recover = RejectedFlags { command: "recover", unusable: Some("--allow-live-peers") };
         let reconfigure = RejectedFlags { command: "reconfigure", unusable: None };
         let auth = "add --accept-auth-from point, or repair the archive";
@@ -128,13 +109,37 @@ mod tests {
             (&reconfigure, auth, "repair the archive"),
             (&reconfigure, "use --to-revision 4", USE_RESTORE),
         ] {
-            let failure = command.remove_from(Failure::refused("").remedy(remedy));
+            let failure =
+                command.remove_from(Failure::refused("").remedy(older_release::read(remedy)));
             assert_eq!(failure.remedy_text(), want);
         }
-        let failure = Failure::refused("").remedy("add --compact, or --skip-space-check");
+    }
+
+    #[test]
+    fn a_remedy_that_is_one_rejected_alternative_leaves_no_gap() {
+        let rebuild = RejectedFlags { command: "rebuild", unusable: None };
+        let spool = || advice::alternative("use --spool");
+        for (remedy, want) in [
+            (spool(), USE_RESTORE),
+            (advice!(spool(), ". Then b"), "Then b"),
+            (advice!("a:\n  1. ", spool(), "\n  2. b"), "a:\n  2. b"),
+        ] {
+            assert_eq!(
+                rebuild.remove_from(Failure::refused("").remedy(remedy)).remedy_text(),
+                want
+            );
+        }
+    }
+
+    #[test]
+    fn rejected_alternatives_and_their_suggestions_are_removed() {
+        let recover = RejectedFlags { command: "recover", unusable: None };
+        let remedy = advice!("add --compact", advice::alternative(" or --skip-space-check"));
+        let failure = Failure::refused("").remedy(remedy);
         let failure =
             failure.or_again_with(["--compact"], "a").or_again_with(["--skip-space-check"], "b");
         let remedy = recover.remove_from(failure).remedy.unwrap();
+        assert_eq!(Vec::from_iter(remedy.flags()), ["--compact"]);
         assert_eq!(Vec::from_iter(remedy.suggestions().map(|it| &*it.purpose)), ["a"]);
     }
 }

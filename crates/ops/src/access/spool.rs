@@ -7,6 +7,7 @@ use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
 use crate::runtime::text;
 use rekindle_config::Cluster;
+use rekindle_os::advice;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ impl Spool {
         let named = directory.map(Path::to_owned).or_else(|| context.spool_dir());
         let directory = named.or_else(default_directory).ok_or_else(|| {
             Failure::usage("no staging directory (spool) is available for the snapshot")
-                .remedy("set a staging directory with --spool")
+                .remedy(advice::alternative("set a staging directory with --spool"))
         })?;
         let directory = std::path::absolute(&directory)
             .map_err(|error| Failure::io("resolving", &directory, &error))?;

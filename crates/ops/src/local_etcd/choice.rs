@@ -5,6 +5,8 @@ use super::manifest::KUBEADM_PATH;
 use super::model::{LocalEtcd, Supervisor};
 use super::settings::SettingSource;
 use crate::runtime::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::quote_for_display;
 use rekindle_os::url::{EtcdUrl, canonical_address};
 
@@ -25,10 +27,12 @@ pub enum Purpose {
 
 impl Purpose {
     /// `remedy`, with `--endpoints` as an alternative if that flag helps.
-    pub(super) fn remedy(self, remedy: &str) -> String {
+    pub(super) fn remedy(self, remedy: &str) -> Advice {
         match self {
-            Self::Connect => format!("{remedy}, or set --endpoints"),
-            Self::Manage | Self::Restore => remedy.to_owned(),
+            Self::Connect => {
+                advice!(advice::alternative(format!("{remedy}, or ")), "set --endpoints")
+            }
+            Self::Manage | Self::Restore => advice::alternative(remedy),
         }
     }
 }

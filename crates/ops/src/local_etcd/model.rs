@@ -6,6 +6,7 @@ use super::manifest::Manifest;
 use super::settings::{Mismatch, Setting, SettingSource, Settings, is_unknown};
 use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::Flags;
+use rekindle_os::advice;
 use std::path::{Path, PathBuf};
 
 /// The flags that [`LocalEtcd::summary`] shows, with their labels.
@@ -155,7 +156,7 @@ impl LocalEtcd {
             false => format!("set --{name} on the command line"),
         };
         Failure::refused(format!("cannot determine --{name} from {}: {reason}", self.origin))
-            .remedy(remedy)
+            .remedy(advice::alternative(remedy))
     }
 
     /// The flags whose values are known, with directories as they are on the host.

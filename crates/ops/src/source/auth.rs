@@ -203,9 +203,12 @@ fn newest_comparable_base<'a>(
             );
             Err(Failure::refused(message)
                 .remedy(advice!(
-                    "do one of these:\n  - To restore anyway, with the users and passwords of \
-                     this restore point, add --accept-auth-from=point\n  - If you have a copy of \
-                     the archive (COPY), repair the archive with ",
+                    "do one of these:",
+                    advice::alternative(
+                        "\n  - To restore anyway, with the users and passwords of this restore \
+                         point, add --accept-auth-from=point"
+                    ),
+                    "\n  - If you have a copy of the archive (COPY), repair the archive with ",
                     suggest::repair_archive()
                 ))
                 .of_kind(FailureKind::RevokedAccess)
@@ -267,11 +270,13 @@ fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) 
         false => format!(", from the newer cluster {}", facts.cluster),
     };
     Failure::refused(message)
-        .remedy(format!(
-            "choose which users, roles and passwords to restore.\n  - To take them from the \
-             newest backup ({}{of}), add --accept-auth-from=latest\n  - To take them from this \
-             restore point, add --accept-auth-from=point",
-            format_time(facts.state_at)
+        .remedy(advice!(
+            "choose which users, roles and passwords to restore.",
+            advice::alternative(format!(
+                "\n  - To take them from the newest backup ({}{of}), add --accept-auth-from=latest\
+                 \n  - To take them from this restore point, add --accept-auth-from=point",
+                format_time(facts.state_at)
+            ))
         ))
         .of_kind(FailureKind::RevokedAccess)
         .or_again_with(["--accept-auth-from", "latest"], "restore the users of the latest backup")

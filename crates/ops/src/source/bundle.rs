@@ -20,6 +20,7 @@ use rekindle_import::{
     BundleSelection, Database, SelectError, UnpackError, Unpacked, is_packed, is_zip, peek, unpack,
     unpack_stream,
 };
+use rekindle_os::advice;
 use rekindle_os::command::quote_for_display;
 use rekindle_os::gentle::FileWriter;
 use rekindle_protocol::exit::Code;
@@ -255,8 +256,9 @@ fn unpack_failure(error: UnpackError, path: &Path) -> Failure {
                 .remedy(remedy)
         }
         UnpackError::Io(error) if error.kind() == io::ErrorKind::StorageFull => {
-            Failure::io("unpacking", path, &error)
-                .remedy("use --spool to choose a staging directory with more free space")
+            Failure::io("unpacking", path, &error).remedy(advice::alternative(
+                "use --spool to choose a staging directory with more free space",
+            ))
         }
         UnpackError::Leading(leading) => Failure::new(Code::BadData, format!("{name}: {leading}"))
             .remedy(format!(

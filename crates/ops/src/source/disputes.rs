@@ -9,6 +9,7 @@ use rekindle_archive::format::base::Base;
 use rekindle_archive::points::{Catalog, Position, Selector};
 use rekindle_archive::{BaseEntry, Dispute, Error, StoreErrorKind, Tail, UsersSource};
 use rekindle_etcd::Revision;
+use rekindle_os::advice;
 
 /// Refuses to restore a part of the change log that the next snapshot contradicted. Naming the
 /// timeline overrides this, because the member's disk may be at fault instead.
@@ -114,8 +115,8 @@ pub(super) fn check_auth_changes_in_log(
         context.warn(message);
         return Ok(());
     }
-    Err(Failure::refused(message).remedy(
+    Err(Failure::refused(message).remedy(advice::alternative(
         "add --accept-auth-from=point to restore without authentication, then create the users \
          and run `etcdctl auth enable` before clients can reach the cluster",
-    ))
+    )))
 }

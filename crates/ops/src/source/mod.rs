@@ -592,10 +592,10 @@ impl Source {
                     "checksum mismatch in {}: the data read back differs from the data written",
                     self.path.display()
                 );
-                Err(Failure::new(Code::BadData, message).remedy(
+                Err(Failure::new(Code::BadData, message).remedy(advice::alternative(
                     "use --spool to choose a directory on another disk, and check this host's \
                      disk and memory for faults",
-                ))
+                )))
             }
         }
     }

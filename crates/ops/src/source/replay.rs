@@ -9,6 +9,7 @@ use rekindle_datadir::{FileSource, SnapshotDigest};
 use rekindle_etcd::Facts;
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::replay::{Outcome, Replay, Stop};
+use rekindle_os::advice;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::FileExt;
@@ -82,7 +83,9 @@ impl Source {
             return Ok(Self { replayed, ..self });
         }
         let copy = self.stage_replayed(context, &replay, spool).map_err(|failure| {
-            failure.remedy("use --spool to choose a directory with room for a copy of the database")
+            failure.remedy(advice::alternative(
+                "use --spool to choose a directory with room for a copy of the database",
+            ))
         })?;
         let mut digest = SnapshotDigest::new();
         digest.update(&identity.0);

@@ -269,10 +269,10 @@ fn refuse_with_choices(
     } else {
         "check that the recommended backup has the dates and the number of keys that you expect"
     };
-    failure.remedy(format!(
-        "{caution}.\n  If it is the right backup, run the command again with {} as the source.\n  \
-         With that source, do not add --to-time, --to-revision or --timeline",
-        source_argument(location, &best.selector)
+    let source = source_argument(location, &best.selector);
+    failure.remedy(advice!(
+        format!("{caution}.\n  If it is the right backup, run the command again with {source} as the source."),
+        advice::alternative("\n  With that source, do not add --to-time, --to-revision or --timeline")
     ))
 }
 

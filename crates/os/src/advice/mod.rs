@@ -22,7 +22,8 @@ macro_rules! advice {
 }
 
 /// Text with suggested commands. People see each command in backticks, and programs get the
-/// commands from [`Advice::suggestions`].
+/// commands from [`Advice::suggestions`]. Text becomes parts when the advice is created: each
+/// `--flag` outside backticks is a part of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Advice {
@@ -32,11 +33,19 @@ pub struct Advice {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Text(String),
+    /// A flag that the text names outside backticks, with its dashes and without its value.
+    Flag(String),
     Command(Suggestion),
     /// A command that is not displayed, because the text describes it.
     Described(Suggestion),
     /// Parts that a caller may leave out together.
     Group(Role, Advice),
+}
+
+/// A way to continue that needs the flags that it names. It includes the punctuation that joins it
+/// to the rest, because a command that rejects one of the flags leaves it out.
+pub fn alternative(advice: impl Into<Advice>) -> Advice {
+    advice.into().in_role(Role::Alternative)
 }
 
 /// The last sentence of a remedy, unless the caller knows a better command.
@@ -73,6 +82,14 @@ impl Advice {
         })
     }
 
+    /// The flags that the text names. Those of suggested commands are not among them.
+    pub fn flags(&self) -> impl Iterator<Item = &str> {
+        self.leaves().into_iter().filter_map(|part| match part {
+            Part::Flag(flag) => Some(flag.as_str()),
+            _ => None,
+        })
+    }
+
     /// Replaces each suggestion.
     pub fn map_suggestions(self, change: impl Fn(Suggestion) -> Suggestion) -> Self {
         self.map_leaves(&|part| match part {
@@ -101,7 +118,7 @@ impl Advice {
         })
     }
 
-    /// Replaces the text around the suggestions.
+    /// Replaces the text around the suggestions and flags.
     pub fn map_text(self, change: impl Fn(&str) -> String) -> Self {
         self.map_leaves(&|part| match part {
             Part::Text(text) => vec![Part::Text(change(&text))],
@@ -112,6 +129,13 @@ impl Advice {
     /// Leaves out [`run_again`].
     pub fn without_run_again(self) -> Self {
         self.without_groups(&|role, _| role == Role::RunAgain)
+    }
+
+    /// Leaves out each [`alternative`] that needs a rejected flag.
+    pub fn without_alternatives(self, is_rejected: impl Fn(&str) -> bool) -> Self {
+        self.without_groups(&|role, group| {
+            role == Role::Alternative && group.flags().any(&is_rejected)
+        })
     }
 
     /// The text for a parent process. The suggestions are sent separately.
@@ -164,7 +188,23 @@ impl Advice {
 
 impl From<String> for Advice {
     fn from(text: String) -> Self {
-        Self { parts: vec![Part::Text(text)] }
+        let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '-';
+        let mut parts = Vec::new();
+        let mut plain = String::new();
+        let mut is_quoted = false;
+        for piece in text.split_inclusive(is_separator) {
+            let (word, separator) = piece.split_at(piece.find(is_separator).unwrap_or(piece.len()));
+            let name = word.strip_prefix("--");
+            if !is_quoted && name.is_some_and(|name| name.starts_with(char::is_lowercase)) {
+                parts.extend([Part::Text(std::mem::take(&mut plain)), Part::Flag(word.to_owned())]);
+            } else {
+                plain += word;
+            }
+            plain += separator;
+            is_quoted ^= separator == "`";
+        }
+        parts.push(Part::Text(plain));
+        Self { parts }
     }
 }
 
@@ -189,7 +229,7 @@ impl From<Suggestion> for Advice {
 impl Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.parts.iter().try_for_each(|part| match part {
-            Part::Text(text) => f.write_str(text),
+            Part::Text(text) | Part::Flag(text) => f.write_str(text),
             Part::Command(suggestion) => write!(f, "`{}`", ShellCommand::from(suggestion)),
             Part::Described(_) => Ok(()),
             Part::Group(_, group) => group.fmt(f),
@@ -208,6 +248,22 @@ mod tests {
         let roles: Vec<_> = sent.iter().map(|part| part.role).collect();
         assert_eq!(roles, [Role::Plain, Role::RunAgain, Role::Plain]);
         assert_eq!(Advice::from_remedy_parts(sent).without_run_again(), advice!("ab", "c"));
+    }
+
+    #[test]
+    fn flags_outside_commands_are_parts() {
+        let text = "--a=1 (--b-2), `x --c` a--d -- é--e";
+        assert_eq!(Vec::from_iter(Advice::from(text).flags()), ["--a", "--b-2", "--e"]);
+        assert_eq!(Advice::from(text).to_string(), text);
+    }
+
+    #[test]
+    fn an_alternative_is_left_out_with_its_commands() {
+        let command = ShellCommand::new("true").purpose("retry");
+        let kept = advice!("--a", alternative(" --b"));
+        let all = advice!(kept.clone(), alternative(advice!(" --b --a ", command)));
+        assert_eq!(all.suggestions().count(), 1);
+        assert_eq!(all.without_alternatives(|flag| flag == "--a"), kept);
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! This is the only code that finds the structure of advice in its sentences.
 
-use super::Advice;
+use super::{Advice, Part};
+use crate::command::ShellCommand;
 use rekindle_protocol::diagnostics::Role;
 
 /// The wording of [`super::run_again`] in those releases. It must not be reworded.
@@ -10,13 +11,62 @@ const RUN_AGAIN: &str = ". Then run this command again";
 
 /// Reads the text of a remedy.
 pub fn read(text: &str) -> Advice {
+    let advice = mark_run_again(text);
+    if advice.flags().next().is_some() { advice.in_role(Role::Unstructured) } else { advice }
+}
+
+fn mark_run_again(text: &str) -> Advice {
     match text.split_once(RUN_AGAIN) {
         Some((before, after)) => {
             let again = Advice::from(RUN_AGAIN).in_role(Role::RunAgain);
-            Advice::from(before).then(again).then(read(after))
+            Advice::from(before).then(again).then(mark_run_again(after))
         }
         None => text.into(),
     }
+}
+
+/// Removes the clauses that name a rejected flag from advice that came from [`read`]. A line that
+/// loses all its clauses stays as an empty line.
+///
+/// Other advice has no such clause after [`Advice::without_alternatives`]. If it has one, a debug
+/// build panics, and a release build removes the clause.
+pub fn without_flags(advice: Advice, is_rejected: impl Fn(&str) -> bool) -> Advice {
+    if !advice.flags().any(&is_rejected) {
+        return advice;
+    }
+    let names_flag = |text: &str| Advice::from(text).flags().any(&is_rejected);
+    // A flag after `rekindle`, or in backticks, belongs to that command.
+    let is_wrong = |clause: &&str| {
+        clause.split('`').step_by(2).any(|text| text.split("rekindle ").take(1).any(names_flag))
+    };
+    let without_wrong = |line: &str| {
+        let sentences = line.split(". ").map(|sentence| {
+            let choices = sentence.split(", or ").map(|choice| {
+                let clauses = choice.split("; ").take_while(|clause| !is_wrong(clause));
+                join(clauses.map(str::to_owned), "; ")
+            });
+            join(choices, ", or ")
+        });
+        join(sentences, ". ")
+    };
+    let text = advice.to_string();
+    let kept = Vec::from_iter(text.split('\n').map(without_wrong)).join("\n");
+    if kept == text {
+        return advice;
+    }
+    debug_assert!(
+        advice.parts.iter().any(|part| matches!(part, Part::Group(Role::Unstructured, _))),
+        "this command rejects a flag that is outside an advice::alternative: {text}"
+    );
+    let suggestions = advice.suggestions().filter(|suggestion| {
+        let line = ShellCommand::from(*suggestion).to_string();
+        kept.contains(&line) || !text.contains(&line)
+    });
+    Advice::from(&kept).describing(suggestions.cloned())
+}
+
+fn join(parts: impl Iterator<Item = String>, separator: &str) -> String {
+    parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join(separator)
 }
 
 #[cfg(test)]

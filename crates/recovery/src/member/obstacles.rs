@@ -75,7 +75,9 @@ impl Obstacle {
         let Some(blocking) = obstacles.into_iter().find(|obstacle| obstacle.is_blocking) else {
             return Ok(());
         };
-        let remedy = Advice::from(&blocking.remedy).describing(blocking.suggestions.clone());
+        // A host's report has the remedy only as text, in every release.
+        let remedy = advice::older_release::read(&blocking.remedy);
+        let remedy = remedy.describing(blocking.suggestions.clone());
         Err(Failure::refused(&*blocking.message).remedy(remedy))
     }
 }

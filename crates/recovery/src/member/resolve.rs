@@ -153,8 +153,9 @@ impl MemberOptions {
         };
         let missing = |message: &str, flag: &str| {
             Failure::usage(format!("cannot determine {message} of this host's etcd member")).remedy(
-                format!(
-                    "add {flag}, --unit or --from-manifest, or set `member` in the configuration"
+                advice!(
+                    advice::alternative(format!("add {flag}, --unit or --from-manifest, or ")),
+                    "set `member` in the configuration"
                 ),
             )
         };
@@ -167,8 +168,12 @@ impl MemberOptions {
         let wal_dir =
             if shows_wal_dir { directory(self.wal_dir, "wal-dir")? } else { self.wal_dir };
         let host = host.ok_or_else(|| {
-            Failure::usage("cannot determine how to start and stop etcd on this host")
-                .remedy("add --unit, or both --start-command and --stop-command")
+            Failure::usage("cannot determine how to start and stop etcd on this host").remedy(
+                advice!(
+                    advice::alternative("add --unit, or "),
+                    "both --start-command and --stop-command"
+                ),
+            )
         })?;
         let mut peer_urls: Vec<_> =
             urls.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect();

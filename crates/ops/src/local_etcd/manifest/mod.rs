@@ -16,6 +16,7 @@ use crate::runtime::error::Failure;
 use pod::{EtcdContainer, Pod, has_reference};
 use rekindle_config::etcd_flags::{Flags, StartSettings, env_var_name};
 use rekindle_config::static_pod::{current_manifest_path, patch};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
 
@@ -41,8 +42,9 @@ impl Manifest {
     /// Reads a manifest, even if a recovery has moved it out of the kubelet's directory.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let io = |error| {
-            Failure::io("reading manifest", path, &error)
-                .remedy("set the path of etcd's static pod manifest with --from-manifest=FILE")
+            Failure::io("reading manifest", path, &error).remedy(advice::alternative(
+                "set the path of etcd's static pod manifest with --from-manifest=FILE",
+            ))
         };
         // During a recovery, the manifest is moved out of the kubelet's directory.
         let now = current_manifest_path(path);
@@ -146,7 +148,7 @@ impl Manifest {
             false => format!("set --{name} on the command line"),
         };
         Failure::refused(format!("cannot determine --{name} from manifest {path}: {reason}"))
-            .remedy(remedy)
+            .remedy(advice::alternative(remedy))
     }
 
     /// The flags whose values are known, with directories as they are on the host.
@@ -199,8 +201,9 @@ impl Manifest {
 }
 
 fn invalid_manifest_error(path: &Path, message: &str) -> Failure {
-    Failure::new(Code::BadData, format!("invalid manifest {}: {message}", path.display()))
-        .remedy("pass etcd's settings as flags instead of using --from-manifest")
+    Failure::new(Code::BadData, format!("invalid manifest {}: {message}", path.display())).remedy(
+        advice::alternative("pass etcd's settings as flags instead of using --from-manifest"),
+    )
 }
 
 #[cfg(test)]

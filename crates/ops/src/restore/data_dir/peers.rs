@@ -11,6 +11,7 @@ use rekindle_client::{AtPeerUrl, Timeouts, at_peer_url};
 use rekindle_datadir::Target;
 use rekindle_etcd::{Cluster, ClusterId, Member};
 use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use std::sync::Arc;
 
@@ -113,10 +114,10 @@ fn refusal(member: &Member, url: &str, cluster_id: ClusterId, server: &str) -> F
     Failure::refused(message)
 }
 
-fn remedy(found: &AtPeerUrl, source: &Source) -> String {
-    let remedy = "stop etcd on every host of the old cluster before you restore.\nIf this is only a test, \
-         and the restored members will never start at these peer URLs, add --allow-live-peers \
-         instead";
+fn remedy(found: &AtPeerUrl, source: &Source) -> Advice {
+    let stop = "stop etcd on every host of the old cluster before you restore.";
+    let allow = "\nIf this is only a test, and the restored members will never start at these peer \
+                 URLs, add --allow-live-peers instead";
     // The members that were already restored may have backed up to the archive, which makes their
     // new cluster the default source.
     match (found, &source.kind) {
@@ -124,13 +125,14 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
             if ClusterId(*id) == base.entry.header.facts.cluster
                 && let Some(before) = base.predecessor =>
         {
-            format!(
-                "{remedy}.\nIf you have just restored the other members from this archive, leave \
-                 them running. Restore this member in the same way, from the same backup: \
+            let same_backup = format!(
+                "\nIf you have just restored the other members from this archive, leave them \
+                 running. Restore this member in the same way, from the same backup: \
                  ARCHIVE@{before}:latest"
-            )
+            );
+            advice!(stop, advice::alternative(format!("{allow}.")), same_backup)
         }
-        _ => remedy.to_owned(),
+        _ => advice!(stop, advice::alternative(allow)),
     }
 }
 

@@ -19,6 +19,7 @@ use rekindle_datadir::{
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Plan, Request, Source as Content, SourceFacts, default_token, plan};
 use rekindle_etcd::{Backend, Facts, wal};
+use rekindle_os::advice;
 use rekindle_os::gentle::DiskUse;
 use rekindle_protocol::exit::Code;
 use std::cell::RefCell;
@@ -391,11 +392,14 @@ fn ensure_never_joined(plan: &Plan, target: &Target) -> Result<(), Failure> {
                 plan.cluster.id,
                 plan.index()
             );
-            Err(Failure::refused(message).remedy(
-                "choose one:\n  - To restore the whole cluster, choose a new \
-                 --initial-cluster-token, and use it on all members.\n  - To recover only this \
-                 member, remove it from the cluster and add it again.",
-            ))
+            Err(Failure::refused(message).remedy(advice!(
+                "choose one:",
+                advice::alternative(
+                    "\n  - To restore the whole cluster, choose a new --initial-cluster-token, and \
+                     use it on all members."
+                ),
+                "\n  - To recover only this member, remove it from the cluster and add it again."
+            )))
         }
         _ => Ok(()),
     }
@@ -452,10 +456,13 @@ fn check_space(
                 format_bytes(free),
                 format_bytes(need)
             );
-            return Err(Failure::refused(message).of_kind(FailureKind::NoSpace).remedy(
-                "free some space, or use a larger disk. The estimate is an upper bound, so you \
-                 can also try --skip-space-check. If the data does not fit, nothing is changed",
-            ));
+            return Err(Failure::refused(message).of_kind(FailureKind::NoSpace).remedy(advice!(
+                "free some space, or use a larger disk",
+                advice::alternative(
+                    ". The estimate is an upper bound, so you can also try --skip-space-check"
+                ),
+                ". If the data does not fit, nothing is changed"
+            )));
         }
     }
     Ok(())

@@ -289,10 +289,10 @@ impl Failure {
             ),
             Error::Forked { revision, .. } => {
                 let before = revision.get().saturating_sub(1);
-                Self::new(Code::BadData, message).remedy(format!(
+                Self::new(Code::BadData, message).remedy(advice::alternative(format!(
                     "restore the last revision before the conflict with --to-revision {before} \
                      (the archive does not show which of the conflicting versions is correct)"
-                ))
+                )))
             }
             Error::Json { ref object, .. } if object.ends_with("archive.json") => {
                 corrupt_archive(message).remedy(
@@ -319,6 +319,7 @@ impl Failure {
             Error::Corrupt { .. } | Error::Json { .. } | Error::Misplaced { .. } => {
                 corrupt_archive(message).remedy(other_point_remedy())
             }
+            Error::Spool { .. } | Error::Journal { .. } => spool_failure(message),
             error => match (of_writing(&error), explain_key_error(&error)) {
                 (Some((code, remedy)), _) => Self::new(code, message).remedy(remedy),
                 (None, Some((code, remedy))) => {
@@ -329,6 +330,14 @@ impl Failure {
             },
         }
     }
+}
+
+fn spool_failure(message: String) -> Failure {
+    Failure::new(Code::Failed, message).remedy(advice!(
+        "check the free space and permissions of the staging directory",
+        advice::alternative(", or choose another with --spool"),
+        ". Each continuous backup process needs its own staging directory"
+    ))
 }
 
 /// The exit code and remedy for an error that occurs while writing a backup.
@@ -361,11 +370,6 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
             Code::NotFound,
             "check that the archive's file system is mounted, and never delete files from an \
              archive manually",
-        ),
-        Error::Spool { .. } | Error::Journal { .. } => (
-            Code::Failed,
-            "check the free space and permissions of the staging directory, or choose another \
-             with --spool. Each continuous backup process needs its own staging directory",
         ),
         _ => return None,
     })

@@ -313,10 +313,10 @@ impl From<rekindle_datadir::Error> for Failure {
                 rekindle_bolt::BulkError::Write(error),
             )) => Self::of_io(error.kind(), message),
             rekindle_datadir::Error::Rebuild(RebuildError::KubernetesAfterAll) => {
-                Self::refused(message).remedy(
+                Self::refused(message).remedy(advice::alternative(
                     "add --bump-revision 1000000000 --mark-compacted, or add --bump-revision 0 to \
                      keep the revision unchanged",
-                ).or_again_with(["--bump-revision", "1000000000", "--mark-compacted"], "raise the revision, so that Kubernetes reloads its caches")
+                )).or_again_with(["--bump-revision", "1000000000", "--mark-compacted"], "raise the revision, so that Kubernetes reloads its caches")
                 .or_again_with(["--bump-revision", "0"], "keep the revision unchanged")
             }
             rekindle_datadir::Error::InUse { .. } => Self::refused(message).of_kind(FailureKind::DataDirInUse).remedy(
@@ -338,23 +338,25 @@ impl From<rekindle_datadir::Error> for Failure {
             rekindle_datadir::Error::Journal { .. } => Self::new(Code::BadData, message),
             rekindle_datadir::Error::InTheWay { .. } => Self::refused(message)
                 .remedy("check what the path in the error contains, and move it elsewhere"),
-            rekindle_datadir::Error::NotADirectory { .. } => Self::refused(message).remedy(
-                "specify etcd's data directory (its --data-dir), or a path that does not exist yet",
-            ),
-            rekindle_datadir::Error::NotADataDir { .. } => Self::refused(message).remedy(
-                "specify etcd's data directory (its --data-dir), an empty directory, or a new \
-                 path. If etcd does use this directory, create an empty subdirectory named member in it",
-            ),
-            rekindle_datadir::Error::LogElsewhere { .. } => Self::refused(message).remedy(
-                "set --wal-dir to etcd's WAL directory. The data and the WAL must be replaced \
-                 together.\n  If the WAL is lost, move the contents of the data directory elsewhere, \
-                 and run this command again",
-            ),
-            rekindle_datadir::Error::MountInside { .. } => Self::refused(message).remedy(
+            rekindle_datadir::Error::NotADirectory { .. } => Self::refused(message).remedy(advice!(
+                advice::alternative("specify etcd's data directory (its --data-dir), or "),
+                "a path that does not exist yet"
+            )),
+            rekindle_datadir::Error::NotADataDir { .. } => Self::refused(message).remedy(advice!(
+                advice::alternative("specify etcd's data directory (its --data-dir), an empty directory, or "),
+                "a new path. If etcd does use this directory, create an empty subdirectory named member in it"
+            )),
+            rekindle_datadir::Error::LogElsewhere { .. } => Self::refused(message).remedy(advice!(
+                advice::alternative("set --wal-dir to etcd's WAL directory. "),
+                "The data and the WAL must be replaced together.\n  If the WAL is lost, move the \
+                 contents of the data directory elsewhere, and run this command again"
+            )),
+            rekindle_datadir::Error::MountInside { .. } => Self::refused(message).remedy(advice!(
                 "stop etcd. Mount that file system at the data directory itself, with etcd's files \
-                 in the subdirectory member. Or mount it outside the data directory, and use it \
-                 as etcd's --wal-dir. Change /etc/fstab too",
-            ),
+                 in the subdirectory member",
+                advice::alternative(". Or mount it outside the data directory, and use it as etcd's --wal-dir"),
+                ". Change /etc/fstab too"
+            )),
             rekindle_datadir::Error::NotAFile { .. } => Self::usage(message).remedy(
                 "specify a file name inside the directory, for example DIR/etcd-%Y%m%dT%H%M%SZ.db",
             ),

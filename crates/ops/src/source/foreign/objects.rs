@@ -11,6 +11,7 @@ use rekindle_datadir::FileSource;
 use rekindle_import::{
     DeltaChange, DeltaReader, MAX_UNPACKED_BYTES, SnapshotName, UnpackError, copy_snapshot,
 };
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
@@ -141,9 +142,9 @@ pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
          when decompressed",
         text::format_bytes(max_bytes)
     );
-    Failure::refused(message)
-        .of_kind(FailureKind::NoSpace)
-        .remedy("use --spool to choose a staging directory with more free space")
+    Failure::refused(message).of_kind(FailureKind::NoSpace).remedy(advice::alternative(
+        "use --spool to choose a staging directory with more free space",
+    ))
 }
 
 /// Reads delta snapshots on a separate thread and sends their changes in batches. An empty batch
