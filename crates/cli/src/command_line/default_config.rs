@@ -17,6 +17,7 @@ use rekindle_ops::local_etcd::{LOCAL_ETCD_VAR, is_configured_member};
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice::Advice;
 use rekindle_os::url::canonical_address;
 use std::ffi::OsStr;
 use std::path::Path;
@@ -191,12 +192,10 @@ fn keep_certificates(invocation: &mut Invocation, env: EnvLookup<'_>) {
 
 /// Completes advice that names a flag with which the next command would no longer use the default configuration.
 pub(crate) fn keep_in_advice(failure: Failure, path: &Path) -> Failure {
-    let text = failure.remedy_text();
-    let outside_commands = text.split('`').step_by(2);
-    let mut words = outside_commands
-        .flat_map(|part| part.split(|it: char| !it.is_ascii_alphanumeric() && it != '-'));
-    let names_flag =
-        words.any(|word| word.strip_prefix("--").is_some_and(|it| OVERRIDING_FLAGS.contains(&it)));
+    let flags = failure.remedy.iter().flat_map(Advice::flags);
+    let names_flag = flags
+        .filter_map(|flag| flag.strip_prefix("--"))
+        .any(|name| OVERRIDING_FLAGS.contains(&name));
     let more = format!("\n  If you add one of these flags, also add --config {}", path.display());
     let remedy = failure.remedy.map(|remedy| if names_flag { remedy.then(more) } else { remedy });
     Failure { remedy, ..failure }
