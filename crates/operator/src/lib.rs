@@ -18,6 +18,7 @@ pub mod fleet;
 pub mod manifests;
 pub mod nodes;
 pub mod progress;
+pub mod released_text;
 pub mod report;
 pub mod resources;
 pub mod restore;

@@ -1,5 +1,6 @@
 //! The nodes that run agents, and the directories in which their etcd is searched for.
 
+use crate::released_text::MountComparison;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
@@ -12,13 +13,12 @@ use std::sync::Arc;
 pub const HOST_ROOT: &str = "/host";
 /// Directory below which the comparison has the mounts of an installation without all of `/etc`.
 pub const NARROW_ROOT: &str = "/narrow";
-/// The termination message of the comparison, if the narrow mounts find the same etcd.
-pub const NARROW_SUFFICES: &str = "The directory /etc is not needed.";
 /// Directory in which the discovery container passes etcd's settings to the agent.
 pub const EXPORT_DIR: &str = "/run/rekindle-etcd";
 /// The variable that gives [`EXPORT_DIR`] to the agent.
 pub const EXPORT_VAR: &str = "REKINDLE_ETCD_EXPORT";
-/// The field that every error of the discovery container names.
+/// The field that every error of the discovery container names. Released operators recognize those
+/// errors by it.
 pub const HOST_PATHS_FIELD: &str = "spec.hostPaths";
 /// The directory that is always searched.
 const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
@@ -128,7 +128,8 @@ pub fn keeps_etc(agents: &DaemonSet, pods: &[Arc<Pod>]) -> bool {
             pod.status.iter().flat_map(|it| it.init_container_statuses.iter().flatten());
         let message =
             comparisons.find_map(|it| it.state.as_ref()?.terminated.as_ref()?.message.as_deref());
-        pod.metadata.deletion_timestamp.is_none() && message == Some(NARROW_SUFFICES)
+        pod.metadata.deletion_timestamp.is_none()
+            && MountComparison::from_termination_message(message) == MountComparison::NarrowSuffices
     };
     let nodes = agents.status.as_ref().map_or(0, |status| status.desired_number_scheduled);
     let confirmed = pods.iter().filter(suffices).count();

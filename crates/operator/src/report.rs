@@ -4,7 +4,7 @@
 use crate::agent_config::{FieldError, join_errors};
 use crate::agent_status::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
 use crate::desired::Verdict;
-use crate::nodes::HOST_PATHS_FIELD;
+use crate::released_text::{ErrorIdentity, check_failure_of_older_release};
 use crate::resources::{
     Condition, ConfigurationStatus, EtcdBackupConfiguration, RestorePoints, Run,
 };
@@ -15,6 +15,7 @@ use rekindle_agent::monitor::overview::How;
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::cause::{Cause, Component};
 use rekindle_protocol::failure_kind::FailureKind;
+use rekindle_protocol::health::FindingKind;
 use rekindle_protocol::jobs::JobOutput;
 use rekindle_protocol::protection::Restorable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,14 +30,57 @@ const STATUS_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(120);
 const CAPTURE_ALERTS: [AlertName; 3] =
     [AlertName::NotFollowed, AlertName::ArchiveBehind, AlertName::NotGuarded];
 
-/// Computes the status of a configuration. `before` is its previous status.
+/// Why a condition is False, without the times and counts of its message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Problem {
+    /// The configuration is invalid, or its Secrets are missing.
+    Fields(Vec<FieldError>),
+    /// The API server rejects the agents' workload.
+    Rejection(ErrorIdentity),
+    /// An alert is firing.
+    Alert {
+        /// The node or the job that the message names.
+        about: String,
+        name: AlertName,
+        subject: String,
+        finding: Option<FindingKind>,
+        error: ErrorIdentity,
+    },
+    /// An agent cannot use a destination.
+    Destination { node: String, place: String, error: ErrorIdentity },
+    /// The backups do not protect the cluster.
+    Unprotected(Restorable),
+}
+
+impl Problem {
+    fn of_alert(about: &str, alarm: &Alarm) -> Self {
+        let cause = alarm.cause.as_ref();
+        Self::Alert {
+            about: about.to_owned(),
+            name: alarm.name.clone(),
+            subject: alarm.subject.clone(),
+            finding: cause.and_then(|cause| cause.finding.clone()),
+            error: ErrorIdentity::new(cause.map(|cause| cause.kind), &alarm.summary),
+        }
+    }
+
+    fn of_destination(node: &str, place: &str, kind: Option<FailureKind>, why: &str) -> Self {
+        let error = ErrorIdentity::new(kind, why);
+        Self::Destination { node: node.to_owned(), place: place.to_owned(), error }
+    }
+}
+
+/// The problems of a status, by the type of the condition. They are not stored in the resource.
+pub(crate) type Problems = BTreeMap<String, Problem>;
+
+/// Computes the status of a configuration, and its problems. `before` is its previous status.
 pub(crate) fn compute_status(
     configuration: &EtcdBackupConfiguration,
     before: ConfigurationStatus,
     verdict: &Verdict,
     statuses: &AgentStatuses,
     now: Timestamp,
-) -> ConfigurationStatus {
+) -> (ConfigurationStatus, Problems) {
     let name = configuration.name_any();
     let is_of = |agent: &&AgentStatus| Some(&agent.workload) == verdict.workload.as_ref();
     let told = |(node, agent)| {
@@ -47,7 +91,12 @@ pub(crate) fn compute_status(
         statuses.iter().filter(|(_, agent)| is_of(agent)).filter_map(told).collect();
     let generation = configuration.metadata.generation;
     let judge = ConditionEvaluator { configuration, verdict, clusters: &clusters, statuses };
-    let conditions = judge.conditions().into_iter().map(|(type_, state)| {
+    let states = judge.conditions();
+    let problems = states
+        .iter()
+        .filter_map(|(type_, state)| Some(((*type_).to_owned(), state.problem.clone()?)))
+        .collect();
+    let conditions = states.into_iter().map(|(type_, state)| {
         let old =
             before.conditions.iter().find(|it| it.type_ == type_ && it.status == state.status);
         // The CRD's default condition has no generation, and no real time.
@@ -67,7 +116,7 @@ pub(crate) fn compute_status(
     let done = records.iter().filter(|(_, record)| record.is_done() && record.is_backup());
     let seconds =
         clusters.values().filter_map(|it| it.view.restore_seconds).fold(None, max_seconds);
-    ConfigurationStatus {
+    let status = ConfigurationStatus {
         observed_generation: generation,
         agents: verdict.workload.clone(),
         conditions: conditions.collect(),
@@ -88,7 +137,8 @@ pub(crate) fn compute_status(
             true => before.records,
             false => records.iter().take(RECORDS_MAX).map(|(node, it)| to_run(node, it)).collect(),
         },
-    }
+    };
+    (status, problems)
 }
 
 /// The configured archives in object storage that have had a restore point.
@@ -125,14 +175,22 @@ pub(crate) fn needs_update(
 }
 
 /// Whether the change from `old` to `new` deserves an event. A condition that stays False gets one if
-/// its cause changes, but not if only times or counts do.
-pub(crate) fn needs_event(old: Option<&Condition>, new: &Condition) -> bool {
-    let cause = |condition: &Condition| {
-        let words = condition.message.split(' ').filter(|_| condition.status == "False");
-        let words = words.filter(|word| !word.starts_with(|c: char| c.is_ascii_digit()));
-        (condition.status.clone(), condition.reason.clone(), words.collect::<String>())
+/// its problem changes, but not if only times or counts do. `old_problems` is `None` if another
+/// process wrote `old`.
+pub(crate) fn needs_event(
+    (old, old_problems): (Option<&Condition>, Option<&Problems>),
+    (new, new_problems): (&Condition, &Problems),
+) -> bool {
+    if new.status == "Unknown" {
+        return false;
+    }
+    let Some(old) = old.filter(|old| old.status == new.status && old.reason == new.reason) else {
+        return true;
     };
-    new.status != "Unknown" && old.is_none_or(|old| cause(old) != cause(new))
+    match old_problems {
+        Some(old_problems) => old_problems.get(&new.type_) != new_problems.get(&new.type_),
+        None => new.status == "False" && old.message != new.message,
+    }
 }
 
 /// Truncates a time to whole seconds.
@@ -196,10 +254,18 @@ struct ConditionState {
     status: &'static str,
     reason: &'static str,
     message: String,
+    /// Set if the status is False, and the reason alone does not identify the problem.
+    problem: Option<Problem>,
+}
+
+impl ConditionState {
+    fn because(self, problem: Problem) -> Self {
+        Self { problem: Some(problem), ..self }
+    }
 }
 
 fn state(status: &'static str, reason: &'static str, message: impl Into<String>) -> ConditionState {
-    ConditionState { status, reason, message: message.into() }
+    ConditionState { status, reason, message: message.into(), problem: None }
 }
 
 struct ConditionEvaluator<'a> {
@@ -239,7 +305,8 @@ impl ConditionEvaluator<'_> {
                 None => " No backups are being taken.",
             };
             let message = format!("{}.{before}", join_errors(&self.verdict.errors));
-            return state("False", "Refused", message);
+            return state("False", "Refused", message)
+                .because(Problem::Fields(self.verdict.errors.clone()));
         }
         let Some(group) = &self.verdict.workload else {
             return state(
@@ -252,7 +319,8 @@ impl ConditionEvaluator<'_> {
             let message = format!(
                 "Kubernetes rejects the agent: {reason}. Check spec.podTemplate. If an agent is already running, it keeps running."
             );
-            return state("False", "AgentRejected", message);
+            return state("False", "AgentRejected", message)
+                .because(Problem::Rejection(ErrorIdentity::new(None, reason)));
         }
         if let Some(lacking) = self.lacking(false) {
             return lacking;
@@ -297,12 +365,14 @@ impl ConditionEvaluator<'_> {
             destinations.find_map(|it| Some((node, &it.place, it.failure.as_ref()?)))
         });
         if let Some((node, place, why)) = failures.next() {
-            return self.destination_failure(
-                "NoBackup",
-                &format!("{node} has no backup in {place}: {why}"),
-                place,
-                None,
-            );
+            return self
+                .destination_failure(
+                    "NoBackup",
+                    &format!("{node} has no backup in {place}: {why}"),
+                    place,
+                    None,
+                )
+                .because(Problem::of_destination(node, place, None, why));
         }
         let known = views()
             .map(|(_, view)| view)
@@ -312,7 +382,8 @@ impl ConditionEvaluator<'_> {
                 return state("Unknown", "AgentsBegin", &view.verdict);
             }
             Some(view) if !view.protection.is_protected => {
-                return state("False", "Behind", &view.verdict);
+                return state("False", "Behind", &view.verdict)
+                    .because(Problem::Unprotected(view.protection.state));
             }
             Some(view) => view.verdict.clone(),
             None => "The agents are running, and are waiting for the first backup.".to_owned(),
@@ -333,6 +404,7 @@ impl ConditionEvaluator<'_> {
         let same = |cause: &Cause| alarm.cause_label() == Some(cause.to_string());
         let causes: Vec<_> = self.causes().filter(same).collect();
         state("False", reason, with_secret_hint(&self.configuration.spec, &message, &causes))
+            .because(Problem::of_alert(about, alarm))
     }
 
     /// A False condition for a destination that fails, with the Secrets that may have caused that.
@@ -365,7 +437,8 @@ impl ConditionEvaluator<'_> {
         let errors: Vec<_> = errors.cloned().collect();
         let effect = if of_storage { "" } else { " The agents keep using the previous value." };
         let message = format!("{}.{effect}", join_errors(&errors));
-        (!errors.is_empty()).then(|| state("False", "Lacking", message))
+        (!errors.is_empty())
+            .then(|| state("False", "Lacking", message).because(Problem::Fields(errors)))
     }
 
     /// An Unknown condition if an agent is unreachable, because its last report may be outdated.
@@ -378,11 +451,17 @@ impl ConditionEvaluator<'_> {
 
     /// The state of `Ready` if an agent finds no etcd on its node, or cannot read its files.
     fn discovery_failure(&self) -> Option<ConditionState> {
+        if self.configuration.spec.etcd.is_some() {
+            return None;
+        }
         self.clusters.iter().find_map(|(node, cluster)| {
-            let mut alarms =
-                cluster.view.alarms.iter().filter(|it| it.name == AlertName::NotChecked);
-            let alarm = alarms.find(|it| it.summary.contains(HOST_PATHS_FIELD))?;
-            Some(state("False", "EtcdNotFound", format!("{node}: {}.", alarm.summary)))
+            let view = &cluster.view;
+            let alarm = view.alarms.iter().find(|alarm| alarm.name == AlertName::NotChecked)?;
+            let kind = view.check_failure.unwrap_or_else(|| check_failure_of_older_release(alarm));
+            (kind == FailureKind::NotFound).then(|| {
+                state("False", "EtcdNotFound", format!("{node}: {}.", alarm.summary))
+                    .because(Problem::of_alert(node, alarm))
+            })
         })
     }
 
@@ -400,7 +479,9 @@ impl ConditionEvaluator<'_> {
         if let Some((node, destination, why)) = failed {
             let verb = if destination.is_archive { "reach" } else { "write to" };
             let message = format!("{node} cannot {verb} {}: {why}", destination.place);
-            return self.destination_failure("Away", &message, &destination.place, None);
+            return self
+                .destination_failure("Away", &message, &destination.place, None)
+                .because(Problem::of_destination(node, &destination.place, None, why));
         }
         // An agent retries a failed job before it raises an alert. Report the first failure here,
         // so that a wrong Secret is visible immediately.
@@ -411,7 +492,10 @@ impl ConditionEvaluator<'_> {
         });
         if let Some((node, destination, run, why)) = last {
             let message = format!("{node} cannot write to {}: {why}", destination.place);
-            return self.destination_failure("Away", &message, &destination.place, run.cause());
+            let kind = run.failure.as_ref().map(|failure| failure.kind);
+            return self
+                .destination_failure("Away", &message, &destination.place, run.cause())
+                .because(Problem::of_destination(node, &destination.place, kind, why));
         }
         match remotes().any(|(_, it)| it.protection.state >= Restorable::Until) {
             true => state(
@@ -499,8 +583,14 @@ mod tests {
     use rekindle_protocol::protection::Protection;
     use serde_json::json;
 
-    /// Returns the conditions of a configuration whose only agent has no backup.
+    type Evaluation = (Vec<Condition>, Problems);
+
     fn conditions(change: impl FnOnce(&mut AgentStatus, &mut Verdict)) -> Vec<Condition> {
+        evaluate(change).0
+    }
+
+    /// Evaluates a configuration whose only agent has no backup.
+    fn evaluate(change: impl FnOnce(&mut AgentStatus, &mut Verdict)) -> Evaluation {
         let spec = json!({"remoteStorage": {"s3": {"bucket": "b", "secretRef": {"name": "keys"}}}});
         let configuration =
             EtcdBackupConfiguration::new("etcd", serde_json::from_value(spec).unwrap());
@@ -514,12 +604,18 @@ mod tests {
         let mut verdict = Verdict { workload: Some("w".to_owned()), ..Verdict::default() };
         change(&mut agent, &mut verdict);
         let (statuses, now) = ([("node".to_owned(), agent)].into(), Timestamp::UNIX_EPOCH);
-        compute_status(&configuration, ConfigurationStatus::default(), &verdict, &statuses, now)
-            .conditions
+        let (status, problems) = compute_status(
+            &configuration,
+            ConfigurationStatus::default(),
+            &verdict,
+            &statuses,
+            now,
+        );
+        (status.conditions, problems)
     }
 
-    fn failing(why: &str) -> Vec<Condition> {
-        conditions(|agent, _| {
+    fn failing(why: &str) -> Evaluation {
+        evaluate(|agent, _| {
             agent.clusters.get_mut("etcd").unwrap().view.destinations.push(Destination {
                 name: "snapshot-s3".to_owned(),
                 place: "s3://b/%s.db".to_owned(),
@@ -536,7 +632,7 @@ mod tests {
         assert_eq!(statuses(&new), "True Unknown");
         assert!(new[0].message.contains("waiting for the first backup"), "{new:?}");
 
-        let denied = failing("denied");
+        let (denied, _) = failing("denied");
         assert_eq!(statuses(&denied), "False False");
         assert!(denied.iter().all(|it| it.message.contains("Secret keys")), "{denied:?}");
 
@@ -550,10 +646,57 @@ mod tests {
         assert_eq!(statuses(&lacking), "False Unknown");
     }
 
+    /// Evaluates a configuration whose agent has a critical `NotChecked` alert.
+    fn unchecked(kind: Option<FailureKind>, summary: &str) -> Evaluation {
+        evaluate(|agent, _| {
+            let view = &mut agent.clusters.get_mut("etcd").unwrap().view;
+            view.check_failure = kind;
+            view.alarms.push(Alarm {
+                name: AlertName::NotChecked,
+                severity: Severity::Critical,
+                cluster: "etcd".to_owned(),
+                subject: String::new(),
+                summary: summary.to_owned(),
+                remedy: String::new(),
+                since: Timestamp::UNIX_EPOCH,
+                cause: kind.and_then(|kind| Cause::of_kind(kind, "")),
+                muted: false,
+            });
+        })
+    }
+
+    fn has_event((old, before): &Evaluation, (new, after): &Evaluation) -> bool {
+        needs_event((old.first(), Some(before)), (&new[0], after))
+    }
+
     #[test]
     fn new_cause_produces_an_event() {
-        let changes = |old, new| needs_event(failing(old).first(), &failing(new)[0]);
-        assert!(changes("denied", "unknown authority"));
-        assert!(!changes("denied at 10:00", "denied at 10:05"));
+        assert!(has_event(&failing("denied"), &failing("unknown authority")));
+        assert!(!has_event(&failing("denied at 10:00"), &failing("denied at 10:05")));
+
+        let tls = unchecked(Some(FailureKind::EtcdTls), "a");
+        assert!(has_event(&tls, &unchecked(Some(FailureKind::EtcdDenied), "a")));
+        assert!(!has_event(&tls, &unchecked(Some(FailureKind::EtcdTls), "reworded")));
+    }
+
+    #[test]
+    fn restart_repeats_no_event_for_an_unchanged_condition() {
+        let (stored, _) = failing("denied");
+        for (why, expected) in [("denied", false), ("unknown authority", true)] {
+            let (new, problems) = failing(why);
+            assert_eq!(needs_event((stored.first(), None), (&new[0], &problems)), expected);
+        }
+    }
+
+    #[test]
+    fn discovery_failure_is_read_from_its_summary_only_if_it_has_no_kind() {
+        for (kind, summary, reason) in [
+            (Some(FailureKind::NotFound), "reworded", "EtcdNotFound"),
+            (Some(FailureKind::EtcdTls), "set spec.hostPaths", "Alarm"),
+            (None, "set spec.hostPaths", "EtcdNotFound"),
+            (None, "timed out", "Alarm"),
+        ] {
+            assert_eq!(unchecked(kind, summary).0[0].reason, reason, "{kind:?}: {summary}");
+        }
     }
 }

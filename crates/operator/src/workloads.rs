@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The operator's name as field manager and in the `managed-by` label.
-pub(crate) const MANAGER: &str = "rekindle-operator";
+pub const MANAGER: &str = "rekindle-operator";
 /// Mount path of the agent's Secret in its pod.
 pub const SECRET_MOUNT_PATH: &str = "/etc/rekindle/given";
 

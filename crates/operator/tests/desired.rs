@@ -7,7 +7,8 @@ use kube::ResourceExt;
 use rekindle_config::Config;
 use rekindle_operator::desired::{Access, CONFIG_KEY, CurrentState, DesiredState, desired};
 use rekindle_operator::manifests::monitoring;
-use rekindle_operator::nodes::{NARROW_SUFFICES, keeps_etc};
+use rekindle_operator::nodes::keeps_etc;
+use rekindle_operator::released_text::MountComparison;
 use rekindle_operator::resources::{EtcdBackupConfiguration, FurtherStorage, HostFiles, S3};
 use rekindle_operator::settings::{Settings, Volume};
 use serde_json::{Value, json};
@@ -404,8 +405,9 @@ fn an_upgrade_keeps_etc_until_every_node_works_without_it() {
             && !narrow.to_string().contains(r#""path":"/etc","#)
     );
     assert!(!format!("{wide}{narrow}").contains("SYS_CHROOT"));
-    assert!(keeps(&wide, &[]) && keeps(&wide, &[NARROW_SUFFICES, ""]));
-    assert!(!keeps(&wide, &[NARROW_SUFFICES; 2]) && !keeps(&narrow, &[]));
+    let suffices = MountComparison::NarrowSuffices.termination_message().unwrap();
+    assert!(keeps(&wide, &[]) && keeps(&wide, &[suffices, ""]));
+    assert!(!keeps(&wide, &[suffices; 2]) && !keeps(&narrow, &[]));
 }
 
 fn changed(name: &str, fields: &Value) -> EtcdBackupConfiguration {

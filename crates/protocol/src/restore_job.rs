@@ -5,6 +5,7 @@
 //! and exits with 0 even if the outcome is a failure. Every task can be repeated.
 
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The environment variable that holds the request.
 pub const REQUEST_VARIABLE: &str = "REKINDLE_RESTORE_REQUEST";
@@ -19,6 +20,54 @@ pub const CHOICES_INTRO: &str = "create a new EtcdRestore with one of these:";
 pub const POINT_FIELD: &str = "spec.point.at:";
 /// Precedes a choice that is a snapshot.
 pub const SNAPSHOT_FIELD: &str = "spec.source.snapshot:";
+
+/// A phrase with which a refusal advises a change to the spec of an `EtcdRestore`. Released versions
+/// of `kubectl rekindle restore` replace these phrases with their flags, so they must not be reworded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpecAdvice {
+    /// Set `spec.ownerPaused`.
+    OwnerPaused,
+    /// Set `spec.allowPreStopHook`.
+    AllowPreStopHook,
+    /// Set `spec.resetRootPassword`.
+    ResetRootPassword,
+    /// Choose one of the restore points that follow.
+    Choices,
+    /// The value that follows is a choice for `spec.point.at`.
+    Point,
+    /// The value that follows is a choice for `spec.source.snapshot`.
+    Snapshot,
+}
+
+impl SpecAdvice {
+    /// All phrases.
+    pub const ALL: [Self; 6] = [
+        Self::OwnerPaused,
+        Self::AllowPreStopHook,
+        Self::ResetRootPassword,
+        Self::Choices,
+        Self::Point,
+        Self::Snapshot,
+    ];
+
+    /// The text in a refusal's message.
+    pub fn phrase(self) -> &'static str {
+        match self {
+            Self::OwnerPaused => "set spec.ownerPaused to true",
+            Self::AllowPreStopHook => "set spec.allowPreStopHook to true",
+            Self::ResetRootPassword => "set spec.resetRootPassword to true",
+            Self::Choices => CHOICES_INTRO,
+            Self::Point => POINT_FIELD,
+            Self::Snapshot => SNAPSHOT_FIELD,
+        }
+    }
+}
+
+impl fmt::Display for SpecAdvice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.phrase())
+    }
+}
 
 /// What one Job does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,6 +9,7 @@ use crate::state::{AgentState, ArchiveChecks, ClusterState, JobState};
 use crate::text::group_digits;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::ArchiveCheck;
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,9 @@ pub struct ClusterView {
     pub destinations: Vec<Destination>,
     /// Counts of voting members. Null before the first health check.
     pub members: Option<Voters>,
+    /// Kind of the failure, while the health check cannot run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check_failure: Option<FailureKind>,
     /// Reason for the pause, if scheduled jobs are paused.
     pub paused: Option<String>,
     /// Alerts that are firing for the cluster or for its agent, critical alerts first. An alert about
@@ -238,6 +242,7 @@ pub fn view(
         restore_seconds: drilled.and_then(|record| Some(record.drills().next()?.seconds)),
         destinations,
         members,
+        check_failure: health.failure.as_ref().map(|_| health.failure_kind),
         paused: state.paused.clone(),
         alarms,
         accepted: affecting(name, &agent_state.accepted),

@@ -19,6 +19,7 @@ pub use lease::Lease;
 use crate::agent_status::AgentStatuses;
 use crate::desired::{CurrentState, DesiredState, desired};
 use crate::fleet::Fleet;
+use crate::report::Problems;
 use crate::resources::{Condition, ConfigurationStatus, EtcdBackupConfiguration, NamedSecret};
 use crate::settings::Settings;
 use crate::workloads::MANAGER;
@@ -103,9 +104,10 @@ pub async fn run_controller(
     }
 }
 
-/// The status last written for a configuration, and the time of that write.
+/// The status last written for a configuration, its problems, and the time of that write.
 struct WrittenStatus {
     status: ConfigurationStatus,
+    problems: Problems,
     at: Timestamp,
 }
 
@@ -170,12 +172,13 @@ impl Controller<'_> {
                 Some(told) => (told.status.clone(), Some(told.at)),
                 None => (configuration.status.clone().unwrap_or_default(), None),
             };
-            let status =
+            let (status, problems) =
                 report::compute_status(configuration, before.clone(), verdict, statuses, now);
             report::needs_update(&before, &status, at, now).then_some((
                 configuration,
                 before,
                 status,
+                problems,
             ))
         });
         let mut news: Vec<_> = news.collect();
@@ -183,18 +186,21 @@ impl Controller<'_> {
         news.truncate(STATUS_UPDATES_MAX);
         let this = &*self;
         let written = stream::iter(news).map(|news| async move {
-            let (configuration, before, status) = news;
+            let (configuration, before, status, problems) = news;
             let written = this.write_status(configuration, &status).await;
             if written.is_ok() {
-                this.emit_events(configuration, &before.conditions, &status.conditions).await;
+                this.emit_events(configuration, &before.conditions, &status.conditions, &problems)
+                    .await;
             }
-            (configuration.name_any(), status, written)
+            (configuration.name_any(), status, problems, written)
         });
         let written: Vec<_> = written.buffer_unordered(STATUS_CONCURRENCY).collect().await;
         let mut result = Ok(());
-        for (name, status, written) in written {
+        for (name, status, problems, written) in written {
             match written {
-                Ok(()) => _ = self.last_written.insert(name, WrittenStatus { status, at: now }),
+                Ok(()) => {
+                    _ = self.last_written.insert(name, WrittenStatus { status, problems, at: now });
+                }
                 // The configuration was deleted in the meantime.
                 Err(kube::Error::Api(answer)) if answer.code == 404 => {}
                 Err(error) => result = result.and(Err(error)),
@@ -229,11 +235,14 @@ impl Controller<'_> {
         configuration: &EtcdBackupConfiguration,
         old: &[Condition],
         new: &[Condition],
+        problems: &Problems,
     ) {
+        let written = self.last_written.get(&configuration.name_any());
+        let old_problems = written.map(|written| &written.problems);
         for condition in new {
             let Condition { type_, status, reason, message, .. } = condition;
             let before = old.iter().find(|it| it.type_ == *type_);
-            if !report::needs_event(before, condition) {
+            if !report::needs_event((before, old_problems), (condition, problems)) {
                 continue;
             }
             let (level, kind) = match &**status {

@@ -10,6 +10,7 @@ mod observe;
 use super::apply::lacks_rights;
 use super::cache::WatchCache;
 use super::events::Recorder;
+use crate::released_text::RestoreMessage;
 use crate::resources::{EtcdRestore, NamedSecret, RestorePhase, RestoreStatus};
 use crate::restore::machine::{self, Step};
 use crate::restore::source::{self, Source};
@@ -41,9 +42,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 const PASS_DELAY: Duration = Duration::from_millis(100);
 /// Time limit of one step, so that a request that hangs does not stop all restores.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Separates the state machine's message from an obstacle that only the executor sees. It is part of
-/// the stored status, so it must not be reworded.
-const OBSTACLE_SEPARATOR: &str = " | Blocked: ";
 
 /// Executes restores forever.
 pub(super) async fn run(client: Client, settings: Settings, watched: Arc<WatchCache>, log: Log) {
@@ -161,10 +159,8 @@ impl Executor {
         memory: &mut Memory,
     ) -> Result<(), kube::Error> {
         let before = restore.status.clone();
-        if let Some(status) = &mut restore.status
-            && let Some(end) = status.message.find(OBSTACLE_SEPARATOR)
-        {
-            status.message.truncate(end);
+        if let Some(status) = &mut restore.status {
+            status.message = RestoreMessage::parse(&status.message).state.to_owned();
         }
         let source = self.source(restore).await;
         let mut seen = self.observe(restore, restores, &source).await?;
@@ -182,7 +178,8 @@ impl Executor {
         let is_same_phase = before.as_ref().is_some_and(|before| before.phase == status.phase);
         let obstacle = memory.obstacle.as_ref().filter(|_| !actions.is_empty() && is_same_phase);
         if let Some(obstacle) = obstacle.or(seen.obstacle.as_ref()) {
-            status.message = format!("{}{OBSTACLE_SEPARATOR}{obstacle}", status.message);
+            status.message =
+                RestoreMessage { state: &status.message, obstacle: Some(obstacle) }.to_string();
             status.conditions.iter_mut().for_each(|it| it.message.clone_from(&status.message));
         }
         let is_idle = actions.is_empty() && observed.jobs.iter().all(|job| job.outcome.is_some());

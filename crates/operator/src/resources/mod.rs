@@ -28,6 +28,7 @@ pub use runs::{EtcdBackup, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunS
 pub use secret::NamedSecret;
 pub use status::{Condition, ConfigurationStatus, RestorePoints, Run};
 
+use crate::released_text::NOT_HANDLED;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSON,
 };
@@ -51,10 +52,6 @@ pub fn definitions() -> [CustomResourceDefinition; 4] {
         with_first_status(EtcdRestore::crd(), json!({"phase": "Planning", "message": NOT_HANDLED})),
     ]
 }
-
-/// The status that the API server shows until an operator writes one.
-pub const NOT_HANDLED: &str = "No operator has handled this resource yet. Check that the operator runs, \
-                           and that this resource is in the operator's namespace. It ignores all others.";
 
 /// Sets the default of `status`. The operator has no rights to write one in other namespaces.
 fn with_first_status(mut crd: CustomResourceDefinition, first: Value) -> CustomResourceDefinition {

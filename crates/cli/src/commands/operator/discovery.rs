@@ -5,9 +5,8 @@
 
 use crate::logging::{self, LogFormat, Mode};
 use rekindle_agent::log::{Level, LogLine};
-use rekindle_operator::nodes::{
-    EXPORT_DIR, HOST_PATHS_FIELD, HOST_ROOT, NARROW_ROOT, NARROW_SUFFICES,
-};
+use rekindle_operator::nodes::{EXPORT_DIR, HOST_PATHS_FIELD, HOST_ROOT, NARROW_ROOT};
+use rekindle_operator::released_text::MountComparison;
 use rekindle_ops::local_etcd;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::restore_job::OUTCOME_PATH;
@@ -23,8 +22,14 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Reports whether the agent would find the same etcd without the node's `/etc`. It never fails,
 /// because the agent waits for it.
 pub(super) fn compare() {
-    if local_etcd::exports_are_equal(Path::new(HOST_ROOT), Path::new(NARROW_ROOT)) {
-        _ = std::fs::write(OUTCOME_PATH, NARROW_SUFFICES);
+    let comparison = if local_etcd::exports_are_equal(Path::new(HOST_ROOT), Path::new(NARROW_ROOT))
+    {
+        MountComparison::NarrowSuffices
+    } else {
+        MountComparison::Unconfirmed
+    };
+    if let Some(message) = comparison.termination_message() {
+        _ = std::fs::write(OUTCOME_PATH, message);
     }
 }
 

@@ -1,6 +1,6 @@
 //! `kubectl rekindle restore`: creates an `EtcdRestore`, confirms its plan and follows it.
 
-use super::run_now::{POLL_INTERVAL, api_failure, is_news};
+use super::run_now::{POLL_INTERVAL, UNHANDLED_GRACE_PERIOD, api_failure};
 use super::{DEFAULT_NAMESPACE, kube_client};
 use crate::output::print;
 use crate::terminal::stop_flag;
@@ -10,6 +10,7 @@ use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use rekindle_archive::points::Position;
 use rekindle_config::parse_duration;
+use rekindle_operator::released_text::{RefusalPart, StoredRefusal};
 use rekindle_operator::resources::{
     EtcdRestore, EtcdRestoreSpec, RestorePhase, RestorePlan, RestorePoint, RestoreSource,
     RestoreStatus, StatefulSetRef,
@@ -27,7 +28,7 @@ use rekindle_os::command::ShellCommand;
 use rekindle_os::text::{escape_controls, revision_range};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::failure_kind::FailureKind;
-use rekindle_protocol::restore_job::{CHOICES_INTRO, POINT_FIELD, SNAPSHOT_FIELD};
+use rekindle_protocol::restore_job::SpecAdvice;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -209,7 +210,13 @@ impl Session<'_> {
         let status = loop {
             match self.status()? {
                 Some(status) if status.phase != RestorePhase::Planning => break status,
-                Some(status) if is_news(&status.message, started) => self.report_phase(&status)?,
+                // The CRD's default status has no generation.
+                Some(status)
+                    if status.observed_generation.is_some()
+                        || started.elapsed() >= UNHANDLED_GRACE_PERIOD =>
+                {
+                    self.report_phase(&status)?;
+                }
                 _ => {}
             }
             if started.elapsed() >= self.args.plan_timeout {
@@ -332,16 +339,9 @@ impl Session<'_> {
 }
 
 fn refusal(status: &RestoreStatus) -> Failure {
-    let kind = status.refusal_kind.unwrap_or_else(|| refusal_kind_of_older_image(&status.message));
-    // The status names the fields of the resource, which this command sets with flags.
-    let message = escape_controls(&status.message)
-        .replace("set spec.ownerPaused to true", "pass --owner-paused")
-        .replace("set spec.allowPreStopHook to true", "pass --allow-pre-stop-hook")
-        .replace("set spec.resetRootPassword to true", "pass --reset-root-password")
-        .replace(CHOICES_INTRO, "run the command again with one of these:")
-        .replace(POINT_FIELD, "--point")
-        .replace(SNAPSHOT_FIELD, "--snapshot");
-    let failure = Failure::refused(message).of_kind(kind);
+    let StoredRefusal { kind, parts } = StoredRefusal::read(status);
+    let message: String = parts.into_iter().map(for_command_line).collect();
+    let failure = Failure::refused(escape_controls(&message)).of_kind(kind);
     match kind {
         FailureKind::LiveCluster => {
             failure.remedy("to replace the cluster's data anyway, pass --allow-live-cluster")
@@ -352,15 +352,18 @@ fn refusal(status: &RestoreStatus) -> Failure {
     }
 }
 
-/// Reads the kind from the message. An older operator image does not report it, and an older CRD
-/// does not store it.
-fn refusal_kind_of_older_image(message: &str) -> FailureKind {
-    if message.contains("allowLiveCluster") {
-        FailureKind::LiveCluster
-    } else if message.contains("spec.overrides") {
-        FailureKind::NeedsOverrides
-    } else {
-        FailureKind::Refused
+/// A refusal names the fields of the resource, which this command sets with flags.
+fn for_command_line(part: RefusalPart<'_>) -> &str {
+    match part {
+        RefusalPart::Text(text) => text,
+        RefusalPart::Advice(advice) => match advice {
+            SpecAdvice::OwnerPaused => "pass --owner-paused",
+            SpecAdvice::AllowPreStopHook => "pass --allow-pre-stop-hook",
+            SpecAdvice::ResetRootPassword => "pass --reset-root-password",
+            SpecAdvice::Choices => "run the command again with one of these:",
+            SpecAdvice::Point => "--point",
+            SpecAdvice::Snapshot => "--snapshot",
+        },
     }
 }
 
@@ -460,7 +463,8 @@ mod tests {
 
     #[test]
     fn candidates_are_offered_as_flags() {
-        let message = format!("{CHOICES_INTRO} {POINT_FIELD} \"a1:7\"; {SNAPSHOT_FIELD} \"x.db\"");
+        use SpecAdvice::{Choices, Point, Snapshot};
+        let message = format!("{Choices} {Point} \"a1:7\"; {Snapshot} \"x.db\"");
         let failure = refusal(&RestoreStatus { message, ..Default::default() });
         assert!(failure.message.ends_with(r#"these: --point "a1:7"; --snapshot "x.db""#));
     }

@@ -11,6 +11,7 @@ use rekindle_config::parse_duration;
 use rekindle_operator::resources::{
     EtcdBackup, EtcdBackupConfiguration, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunStatus,
 };
+use rekindle_operator::workloads::MANAGER;
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::command::ShellCommand;
@@ -22,6 +23,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which the CRD's default status is not shown. Every resource has it for a moment after its
+/// creation.
+pub(super) const UNHANDLED_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Run a job on the operator's agents now, and wait for the result.
 #[derive(Debug, ClapArgs)]
@@ -90,7 +94,8 @@ where
     loop {
         let now = calls.wait(async { api.get(&name).await.map_err(api_failure) })?;
         let status = status(&now).unwrap_or_default();
-        if status.message != last && is_news(&status.message, started) {
+        let is_shown = is_handled(now.meta()) || started.elapsed() >= UNHANDLED_GRACE_PERIOD;
+        if is_shown && status.message != last {
             print(&format!("{}\n", status.message))?;
             last.clone_from(&status.message);
         }
@@ -155,7 +160,23 @@ pub(super) fn api_failure(error: kube::Error) -> Failure {
     }
 }
 
-/// Whether to show a status message. Every resource is unhandled for a moment after its creation.
-pub(super) fn is_news(message: &str, created: Instant) -> bool {
-    message != rekindle_operator::resources::NOT_HANDLED || created.elapsed().as_secs() >= 10
+/// Whether an operator has written the status. Until then, the API server shows the CRD's default.
+fn is_handled(metadata: &ObjectMeta) -> bool {
+    let mut writers = metadata.managed_fields.iter().flatten();
+    writers.any(|writer| writer.manager.as_deref() == Some(MANAGER))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn request_is_handled_once_the_operator_has_written_to_it() {
+        let metadata = |writers| serde_json::from_value(json!({"managedFields": writers})).unwrap();
+        let creator = json!({"manager": "unknown", "operation": "Update"});
+        let operator = json!({"manager": MANAGER, "operation": "Apply", "subresource": "status"});
+        assert!(!is_handled(&metadata(json!([creator]))));
+        assert!(is_handled(&metadata(json!([creator, operator]))));
+    }
 }

@@ -6,6 +6,7 @@ use crate::resources::EtcdRestoreSpec;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{Container, Pod, PodTemplateSpec};
 use kube::ResourceExt;
+use rekindle_protocol::restore_job::SpecAdvice;
 
 /// Switches that undo a restore: the flag, its effect, and the remedy.
 const SWITCHES: [(&str, &str, &str); 3] = [
@@ -69,8 +70,8 @@ pub(super) fn check_owner(set: &StatefulSet) -> Result<(), String> {
     };
     Err(format!(
         "{kind} {name} owns the StatefulSet, and its controller would undo the scaling: {pause}, \
-         and set spec.ownerPaused to true. Resume the \
-         controller when the restore has finished"
+         and {}. Resume the controller when the restore has finished",
+        SpecAdvice::OwnerPaused
     ))
 }
 
@@ -79,11 +80,12 @@ pub(super) fn check_hook(container: &Container, launches: &[Launch]) -> Result<(
     if !launches.iter().any(|launch| removes_member(container, Some(launch))) {
         return Ok(());
     }
-    Err("the preStop hook removes members from the cluster: scaling to zero would make a rollback \
+    Err(format!(
+        "the preStop hook removes members from the cluster: scaling to zero would make a rollback \
          impossible. Remove the hook (in Bitnami's chart, set removeMemberOnContainerTermination to \
-         false). If the hook's script is empty in your image, as in Milvus's, set \
-         spec.allowPreStopHook to true"
-        .to_owned())
+         false). If the hook's script is empty in your image, as in Milvus's, {}",
+        SpecAdvice::AllowPreStopHook
+    ))
 }
 
 /// Fails if an existing pod still has a hook that removes members, in the container `name`.
