@@ -4,11 +4,14 @@
 //! lists the records that each base backup restores.
 
 use crate::keyspaces::{told, told_followed, verdict};
+use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::base::PartKind;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{
-    Archive, FindingKind, Identity, Store, Verdict, VerificationLevel, read_base,
+    Archive, Dispute, FindingKind, Identity, Store, Verdict, VerificationLevel, read_base,
 };
+use rekindle_etcd::Revision;
 use std::path::{Path, PathBuf};
 
 fn golden(kind: &str) -> PathBuf {
@@ -90,6 +93,38 @@ fn version_1_captured() {
     let of_level = |level: &str| listed.iter().filter(|it| it.name.contains(level)).count();
     assert!(of_level("/log/255/") > 0 && of_level("/writers/") > 0);
     assert_eq!(archive.list_host_files().unwrap().0.len(), 1);
+}
+
+/// Only the `reason` in `timeline.json` marks a dispute. See `tests/golden/disputed/README.md`.
+#[test]
+fn version_1_disputed() {
+    let disputes = |archive: &Archive| Catalog::read(archive).unwrap().disputes().unwrap();
+    let plain = open("plain", &[]);
+    assert_eq!(disputes(&plain), []);
+
+    let dispute = Dispute {
+        timeline: TimelineId::parse("3381945366e1f8b771f02515450a2ecf").unwrap(),
+        first: Revision::new(44).unwrap(),
+        disputed_by: TimelineId::parse("6f7c6df3b0630560013948581abeeb26").unwrap(),
+    };
+    let copy = tempfile::tempdir().unwrap();
+    copy_directory(&golden("plain"), copy.path());
+    let replaced = copy.path().join(format!("timelines/{}/timeline.json", dispute.disputed_by));
+    std::fs::write(replaced, include_bytes!("../golden/disputed/timeline.json")).unwrap();
+    let disputed = Archive::open(Store::directory(copy.path()).unwrap()).unwrap();
+    assert_eq!(disputes(&disputed), [dispute]);
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_directory(&from, &to);
+        } else {
+            std::fs::copy(from, to).unwrap();
+        }
+    }
 }
 
 fn owner() -> Vec<Identity> {
