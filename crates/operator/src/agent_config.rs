@@ -16,6 +16,7 @@ use crate::url_policy;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rekindle_config::{Capture, Config};
+use rekindle_os::provider::Provider;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -456,9 +457,9 @@ impl PlanBuilder<'_> {
 }
 
 /// Builds the URL of a directory in a bucket.
-pub(crate) fn bucket_url(scheme: &str, bucket: &str, dir: Option<&str>) -> String {
+pub(crate) fn bucket_url(provider: Provider, bucket: &str, dir: Option<&str>) -> String {
     let dir = dir.unwrap_or_default().trim_matches('/');
-    format!("{scheme}://{bucket}/{dir}").trim_end_matches('/').to_owned()
+    provider.url(&format!("{bucket}/{dir}")).trim_end_matches('/').to_owned()
 }
 
 /// The settings of one object storage location.
@@ -473,10 +474,14 @@ pub(crate) enum Remote<'a> {
 pub(crate) fn remotes(spec: &ConfigurationSpec) -> Vec<(String, &str, Remote<'_>)> {
     let of = |s3, gcs, azure| {
         let (s3, gcs, azure): (&Option<S3>, &Option<Gcs>, &Option<Azure>) = (s3, gcs, azure);
-        let s3 = s3.as_ref().map(|it| ("s3", Remote::S3(it)));
-        let gcs = gcs.as_ref().map(|it| ("gcs", Remote::Gcs(it)));
-        let azure = azure.as_ref().map(|it| ("azure", Remote::Azure(it)));
-        [s3, gcs, azure].into_iter().flatten()
+        Provider::ALL.into_iter().filter_map(move |provider| {
+            let remote = match provider {
+                Provider::S3 => Remote::S3(s3.as_ref()?),
+                Provider::Gcs => Remote::Gcs(gcs.as_ref()?),
+                Provider::Azure => Remote::Azure(azure.as_ref()?),
+            };
+            Some((provider.resource_field(), remote))
+        })
     };
     let first = spec.remote_storage.iter().flat_map(|it| {
         let RemoteStorage { s3, gcs, azure } = it;

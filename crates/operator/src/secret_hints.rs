@@ -4,6 +4,7 @@ use crate::agent_config::{Remote, bucket_url, remotes};
 use crate::report::{truncate_message, truncate_to};
 use crate::resources::{ConfigurationSpec, NamedSecret};
 use rekindle_agent::state::cause::{Cause, Component, storage_of};
+use rekindle_os::provider::Provider;
 use rekindle_protocol::failure_kind::FailureKind;
 
 /// Maximum length of the message before a hint, in characters.
@@ -34,16 +35,18 @@ fn involved_secrets<'a>(
     for (field, name, remote) in remotes(spec) {
         let (url, secret, ca) = match remote {
             Remote::S3(it) => (
-                bucket_url("s3", &it.bucket, it.dir.as_deref()),
+                bucket_url(Provider::S3, &it.bucket, it.dir.as_deref()),
                 &it.secret_ref,
                 it.ca_secret_ref.as_ref(),
             ),
             Remote::Gcs(it) => {
-                (bucket_url("gs", &it.bucket, it.dir.as_deref()), &it.secret_ref, None)
+                (bucket_url(Provider::Gcs, &it.bucket, it.dir.as_deref()), &it.secret_ref, None)
             }
-            Remote::Azure(it) => {
-                (bucket_url("az", &it.container, it.dir.as_deref()), &it.secret_ref, None)
-            }
+            Remote::Azure(it) => (
+                bucket_url(Provider::Azure, &it.container, it.dir.as_deref()),
+                &it.secret_ref,
+                None,
+            ),
         };
         let is_its_fault = |cause: &Cause| match cause.component {
             Component::Storage => cause.subject == storage_of(&url),

@@ -1,6 +1,6 @@
 //! Operating system helpers that several crates share: child processes, thread priority, panics,
 //! suggested commands, terminal escaping, PATH lookup, file creation and ownership, reloading of
-//! credential files, a host-wide lock, backoff and the parts of etcd's URLs.
+//! credential files, a host-wide lock, backoff, the parts of etcd's URLs and the storage providers.
 
 pub mod advice;
 pub mod backoff;
@@ -15,6 +15,7 @@ pub mod host_lock;
 pub mod hosts;
 pub mod panics;
 pub mod priority;
+pub mod provider;
 pub mod reload;
 pub mod removal;
 pub mod text;

@@ -29,15 +29,13 @@ const GCS_CREDENTIALS: [&str; 5] = [
 const MISSING_SCHEME_MESSAGE: &str = "the storage endpoint must start with https:// or http://, for example --endpoint-url \
      https://HOST:PORT";
 
-impl Provider {
-    /// The environment variables that name this provider's endpoint, in order of precedence.
-    pub fn endpoint_variables(self) -> &'static [&'static str] {
-        match self {
-            Self::S3 => &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", AWS_ENDPOINT],
-            Self::Gcs => &[GCS_EMULATOR, "GOOGLE_STORAGE_API_ENDPOINT", GCS_BASE_URL],
-            Self::Azure => {
-                &["AZURE_STORAGE_ENDPOINT", "AZURE_STORAGE_API_ENDPOINT", "AZURE_ENDPOINT"]
-            }
+/// The environment variables that name a provider's endpoint, in order of precedence.
+pub fn endpoint_variables(provider: Provider) -> &'static [&'static str] {
+    match provider {
+        Provider::S3 => &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", AWS_ENDPOINT],
+        Provider::Gcs => &[GCS_EMULATOR, "GOOGLE_STORAGE_API_ENDPOINT", GCS_BASE_URL],
+        Provider::Azure => {
+            &["AZURE_STORAGE_ENDPOINT", "AZURE_STORAGE_API_ENDPOINT", "AZURE_ENDPOINT"]
         }
     }
 }
@@ -72,7 +70,7 @@ impl Endpoint {
         provider: Provider,
         bucket: &str,
     ) -> Result<Option<Self>, String> {
-        let mut names = provider.endpoint_variables().iter();
+        let mut names = endpoint_variables(provider).iter();
         let (variable, value) = match options.endpoint_url.as_deref() {
             Some(value) => (None, value),
             None => match names.find_map(|name| Some((Some(*name), options.variable(name)?))) {
@@ -230,7 +228,7 @@ mod tests {
             for value in invalid {
                 let cause = resolve(provider, Some(value), &[]).unwrap_err();
                 assert!(!cause.contains("secret"), "{cause}");
-                for name in provider.endpoint_variables() {
+                for name in endpoint_variables(provider) {
                     let cause = resolve(provider, None, &[(name, value)]).unwrap_err();
                     assert!(cause.contains(name) && !cause.contains("secret"), "{cause}");
                 }

@@ -3,6 +3,7 @@
 use super::typo::mistyped_url;
 use super::{StoreError, StoreErrorKind};
 use object_store::path::Path as ObjectPath;
+pub use rekindle_os::provider::Provider;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -20,31 +21,6 @@ pub enum Location {
         /// The prefix of all object names; empty for the entire bucket.
         prefix: String,
     },
-}
-
-/// The API that an object storage service implements.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Provider {
-    /// Amazon S3 or an S3-compatible service.
-    S3,
-    /// Google Cloud Storage.
-    Gcs,
-    /// Azure Blob Storage.
-    Azure,
-}
-
-impl Provider {
-    /// All supported providers.
-    pub const ALL: [Self; 3] = [Self::S3, Self::Gcs, Self::Azure];
-
-    /// The provider's URL scheme, without `://`.
-    pub fn scheme(self) -> &'static str {
-        match self {
-            Self::S3 => "s3",
-            Self::Gcs => "gs",
-            Self::Azure => "az",
-        }
-    }
 }
 
 impl Location {
@@ -71,8 +47,7 @@ impl Location {
                 "invalid URL: a second scheme follows file://",
             ));
         }
-        let Some(provider) = Provider::ALL.into_iter().find(|known| known.scheme() == scheme)
-        else {
+        let Some(provider) = Provider::from_scheme(scheme) else {
             let shown = format!("{scheme}://…");
             return Err(invalid_location(
                 &shown,

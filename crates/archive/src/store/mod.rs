@@ -43,6 +43,7 @@ pub(crate) mod versions;
 
 pub(crate) use clock::StorageTime;
 pub(crate) use copies::Copies;
+pub use endpoint::endpoint_variables;
 pub use error::{StoreError, StoreErrorKind};
 pub use expiry::{Expiry, ExpiryCheck, ExpiryStatus};
 pub use keys::decode_legacy_name;
@@ -56,6 +57,7 @@ pub use ranged::RangedObject;
 pub use reader::ObjectReader;
 pub use traffic::Traffic;
 pub use upload::Upload;
+pub use variables::reads_variable;
 pub use versions::{HiddenObjects, Omission};
 
 use crate::buffer_pool::BufferPool;

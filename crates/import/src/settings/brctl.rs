@@ -8,6 +8,7 @@ use super::{
 };
 use jiff::SignedDuration;
 use rekindle_launch::{Command, Shell, UNRESOLVED};
+use rekindle_os::provider::Provider;
 
 /// The settings that the flags, the file and the resource have in common.
 #[derive(Default)]
@@ -194,27 +195,32 @@ fn to_settings(
     let provider = parsed.provider.as_deref().unwrap_or_default().to_lowercase();
     let container = parsed.container.as_deref().unwrap_or(UNKNOWN_BUCKET);
     let prefix = parsed.prefix.as_deref().unwrap_or_default();
-    let (scheme, secrets) = match provider.as_str() {
-        "s3" | "aws" | "ecs" | "ocs" => ("s3://", S3_CREDENTIAL_VARS),
-        "gcs" | "gcp" => ("gs://", &["GOOGLE_APPLICATION_CREDENTIALS"][..]),
-        "abs" | "azure" => {
-            ("az://", &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_KEY"][..])
-        }
-        "local" | "" => ("/", &[][..]),
+    let storage = match provider.as_str() {
+        "s3" | "aws" | "ecs" | "ocs" => Some(Provider::S3),
+        "gcs" | "gcp" => Some(Provider::Gcs),
+        "abs" | "azure" => Some(Provider::Azure),
+        "local" | "" => None,
         other => {
             let what = format!(
                 "The storage provider {other} is accessed through its S3 API. Set the storage \
                  endpoint."
             );
             notes.push(what.into());
-            ("s3://", S3_CREDENTIAL_VARS)
+            Some(Provider::S3)
         }
     };
+    let secrets: &[&str] = match storage {
+        Some(Provider::S3) => S3_CREDENTIAL_VARS,
+        Some(Provider::Gcs) => &["GOOGLE_APPLICATION_CREDENTIALS"],
+        Some(Provider::Azure) => &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_KEY"],
+        None => &[],
+    };
+    let root = storage.map_or_else(|| "/".to_owned(), |storage| storage.url(""));
     if matches!(provider.as_str(), "ecs" | "ocs") && parsed.endpoint.is_none() {
         notes.push("Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.".into());
     }
     // Use a separate prefix, so that the old tool's backups stay restorable.
-    let place = join_location(scheme, &[container, prefix, "rekindle"]);
+    let place = join_location(&root, &[container, prefix, "rekindle"]);
     notes.push(
         "To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE"
             .into(),

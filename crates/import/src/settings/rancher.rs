@@ -5,6 +5,7 @@ use super::{
     Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, UNKNOWN_BUCKET,
     UNVERIFIED_TLS_NOTE, join_location, literal,
 };
+use rekindle_os::provider::Provider;
 
 /// Whether `document` is a k3s or rke2 configuration with etcd settings.
 pub(super) fn is_rancher_config(document: &Document) -> bool {
@@ -39,7 +40,7 @@ pub(super) fn from_config(document: &Document, path: &str) -> Result<Settings, C
     if document.is_true("/etcd-s3") {
         let bucket = setting("etcd-s3-bucket").unwrap_or_else(|| UNKNOWN_BUCKET.to_owned());
         let folder = literal(&setting("etcd-s3-folder").unwrap_or_default());
-        to.push(join_location("s3://", &[&bucket, &folder, &file]));
+        to.push(join_location(&Provider::S3.url(""), &[&bucket, &folder, &file]));
         store = read_bucket(document);
         if store.skip_tls_verify {
             notes.push(UNVERIFIED_TLS_NOTE.into());

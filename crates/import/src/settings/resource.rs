@@ -3,6 +3,7 @@
 use super::render::{header, write_field, write_line, write_list, yaml_quote};
 use super::{Bucket, Cluster, Job, OutputForm, Settings, indexed_name};
 use rekindle_os::command::quote_for_display;
+use rekindle_os::provider::Provider;
 
 /// Writes one `EtcdBackupConfiguration` per job. `kubectl explain ebc.spec` describes the fields.
 pub(super) fn to_yaml(settings: &[Settings]) -> String {
@@ -126,7 +127,8 @@ fn write_storage(text: &mut String, job: &Job, is_own: bool) {
             Some(_) => name,
             None => name.rsplit_once('/').map_or("", |(directory, _)| directory),
         };
-        write_remote(text, scheme, bucket, directory, &job.store);
+        let provider = Provider::from_scheme(scheme).unwrap_or(Provider::S3);
+        write_remote(text, provider, bucket, directory, &job.store);
     }
 }
 
@@ -137,17 +139,25 @@ fn without_dated_directories(pattern: &str) -> String {
     escaped.split('%').next().unwrap_or_default().replace('\0', "%")
 }
 
-fn write_remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, store: &Bucket) {
-    let (kind, name, values) = match scheme {
-        "gs" => ("gcs", "bucket", "--from-file=key.json=FILE"),
-        "az" => ("azure", "container", "--from-literal=ACCOUNT=... --from-literal=ACCOUNT_KEY=..."),
-        _ => ("s3", "bucket", "--from-literal=ACCESS_KEY=... --from-literal=SECRET_KEY=..."),
+fn write_remote(
+    text: &mut String,
+    provider: Provider,
+    bucket: &str,
+    directory: &str,
+    store: &Bucket,
+) {
+    let (name, values) = match provider {
+        Provider::S3 => ("bucket", "--from-literal=ACCESS_KEY=... --from-literal=SECRET_KEY=..."),
+        Provider::Gcs => ("bucket", "--from-file=key.json=FILE"),
+        Provider::Azure => {
+            ("container", "--from-literal=ACCOUNT=... --from-literal=ACCOUNT_KEY=...")
+        }
     };
     write_line(text, 2, "remoteStorage:");
-    write_line(text, 4, &format!("{kind}:"));
+    write_line(text, 4, &format!("{}:", provider.resource_field()));
     write_field(text, 6, name, Some(bucket));
     write_field(text, 6, "dir", Some(directory).filter(|it| !it.is_empty()));
-    if kind == "s3" {
+    if provider == Provider::S3 {
         write_field(text, 6, "endpoint", store.endpoint_url.as_deref());
         write_field(text, 6, "region", store.region.as_deref());
         if let Some(ca) = &store.ca {
@@ -166,7 +176,7 @@ fn write_remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, 
             write_field(text, 8, "name", Some(ca));
         }
     }
-    if kind != "s3" && (store.endpoint_url.is_some() || store.region.is_some()) {
+    if provider != Provider::S3 && (store.endpoint_url.is_some() || store.region.is_some()) {
         write_line(text, 6, "# The storage endpoint and region were not converted.");
     }
     if store.skip_tls_verify {

@@ -6,6 +6,7 @@ use super::{
     join_location, literal,
 };
 use jiff::SignedDuration;
+use rekindle_os::provider::Provider;
 
 /// The number of backups that OpenShift keeps by default.
 const OPENSHIFT_DEFAULT_BACKUPS: u64 = 15;
@@ -98,7 +99,10 @@ pub(super) fn from_alauda(document: &Document) -> Result<Settings, ConvertError>
     let s3 = |name: &str| document.text(&format!("/spec/remoteStorage/s3/{name}"));
     let mut store = Bucket::default();
     if let Some(bucket) = s3("bucket") {
-        to.push(join_location("s3://", &[&bucket, &literal(&s3("dir").unwrap_or_default()), file]));
+        to.push(join_location(
+            &Provider::S3.url(""),
+            &[&bucket, &literal(&s3("dir").unwrap_or_default()), file],
+        ));
         let ca_secret = s3("caSecretRef").or_else(|| s3("caSecretRef/name"));
         store = Bucket {
             endpoint_url: s3("endpoint"),

@@ -3,6 +3,7 @@
 use super::{CONFIG_DIR, FieldError, PlanBuilder, bucket_url, field_error, set_if_some};
 use crate::resources::{Azure, Etcd, Gcs, NamedSecret, S3};
 use crate::url_policy;
+use rekindle_os::provider::Provider;
 use serde_json::{Value, json};
 
 /// The variables that Azure's workload identity sets in a pod. An agent ignores its environment once
@@ -77,7 +78,7 @@ impl PlanBuilder<'_> {
         if s3.skip_tls_verify {
             store["skipTlsVerify"] = true.into();
         }
-        Ok((bucket_url("s3", &s3.bucket, s3.dir.as_deref()), store))
+        Ok((bucket_url(Provider::S3, &s3.bucket, s3.dir.as_deref()), store))
     }
 
     pub(super) fn gcs(
@@ -93,7 +94,7 @@ impl PlanBuilder<'_> {
             store["variables"]["GOOGLE_SERVICE_ACCOUNT"] = key.into();
         }
         set_if_some(&mut store, "storageClass", gcs.storage_class.as_ref());
-        Ok((bucket_url("gs", &gcs.bucket, gcs.dir.as_deref()), store))
+        Ok((bucket_url(Provider::Gcs, &gcs.bucket, gcs.dir.as_deref()), store))
     }
 
     pub(super) fn azure(
@@ -125,7 +126,7 @@ impl PlanBuilder<'_> {
         }
         let mut store = json!({"variables": variables});
         set_if_some(&mut store, "storageClass", azure.storage_class.as_ref());
-        Ok((bucket_url("az", &azure.container, azure.dir.as_deref()), store))
+        Ok((bucket_url(Provider::Azure, &azure.container, azure.dir.as_deref()), store))
     }
 
     /// Whether an optional key is set. While the Secret is missing, the deployed files decide.

@@ -14,6 +14,7 @@ use crate::resources::{
 };
 use crate::url_policy;
 use kube::ResourceExt;
+use rekindle_os::provider::Provider;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -100,11 +101,14 @@ pub fn resolve(
 fn storages(spec: &ConfigurationSpec) -> Vec<(String, ConfigurationSpec)> {
     let RemoteStorage { s3, gcs, azure } = spec.remote_storage.clone().unwrap_or_default();
     let none = RemoteStorage::default;
-    let first = [
-        ("s3", RemoteStorage { s3, ..none() }),
-        ("gcs", RemoteStorage { gcs, ..none() }),
-        ("azure", RemoteStorage { azure, ..none() }),
-    ];
+    let first = Provider::ALL.map(|provider| {
+        let storage = match provider {
+            Provider::S3 => RemoteStorage { s3: s3.clone(), ..none() },
+            Provider::Gcs => RemoteStorage { gcs: gcs.clone(), ..none() },
+            Provider::Azure => RemoteStorage { azure: azure.clone(), ..none() },
+        };
+        (provider.resource_field(), storage)
+    });
     let first = first.into_iter().filter(|(_, storage)| *storage != none());
     let first = first.map(|(name, storage)| {
         (name.to_owned(), ConfigurationSpec { remote_storage: Some(storage), ..Default::default() })

@@ -9,6 +9,7 @@ use crate::runtime::options::{LocationRole, OtherStorageOptions, StorageOptions}
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     CaBundle, Location, ObjectSettings, Provider, Retention, Store, StoreOptions,
+    endpoint_variables,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,8 +17,8 @@ use std::path::{Path, PathBuf};
 /// A storage provider as etcdbrctl's `--storage-provider` names it.
 struct BrctlProvider {
     name: &'static str,
-    /// The URL scheme prefix that Rekindle uses for this provider.
-    scheme: &'static str,
+    /// The API of the storage, or `None` for a local directory.
+    api: Option<Provider>,
     /// Prefix of etcdbrctl's environment variables for this provider, if they are not the standard
     /// ones.
     env_prefix: Option<&'static str>,
@@ -25,19 +26,19 @@ struct BrctlProvider {
 
 const fn brctl_provider(
     name: &'static str,
-    scheme: &'static str,
+    api: Option<Provider>,
     env_prefix: Option<&'static str>,
 ) -> BrctlProvider {
-    BrctlProvider { name, scheme, env_prefix }
+    BrctlProvider { name, api, env_prefix }
 }
 
 const PROVIDERS: &[BrctlProvider] = &[
-    brctl_provider("S3", "s3://", None),
-    brctl_provider("GCS", "gs://", None),
-    brctl_provider("ABS", "az://", None),
-    brctl_provider("ECS", "s3://", Some("ECS_")),
-    brctl_provider("OCS", "s3://", Some("OCS_")),
-    brctl_provider("Local", "", None),
+    brctl_provider("S3", Some(Provider::S3), None),
+    brctl_provider("GCS", Some(Provider::Gcs), None),
+    brctl_provider("ABS", Some(Provider::Azure), None),
+    brctl_provider("ECS", Some(Provider::S3), Some("ECS_")),
+    brctl_provider("OCS", Some(Provider::S3), Some("OCS_")),
+    brctl_provider("Local", None, None),
 ];
 
 /// The region that etcdbrctl uses in request signatures if the storage has none.
@@ -92,10 +93,9 @@ impl StorageOptions {
         named.map(Location::check_not_mistyped).transpose()?;
         let parts = [self.store_prefix.as_deref(), named].into_iter().flatten();
         let parts = parts.map(|part| part.trim_matches('/')).filter(|part| !part.is_empty());
-        Ok(parts.fold(
-            format!("{}{}", provider.scheme, container.trim_end_matches('/')),
-            |location, part| format!("{location}/{part}"),
-        ))
+        let container = container.trim_end_matches('/');
+        let root = provider.api.map_or_else(|| container.to_owned(), |api| api.url(container));
+        Ok(parts.fold(root, |location, part| format!("{location}/{part}")))
     }
 
     /// Like [`Self::location`], for an argument that may be a local path that is not UTF-8.
@@ -334,7 +334,7 @@ const OTHER_PREFIX: &str = "REKINDLE_OTHER_";
 
 /// Whether the environment sets a separate endpoint for the second location.
 fn other_has_endpoint_variable() -> bool {
-    let names = Provider::ALL.into_iter().flat_map(Provider::endpoint_variables);
+    let names = Provider::ALL.into_iter().flat_map(endpoint_variables);
     names.chain(&["AZURE_STORAGE_CONNECTION_STRING"]).any(|name| {
         std::env::var_os(format!("{OTHER_PREFIX}{name}")).is_some_and(|url| !url.is_empty())
     })

@@ -8,7 +8,7 @@ use super::credentials::{Chain, Source};
 use super::profile::{self, Profile, Profiles};
 use super::region::{self, DEFAULT_REGION};
 use crate::store::reload::CredentialFiles;
-use crate::store::{Provider, StoreOptions};
+use crate::store::{Provider, StoreOptions, endpoint_variables};
 use object_store::aws::AwsCredential;
 use rekindle_net::tls::CaBundle;
 use std::path::PathBuf;
@@ -58,7 +58,7 @@ impl AwsSetup {
         let profile = current.filter(|_| is_selected || is_from_profile);
         let setting = |name| profile.and_then(|profile: Profile<'_>| profile.get(name));
 
-        let mut names = Provider::S3.endpoint_variables().iter();
+        let mut names = endpoint_variables(Provider::S3).iter();
         let has_variable = names.any(|name| given.variable(name).is_some());
         if let Some(profile) = profile.filter(|_| given.endpoint_url.is_none() && !has_variable) {
             options.endpoint_url = profiles.endpoint(profile, "s3", &given)?.map(str::to_owned);

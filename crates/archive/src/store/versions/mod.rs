@@ -20,7 +20,7 @@ pub(crate) use history::History;
 pub(super) use view::VersionView;
 
 use super::keys::legacy_path;
-use super::{ListedObject, Store, StoreError, StoreErrorKind};
+use super::{ListedObject, Provider, Store, StoreError, StoreErrorKind};
 use crate::format::TimelineId;
 use crate::format::header::Moment;
 use crate::names;
@@ -281,14 +281,15 @@ impl Store {
     }
 
     fn no_versions(&self) -> StoreError {
-        let advice = match self.location().split_once("://") {
+        let advice = match Provider::of_url(self.location()) {
             _ if self.is_read_only() => "This location is already open for reading old versions",
-            Some(("gs", _)) => {
+            Some(Provider::S3) => "Open this location for reading old versions first",
+            Some(Provider::Gcs) => {
                 "Restore soft-deleted objects with `gcloud storage restore`, or list noncurrent \
                  ones with `gcloud storage ls --all-versions` and copy them back with `gcloud \
                  storage cp`"
             }
-            Some(_) => {
+            Some(Provider::Azure) => {
                 "Restore soft-deleted blobs with `az storage blob undelete`, or the state at an \
                  earlier time with `az storage blob restore`"
             }

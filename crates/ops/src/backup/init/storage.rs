@@ -6,7 +6,7 @@ use super::files::{PUBLIC_MODE, PlannedFile};
 use super::paths::{SetupPaths, absolute};
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
-use rekindle_archive::{CaBundle, Location, Provider, RetentionMode, StoreOptions};
+use rekindle_archive::{CaBundle, Location, Provider, RetentionMode, StoreOptions, reads_variable};
 use rekindle_config::{Bytes, Period, VariableKind};
 use std::path::{Path, PathBuf};
 
@@ -66,7 +66,8 @@ pub(super) fn resolve(
     add("storageClass", options.storage_class.as_deref().map(quote));
     storage.add_ca(options, &resolved, paths)?;
     for (name, value) in &resolved.variables {
-        if !value.is_empty() && provider.reads_variable(name) && !PROFILE_FILES.contains(&&**name) {
+        if !value.is_empty() && reads_variable(*provider, name) && !PROFILE_FILES.contains(&&**name)
+        {
             storage.add_variable(name, value, paths)?;
         }
     }
