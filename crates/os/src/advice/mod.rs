@@ -126,6 +126,16 @@ impl Advice {
         })
     }
 
+    /// Puts text in place of each flag for which `replacement` has some.
+    pub fn replace_flags(self, replacement: impl Fn(&str) -> Option<&'static str>) -> Self {
+        self.map_leaves(&|part| match &part {
+            Part::Flag(flag) => {
+                vec![replacement(flag).map_or(part, |text| Part::Text(text.to_owned()))]
+            }
+            _ => vec![part],
+        })
+    }
+
     /// Leaves out [`run_again`].
     pub fn without_run_again(self) -> Self {
         self.without_groups(&|role, _| role == Role::RunAgain)

@@ -1,6 +1,7 @@
 //! Names configuration keys in messages that were written for the command line. `rekindle agent` has no connection flags.
 
 use crate::runtime::error::{Failure, FailureKind};
+use rekindle_os::advice::Advice;
 
 /// Each flag, with the configuration key that has the same effect.
 const KEYS: [(&str, &str); 16] = [
@@ -25,7 +26,7 @@ const KEYS: [(&str, &str); 16] = [
 /// The message and the remedy of a failure, with configuration keys in place of flags. Suggested
 /// commands keep their flags.
 pub(super) fn describe(failure: &Failure) -> String {
-    let message = instead_of_flags(&failure.message);
+    let message = Advice::from(&failure.message).replace_flags(key_of).to_string();
     match (failure.kind, failure.remedy.clone()) {
         (_, None) => message,
         // The usual remedy names `--command-timeout`, for which the configuration has no key.
@@ -35,20 +36,13 @@ pub(super) fn describe(failure: &Failure) -> String {
             )
         }
         (_, Some(remedy)) => {
-            format!("{message}\nwhat to do: {}", remedy.map_text(instead_of_flags))
+            format!("{message}\nwhat to do: {}", remedy.replace_flags(key_of))
         }
     }
 }
 
-fn instead_of_flags(text: &str) -> String {
-    let replace = |word: &str| {
-        let bare = word.trim_matches(|letter: char| !letter.is_alphanumeric() && letter != '-');
-        match KEYS.iter().find(|(flag, _)| *flag == bare) {
-            Some((flag, key)) => word.replace(flag, key),
-            None => word.to_owned(),
-        }
-    };
-    text.split_inclusive(char::is_whitespace).map(replace).collect()
+fn key_of(flag: &str) -> Option<&'static str> {
+    KEYS.iter().find(|(known, _)| *known == flag).map(|(_, key)| *key)
 }
 
 #[cfg(test)]
