@@ -2,7 +2,9 @@
 
 use super::{Failure, FailureKind, suggest};
 use rekindle_archive::format::Generation;
-use rekindle_archive::{Error, KeyUnavailableReason, RekeyError, StoreError, StoreErrorKind};
+use rekindle_archive::{
+    Error, KeyUnavailableReason, Provider, RekeyError, StoreError, StoreErrorKind,
+};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{Input, ShellCommand};
@@ -185,44 +187,49 @@ fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
 /// The remedies that depend on the provider.
 fn provider_remedy(fault: &StoreError) -> Option<&'static str> {
     use StoreErrorKind as K;
-    Some(match (fault.kind, fault.object.split_once("://")?.0) {
-        (K::Denied, "az") => {
-            "assign this identity the role Storage Blob Data Contributor, or use a shared access \
-             signature with permission to read, write, list and delete"
-        }
-        (K::Denied, "gs") => {
-            "grant this identity permission to read, write, list and delete objects in the bucket, \
-             for example with the role roles/storage.objectUser"
-        }
-        (K::Denied, "s3") => {
-            "grant the S3 credentials permission to read, write, list and delete in this bucket \
-             and prefix"
-        }
-        (K::CredentialProcess, _) => {
+    let provider = Provider::of_url(&fault.object)?;
+    Some(match fault.kind {
+        K::Denied => match provider {
+            Provider::S3 => {
+                "grant the S3 credentials permission to read, write, list and delete in this bucket \
+                 and prefix"
+            }
+            Provider::Gcs => {
+                "grant this identity permission to read, write, list and delete objects in the bucket, \
+                 for example with the role roles/storage.objectUser"
+            }
+            Provider::Azure => {
+                "assign this identity the role Storage Blob Data Contributor, or use a shared access \
+                 signature with permission to read, write, list and delete"
+            }
+        },
+        K::CredentialProcess => {
             "run the credential_process command of the AWS profile as this user, and check that it \
              succeeds and prints credentials as JSON"
         }
-        (K::NoCredentials, "s3") => {
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE to a profile with \
-             working credentials"
-        }
-        (K::InvalidCredentials, "s3") => {
-            "check that AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the credentials of the AWS \
-             profile or role, are correct for this storage"
-        }
-        (K::InvalidEnvironment, "s3") => {
-            "correct the setting in the flags, in the AWS_* variables, or in the profile that \
-             AWS_PROFILE selects from ~/.aws/config and ~/.aws/credentials"
-        }
-        (K::NoCredentials | K::InvalidCredentials | K::InvalidEnvironment, "gs") => {
-            "set GOOGLE_APPLICATION_CREDENTIALS to a valid credential file, or check the service \
-             account of this host"
-        }
-        (K::NoCredentials | K::InvalidCredentials | K::InvalidEnvironment, "az") => {
-            "check AZURE_STORAGE_ACCOUNT and the credential that you use for that account, for \
-             example AZURE_STORAGE_KEY"
-        }
-        (K::Full, _) => "free up storage space, or raise the quota of the bucket or account",
+        K::NoCredentials | K::InvalidCredentials | K::InvalidEnvironment => match provider {
+            Provider::S3 if fault.kind == K::NoCredentials => {
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE to a profile with \
+                 working credentials"
+            }
+            Provider::S3 if fault.kind == K::InvalidCredentials => {
+                "check that AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the credentials of the AWS \
+                 profile or role, are correct for this storage"
+            }
+            Provider::S3 => {
+                "correct the setting in the flags, in the AWS_* variables, or in the profile that \
+                 AWS_PROFILE selects from ~/.aws/config and ~/.aws/credentials"
+            }
+            Provider::Gcs => {
+                "set GOOGLE_APPLICATION_CREDENTIALS to a valid credential file, or check the service \
+                 account of this host"
+            }
+            Provider::Azure => {
+                "check AZURE_STORAGE_ACCOUNT and the credential that you use for that account, for \
+                 example AZURE_STORAGE_KEY"
+            }
+        },
+        K::Full => "free up storage space, or raise the quota of the bucket or account",
         _ => return None,
     })
 }
