@@ -11,7 +11,6 @@ use crate::remedy::Action;
 use rekindle_ops::restore::data_dir::Original;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
-use rekindle_os::advice::Advice;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
@@ -55,7 +54,7 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
                     planner.rollback_command(&goal.id)
                 )
             }
-            false => Advice::from(format!("use --resume {later} instead")),
+            false => advice::alternative(format!("use --resume {later} instead")),
         };
         return Err(Objection::new(Reason::RecoveryOutdated, failure.remedy(remedy)).into());
     }
@@ -114,8 +113,11 @@ fn same_recovery(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             let failure = Failure::refused(format!(
                 "cannot resume with a different source: this recovery was started from {before}"
             ));
-            let remedy = "give the same source again, or add --rollback. If the restored data is already \
-                          in place on a host, omit the restore point";
+            let remedy = advice!(
+                "give the same source again",
+                advice::alternative(", or add --rollback"),
+                ". If the restored data is already in place on a host, omit the restore point"
+            );
             Err(Objection::new(Reason::DifferentSource, failure.remedy(remedy)).into())
         }
         _ => Ok(()),

@@ -214,7 +214,9 @@ fn no_quorum_is_left_out(planner: Planner<'_>, sets: &[Vec<Voter>]) -> Result<()
             let copy = goal.same_source().arg("--copy").purpose("restore a copy of the cluster");
             let or_copy = |advice: advice::Advice| {
                 advice
-                    .then("\n  - To create a second cluster beside the original one, add --copy")
+                    .then(advice::alternative(
+                        "\n  - To create a second cluster beside the original one, add --copy",
+                    ))
                     .describing([copy])
             };
             objection.failure.remedy = objection.failure.remedy.map(or_copy);

@@ -8,6 +8,7 @@ use crate::plan::members::is_quorum;
 use crate::plan::recover::startable_hosts;
 use rekindle_etcd::{Boots, Line, Version};
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let survey = planner.survey;
@@ -64,7 +65,7 @@ fn can_join(survey: &Survey, host: &SurveyedHost) -> Result<(), Stop> {
         "etcd cannot join the cluster: the other members have etcd {line}, but the host of {} has etcd {}",
         host.name, installed.version
     ))
-    .remedy(format!("install etcd {line} on that host. Then run this command again"));
+    .remedy(advice!(format!("install etcd {line} on that host"), advice::run_again()));
     Err(Objection::new(Reason::ClusterTooNew, failure).into())
 }
 
@@ -75,7 +76,7 @@ fn accepts_own_data(host: &SurveyedHost) -> Result<(), Stop> {
         "the installed etcd is too old: the data of {} is from etcd {line}, but its host has etcd {}",
         host.name, installed.version
     ))
-    .remedy(format!("install etcd {line} on that host again. Then run this command again"));
+    .remedy(advice!(format!("install etcd {line} on that host again"), advice::run_again()));
     Err(Objection::new(Reason::DataTooNew, failure).into())
 }
 
