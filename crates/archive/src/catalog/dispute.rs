@@ -7,6 +7,7 @@ use super::{Archive, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
 use rekindle_etcd::Revision;
+use rekindle_os::advice::{Advice, alternative};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -25,14 +26,24 @@ pub struct Dispute {
     pub disputed_by: TimelineId,
 }
 
+impl Dispute {
+    /// The sentences that tell how to select each side. They continue a message or a remedy.
+    pub fn flag_advice(&self) -> Advice {
+        let Self { timeline, disputed_by: by, .. } = self;
+        alternative(format!(
+            ". To restore the snapshot's data, add --timeline={by} to the restore command. For the \
+             change log's data, add --timeline={timeline}"
+        ))
+    }
+}
+
 impl fmt::Display for Dispute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { timeline, first, disputed_by: by } = self;
         write!(
             f,
             "the change log and a later snapshot have different data. The change log may be wrong \
-             from revision {first} onwards. To restore the snapshot's data, add --timeline={by} \
-             to the restore command. For the change log's data, add --timeline={timeline}"
+             from revision {} onwards",
+            self.first
         )
     }
 }

@@ -77,13 +77,14 @@ pub(crate) fn warn_of_deleted_newer_backups(
     latest: Revision,
 ) {
     if let Ok(Some(deleted)) = store.deleted_revision_after(base.header.facts.timeline, latest) {
-        context.warn(format!(
+        let message = format!(
             "newer backups were deleted from {}. They reach revision {deleted}, but the remaining \
-             backups end at revision {latest}. The bucket still has the deleted backups. Before \
-             you use revision {latest}, {}",
-            store.location(),
-            recovery_advice(context, "archive list", store.location(), store)
-        ));
+             backups end at revision {latest}. The bucket still has the deleted backups",
+            store.location()
+        );
+        let recovery = recovery_advice(context, "archive list", store.location(), store);
+        let recovery = advice!(format!(". Before you use revision {latest}, "), recovery);
+        context.warn_with_advice(advice!(message, advice::alternative(recovery)));
     }
 }
 

@@ -206,7 +206,7 @@ pub(super) fn summarize_log(catalog: &Catalog<'_>) -> Result<LogSummary, Failure
     }
     let mut disputes = Vec::new();
     for dispute @ Dispute { timeline, first, disputed_by: by } in catalog.disputes()? {
-        rows.push(("conflict", dispute.to_string()));
+        rows.push(("conflict", format!("{dispute}{}", dispute.flag_advice())));
         disputes.push(LogDispute {
             timeline: timeline.to_string(),
             first: first.get(),

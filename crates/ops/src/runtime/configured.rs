@@ -2,6 +2,7 @@
 
 use crate::runtime::error::Failure;
 use rekindle_config::{Cluster, Config};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::fmt::Write;
 use std::path::Path;
@@ -41,8 +42,11 @@ pub fn read_with_text(path: &Path) -> Result<(Config, String), Failure> {
         for fault in faults {
             let _ = write!(message, "\n  {fault}");
         }
-        Failure::new(Code::Usage, message)
-            .remedy("correct the file. `rekindle agent --reference` describes every setting")
+        Failure::new(Code::Usage, message).remedy(advice!(
+            "correct the file. ",
+            advice::mention("agent --reference"),
+            " describes every setting"
+        ))
     })?;
     Ok((config, text))
 }

@@ -9,6 +9,7 @@ use rekindle_archive::format::Fingerprint;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_config::{Archive, Cluster, Config};
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::gentle::{DiskUse, FileWriter, WorkFile};
 use rekindle_protocol::suggestion::Argument;
@@ -45,7 +46,7 @@ pub struct Context {
     /// The peer URLs of the members that the command restores.
     peer_urls: Arc<[String]>,
     /// The warnings so far, inside [`Context::collect_warnings`].
-    warnings: Option<Arc<Mutex<Vec<String>>>>,
+    warnings: Option<Arc<Mutex<Vec<Advice>>>>,
     /// The messages that were logged, if each is logged only once.
     logged: Option<Arc<Mutex<BTreeSet<String>>>>,
     /// The unnamed files of a routine job. See [`Context::for_routine_job`].
@@ -321,13 +322,19 @@ impl Context {
 
     /// See [`Ui::warn`].
     pub fn warn(&self, line: impl Display) {
-        let line = line.to_string();
+        self.warn_with_advice(Advice::from(line.to_string()));
+    }
+
+    /// Like [`Context::warn`], but [`Context::collect_warnings`] gets the warning's parts, so that
+    /// its caller can leave out the alternatives.
+    pub(crate) fn warn_with_advice(&self, warning: Advice) {
+        let line = warning.to_string();
         if !self.is_new(&line) {
             return;
         }
         self.ui.warn(&line);
         if let Some(warnings) = &self.warnings {
-            warnings.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+            warnings.lock().unwrap_or_else(PoisonError::into_inner).push(warning);
         }
     }
 
@@ -345,7 +352,7 @@ impl Context {
     }
 
     /// Runs `work`, and also returns the warnings that it logged.
-    pub fn collect_warnings<T>(&self, work: impl FnOnce(&Self) -> T) -> (T, Vec<String>) {
+    pub fn collect_warnings<T>(&self, work: impl FnOnce(&Self) -> T) -> (T, Vec<Advice>) {
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let result = work(&Self { warnings: Some(Arc::clone(&warnings)), ..self.clone() });
         let logged = warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();

@@ -28,6 +28,8 @@ use rekindle_archive::{
     read_base,
 };
 use rekindle_etcd::{Changed, ClusterId, Revision};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 
@@ -372,7 +374,7 @@ impl ArchivePoint {
         let idle = is_newest.then(|| describe_idle_capture(catalog, &self.entry, now()));
         match idle.and_then(Result::ok).flatten() {
             Some(note) => context.info(note),
-            None => context.warn(warning),
+            None => context.warn_with_advice(warning),
         }
         Ok(())
     }
@@ -552,7 +554,7 @@ impl ArchivePoint {
         &self,
         requested: Moment,
         catalog: &Catalog<'_>,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Option<Advice>, Error> {
         let following = catalog.log_after(&self.entry)?;
         let revision = self.revision();
         // Later data already shows when this revision was current and when it was superseded.
@@ -578,15 +580,20 @@ impl ArchivePoint {
         Ok(Some(match next {
             // The next known revision follows directly, so this one was current until then.
             Some(next) if Some(next) == revision.later(1) => return Ok(None),
-            Some(next) => format!(
-                "the archive has no timestamps between revisions {revision} and {next}, and the \
-                 requested time falls in this range. You may be able to restore one of these \
-                 revisions with --to-revision"
+            Some(next) => advice!(
+                format!(
+                    "the archive has no timestamps between revisions {revision} and {next}, and \
+                     the requested time falls in this range"
+                ),
+                advice::alternative(
+                    ". You may be able to restore one of these revisions with --to-revision"
+                )
             ),
             None => {
                 let until = format_time(until.unwrap_or(self.time()).max(self.time()));
                 let next = self.successor_overlap_note(requested, catalog).unwrap_or_default();
                 format!("the selected backups end at {until}, before the requested time{next}")
+                    .into()
             }
         }))
     }

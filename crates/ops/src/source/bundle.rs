@@ -272,10 +272,10 @@ fn unpack_failure(error: UnpackError, path: &Path) -> Failure {
                 SelectError::NoSuchEntry => Code::NotFound,
                 SelectError::Incomplete(_) => Code::BadData,
             };
-            Failure::new(code, format!("unpacking {name}: {error}")).remedy(format!(
-                "specify one of these entries as the source (`rekindle status` shows the revision \
-                 of each):{}",
-                list_databases(path, &databases)
+            Failure::new(code, format!("unpacking {name}: {error}")).remedy(advice!(
+                "specify one of these entries as the source (",
+                advice::mention("status"),
+                format!(" shows the revision of each):{}", list_databases(path, &databases))
             ))
         }
         UnpackError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {

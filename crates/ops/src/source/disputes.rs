@@ -25,7 +25,7 @@ pub(super) fn ensure_undisputed(
         disputes.find(|dispute| dispute.timeline == tail.timeline && dispute.first <= tail.to);
     let Some(dispute @ Dispute { timeline, first, disputed_by: by }) = found else { return Ok(()) };
     if selector.names_timeline() || !matches!(policy, AuthPolicy::Enforce(_)) {
-        context.warn(dispute);
+        context.warn_with_advice(advice!(dispute.to_string(), dispute.flag_advice()));
         return Ok(());
     }
     let to = tail.to;
@@ -38,12 +38,14 @@ pub(super) fn ensure_undisputed(
     let candidates = candidates.map(|(timeline, revision, description)| {
         (Selector::in_timeline(timeline, Position::Revision(revision)), description.to_owned())
     });
-    Err(refuse_with_candidates(dispute.to_string(), candidates).remedy(format!(
+    let remedy = format!(
         "append one of these to the archive name. @{by}:{to} restores the data from the later \
          snapshot (unless that revision was compacted). @{timeline}:{before} restores the last \
          revision before the conflict. @{timeline}:{to} restores from the change log despite the \
          conflict"
-    )))
+    );
+    let failure = refuse_with_candidates(dispute.to_string(), candidates);
+    Err(failure.remedy(advice!(remedy, dispute.flag_advice())))
 }
 
 /// The last base backup before a change of users or roles that no base backup of the history of

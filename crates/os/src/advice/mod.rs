@@ -38,6 +38,8 @@ enum Part {
     Command(Suggestion),
     /// A command that is not displayed, because the text describes it.
     Described(Suggestion),
+    /// A `rekindle` subcommand that the text refers to, but does not suggest.
+    Mention(&'static str),
     /// Parts that a caller may leave out together.
     Group(Role, Advice),
 }
@@ -46,6 +48,11 @@ enum Part {
 /// to the rest, because a command that rejects one of the flags leaves it out.
 pub fn alternative(advice: impl Into<Advice>) -> Advice {
     advice.into().in_role(Role::Alternative)
+}
+
+/// Refers to `rekindle SUBCOMMAND` in the text. Programs get no suggestion for it.
+pub fn mention(subcommand: &'static str) -> Advice {
+    Advice { parts: vec![Part::Mention(subcommand)] }
 }
 
 /// The last sentence of a remedy, unless the caller knows a better command.
@@ -88,6 +95,11 @@ impl Advice {
             Part::Flag(flag) => Some(flag.as_str()),
             _ => None,
         })
+    }
+
+    /// Whether the advice has a flag, a suggestion or a [`mention`].
+    pub fn needs_command_line(&self) -> bool {
+        self.leaves().into_iter().any(|part| !matches!(part, Part::Text(_)))
     }
 
     /// Replaces each suggestion.
@@ -242,6 +254,7 @@ impl Display for Advice {
             Part::Text(text) | Part::Flag(text) => f.write_str(text),
             Part::Command(suggestion) => write!(f, "`{}`", ShellCommand::from(suggestion)),
             Part::Described(_) => Ok(()),
+            Part::Mention(subcommand) => write!(f, "`rekindle {subcommand}`"),
             Part::Group(_, group) => group.fmt(f),
         })
     }
@@ -274,6 +287,13 @@ mod tests {
         let all = advice!(kept.clone(), alternative(advice!(" --b --a ", command)));
         assert_eq!(all.suggestions().count(), 1);
         assert_eq!(all.without_alternatives(|flag| flag == "--a"), kept);
+    }
+
+    #[test]
+    fn a_mention_is_neither_a_suggestion_nor_a_flag() {
+        let advice = mention("agent --reference");
+        assert_eq!(advice.to_string(), "`rekindle agent --reference`");
+        assert_eq!((advice.suggestions().count(), advice.flags().count()), (0, 0));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Turns advice for the command line into advice that an EtcdRestore can follow.
 
 use rekindle_ops::runtime::error::{Failure, FailureKind};
+use rekindle_os::advice::Advice;
 use rekindle_protocol::diagnostics::PointCandidate;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{
@@ -15,8 +16,7 @@ pub(super) fn for_resource(failure: Failure) -> Failure {
     if !failure.candidates.is_empty() {
         return with_choices(failure);
     }
-    let own = failure.remedy.as_ref().map(ToString::to_string);
-    let own = own.filter(|remedy| !names_command_line(remedy));
+    let is_usable = failure.remedy.as_ref().is_some_and(|remedy| !remedy.needs_command_line());
     let remedy = match failure.kind {
         FailureKind::RevokedAccess => Some(
             "create a new EtcdRestore with spec.overrides.acceptAuthFrom set to latest for the \
@@ -36,14 +36,13 @@ pub(super) fn for_resource(failure: Failure) -> Failure {
         FailureKind::StorageDenied | FailureKind::StorageUnavailable | FailureKind::NoArchive => {
             Some("check the storage and its credentials in the EtcdBackupConfiguration")
         }
-        _ if own.is_some() && failure.code != Code::NotFound => own.as_deref(),
+        _ if is_usable && failure.code != Code::NotFound => return failure,
         _ if matches!(failure.code, Code::NotFound | Code::BadData | Code::Refused) => {
             Some("create a new EtcdRestore with another spec.point or spec.source")
         }
         _ => None,
     };
-    let message = without_command_line(&failure.message);
-    Failure { message, remedy: remedy.map(Into::into), ..failure }
+    Failure { remedy: remedy.map(Into::into), ..failure }
 }
 
 /// Lists the candidates as values of the spec: the recommended one, and then the newest that fit.
@@ -61,7 +60,7 @@ fn with_choices(failure: Failure) -> Failure {
         remedy += &choice;
     }
     // The later lines list the candidates for the command line.
-    let message = without_command_line(failure.message.lines().next().unwrap_or_default());
+    let message = failure.message.lines().next().unwrap_or_default().to_owned();
     Failure { message, ..failure }.remedy(remedy)
 }
 
@@ -75,35 +74,34 @@ fn describe_choice(candidate: &PointCandidate) -> String {
     format!("\n  - {field} {value:?} ({mark}{})", candidate.description)
 }
 
-fn names_command_line(text: &str) -> bool {
-    let is_flag = |word: &str| word.trim_start_matches(['`', '(']).starts_with("--");
-    text.contains("`rekindle ")
-        || text.contains("`systemctl ")
-        || text.split_whitespace().any(is_flag)
-}
-
-/// Drops the sentences and clauses that name a flag or a command. The first one states the fact,
-/// and stays.
-pub(super) fn without_command_line(text: &str) -> String {
-    let mut parts = text.split_inclusive(". ").flat_map(|it| it.split_inclusive("; "));
-    let first = parts.next().into_iter();
-    let kept: String = first.chain(parts.filter(|part| !names_command_line(part))).collect();
-    kept.trim_end_matches([' ', ';', '.']).to_owned()
+/// A warning without its alternatives, which all need flags.
+pub(super) fn warning_for_resource(warning: Advice) -> String {
+    warning.without_alternatives(|_| true).to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rekindle_ops::runtime::error::suggest;
+    use rekindle_os::advice;
 
     #[test]
-    fn advice_names_no_flag() {
-        let failure = Failure::new(Code::NotFound, "no such time. Try --to-revision; it is old")
-            .remedy("use --latest to select the newest restore point");
-        let Failure { message, remedy, .. } = for_resource(failure);
-        assert_eq!(message, "no such time. it is old");
-        assert!(remedy.unwrap().to_string().contains("spec.point"));
-        let own = for_resource(Failure::refused("changed").remedy("stop the pod"));
-        assert_eq!(own.remedy.unwrap().to_string(), "stop the pod");
+    fn only_a_remedy_that_needs_the_command_line_is_replaced() {
+        let refusal = || Failure::refused("changed");
+        let general = for_resource(refusal()).remedy;
+        assert!(general.as_ref().is_some_and(|remedy| !remedy.needs_command_line()));
+        let suggestion = Advice::from(suggest::check_cluster());
+        for remedy in [Advice::from("use --latest"), suggestion, advice::mention("status")] {
+            assert_eq!(for_resource(refusal().remedy(remedy)).remedy, general);
+        }
+        let own = refusal().remedy("stop the pod");
+        assert_eq!(for_resource(own.clone()), own);
+    }
+
+    #[test]
+    fn a_warning_loses_its_alternatives() {
+        let warning = advice!("a", advice::alternative(". Add --b"));
+        assert_eq!(warning_for_resource(warning), "a");
     }
 
     #[test]

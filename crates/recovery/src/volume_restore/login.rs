@@ -5,7 +5,7 @@ use rekindle_ops::access::cluster::env_var;
 use rekindle_ops::restore::data_dir::Preview;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_protocol::restore_job::Request;
+use rekindle_protocol::restore_job::{Request, SpecAdvice};
 
 const ROOT: &str = "root";
 /// etcd's default of `--bcrypt-cost`.
@@ -90,10 +90,11 @@ pub(super) fn ensure_can_verify(
         "the password of user \"{name}\" in that backup differs from the one in the Secret"
     ));
     Err(if name == ROOT {
-        failure.remedy(
-            "to keep root's current password, set spec.resetRootPassword to true. To use the \
-             password that root had at the time of the backup, put it in the Secret",
-        )
+        failure.remedy(format!(
+            "to keep root's current password, {}. To use the password that root had at the time \
+             of the backup, put it in the Secret",
+            SpecAdvice::ResetRootPassword
+        ))
     } else {
         failure
     })

@@ -1,6 +1,6 @@
 //! Resolves the restore point, and describes what a restore would replace.
 
-use super::advice::without_command_line;
+use super::advice::warning_for_resource;
 use super::login::ensure_can_verify;
 use super::{USER_REMEDY, client_at, restore_options};
 use crate::acceptance::is_denied;
@@ -86,7 +86,7 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
                 .to_owned(),
         );
     }
-    warnings.extend(source_warnings.iter().map(|warning| without_command_line(warning)));
+    warnings.extend(source_warnings.into_iter().map(warning_for_resource));
     warnings.extend(client_warnings(&found, cluster.latest_revision));
     Ok(Outcome::Planned { backup, cluster, warnings })
 }
@@ -192,10 +192,7 @@ fn certificate_warning(has_auth: bool, has_user: bool) -> Option<String> {
 }
 
 fn loss_warnings(found: &Preview, live_revision: Option<i64>) -> Vec<String> {
-    let lost = found
-        .later_changes
-        .iter()
-        .map(|changes| without_command_line(&format!("not restored: {changes}")));
+    let lost = found.later_changes.iter().map(|changes| format!("not restored: {changes}"));
     let mut warnings: Vec<_> = lost.collect();
     let revision = found.facts.revision().get();
     let archived = found.archive_revision.map_or(revision, Revision::get);

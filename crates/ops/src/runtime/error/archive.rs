@@ -427,10 +427,14 @@ fn explain_key_error(error: &Error) -> Option<(Code, Advice)> {
         ),
         Error::KeyMismatch { .. } | Error::Unendorsed { .. } => (
             Code::Refused,
-            "check who has write access to the storage, and compare the fingerprint with the one \
-             printed by `rekindle archive init` or `rekindle archive rekey`. Then recover \
-             archive.json and keys/ from a copy of the archive"
-                .into(),
+            advice!(
+                "check who has write access to the storage, and compare the fingerprint with the \
+                 one printed by ",
+                advice::mention("archive init"),
+                " or ",
+                advice::mention("archive rekey"),
+                ". Then recover archive.json and keys/ from a copy of the archive"
+            ),
         ),
         Error::NotEncrypted { .. } | Error::Unsigned { .. } | Error::WrongSignature { .. } => (
             Code::BadData,

@@ -161,9 +161,11 @@ impl Importer<'_> {
         let prepared = prepare_base(&request, &backend)?;
         if !prepared.status().is_sound() {
             let message = format!("snapshot {} is corrupt", source.path.display());
-            return Err(Failure::new(Code::BadData, message).remedy(
-                "use an older backup; run `rekindle status` on this snapshot for details",
-            ));
+            return Err(Failure::new(Code::BadData, message).remedy(advice!(
+                "use an older backup; run ",
+                advice::mention("status"),
+                " on this snapshot for details"
+            )));
         }
         Ok((prepared.publish(now())?.facts, true))
     }
