@@ -105,8 +105,8 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "a segment is acknowledged without checking the writer's claim",
         file: "crates/archive/src/log/writer.rs",
-        right: "        self.extend_locks(pending.first)?;\n        self.check_claim()?;",
-        wrong: "        self.extend_locks(pending.first)?;",
+        right: "        self.tenure.check_next_claim()?;\n        self.unconfirmed = None;",
+        wrong: "        self.unconfirmed = None;",
         tests: LOG,
     },
     Bug {
@@ -194,10 +194,10 @@ pub const BUGS: &[Bug] = &[
         tests: &["--test", "archive", "--", "interleaved::", "prune::"],
     },
     Bug {
-        name: "capture resumes from an expired journal that may hold erased records",
-        file: "crates/archive/src/log/journal.rs",
-        right: "        if journal.newest().is_none_or(|kept| kept.is_old(now)) {",
-        wrong: "        if journal.newest().is_none() {",
+        name: "an old journal is uploaded although it may hold erased records",
+        file: "crates/archive/src/log/backlog.rs",
+        right: "        if !newest.is_old(now) || !search.has_erased_keys()? {",
+        wrong: "        if !newest.is_old(now) || !search.has_erased_keys()? || true {",
         tests: LOG,
     },
     Bug {

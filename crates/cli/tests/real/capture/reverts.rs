@@ -354,6 +354,11 @@ fn a_journal_is_kept_until_it_can_start_a_timeline() {
         scene.write(1);
         scene.captures[0].take().unwrap().stop();
     }
+    // The journal may hold keys that were erased since, so capture does not resume from it after a day.
+    let journals = fs::read_dir(scene.path(HOSTS[0])).unwrap().map(|it| it.unwrap().path());
+    let own = journals.filter(|path| path.is_dir() && path.extension().is_none());
+    let firsts = own.filter_map(|path| Journal::open(&path, u64::MAX).unwrap().first());
+    assert!(firsts.map(rekindle_etcd::Revision::get).eq([3]));
     scene.has_key = true;
     scene.start(0, &[]);
     scene.check();
