@@ -23,28 +23,40 @@ fn intact_archive_passes() {
     }
 }
 
-/// Flips every bit of every object, and checks which restore points remain.
-#[test]
-fn any_flipped_bit_is_detected() {
+/// Flips every bit of one object, and checks which restore points remain.
+fn flip_every_bit(object: fn(&Fixture) -> String, remains: &[i64], level: VerificationLevel) {
     let fixture = Fixture::new();
-    let (pack, segment) = (fixture.object(".pack"), fixture.object(".seg"));
-    for (path, remains, level) in [
-        (pack, &[][..], VerificationLevel::Read),
-        (segment, &[5], VerificationLevel::Read),
-        (fixture.base(5), &[9], VerificationLevel::Listed),
-        (fixture.base(9), &[5], VerificationLevel::Listed),
-    ] {
-        let whole = fixture.read(&path);
-        for bit in 0..whole.len() * 8 {
-            let mut changed = whole.clone();
-            changed[bit / 8] ^= 1 << (bit % 8);
-            match fixture.with(&path, Some(&changed), level) {
-                Outcome::Remains(got) => assert_eq!(got, remains, "{path:?}, bit {bit}"),
-                other => panic!("{path:?}, bit {bit}: {other:?}"),
-            }
+    let path = object(&fixture);
+    let whole = fixture.read(&path);
+    for bit in 0..whole.len() * 8 {
+        let mut changed = whole.clone();
+        changed[bit / 8] ^= 1 << (bit % 8);
+        match fixture.with(&path, Some(&changed), level) {
+            Outcome::Remains(got) => assert_eq!(got, remains, "{path:?}, bit {bit}"),
+            other => panic!("{path:?}, bit {bit}: {other:?}"),
         }
     }
     assert_eq!(Outcome::of(fixture.verify(VerificationLevel::HashVerified)), Outcome::Good);
+}
+
+#[test]
+fn any_flipped_bit_of_a_pack_is_detected() {
+    flip_every_bit(|fixture| fixture.object(".pack"), &[], VerificationLevel::Read);
+}
+
+#[test]
+fn any_flipped_bit_of_a_segment_is_detected() {
+    flip_every_bit(|fixture| fixture.object(".seg"), &[5], VerificationLevel::Read);
+}
+
+#[test]
+fn any_flipped_bit_of_the_first_base_backup_is_detected() {
+    flip_every_bit(|fixture| fixture.base(5), &[9], VerificationLevel::Listed);
+}
+
+#[test]
+fn any_flipped_bit_of_the_last_base_backup_is_detected() {
+    flip_every_bit(|fixture| fixture.base(9), &[5], VerificationLevel::Listed);
 }
 
 /// A corrupt version number is not mistaken for a newer format, which would block all saves and
