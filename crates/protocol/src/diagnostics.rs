@@ -117,8 +117,6 @@ pub enum Role {
     RunAgain,
     /// A way to continue that needs the flags that it names. A command that rejects one leaves it out.
     Alternative,
-    /// Text that names flags, and whose alternatives are not marked, because it arrived without parts.
-    Unstructured,
     /// Text that is always shown. A role of a newer release is read as this one.
     #[default]
     #[serde(other)]

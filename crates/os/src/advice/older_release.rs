@@ -2,7 +2,7 @@
 //!
 //! This is the only code that finds the structure of advice in its sentences.
 
-use super::{Advice, Part};
+use super::Advice;
 use crate::command::ShellCommand;
 use rekindle_protocol::diagnostics::Role;
 
@@ -11,15 +11,10 @@ const RUN_AGAIN: &str = ". Then run this command again";
 
 /// Reads the text of a remedy.
 pub fn read(text: &str) -> Advice {
-    let advice = mark_run_again(text);
-    if advice.flags().next().is_some() { advice.in_role(Role::Unstructured) } else { advice }
-}
-
-fn mark_run_again(text: &str) -> Advice {
     match text.split_once(RUN_AGAIN) {
         Some((before, after)) => {
             let again = Advice::from(RUN_AGAIN).in_role(Role::RunAgain);
-            Advice::from(before).then(again).then(mark_run_again(after))
+            Advice::from(before).then(again).then(read(after))
         }
         None => text.into(),
     }
@@ -28,8 +23,8 @@ fn mark_run_again(text: &str) -> Advice {
 /// Removes the clauses that name a rejected flag from advice that came from [`read`]. A line that
 /// loses all its clauses stays as an empty line.
 ///
-/// Other advice has no such clause after [`Advice::without_alternatives`]. If it has one, a debug
-/// build panics, and a release build removes the clause.
+/// Other advice has no such clause after [`Advice::without_alternatives`], unless its author has
+/// forgotten to mark one.
 pub fn without_flags(advice: Advice, is_rejected: impl Fn(&str) -> bool) -> Advice {
     if !advice.flags().any(&is_rejected) {
         return advice;
@@ -54,10 +49,6 @@ pub fn without_flags(advice: Advice, is_rejected: impl Fn(&str) -> bool) -> Advi
     if kept == text {
         return advice;
     }
-    debug_assert!(
-        advice.parts.iter().any(|part| matches!(part, Part::Group(Role::Unstructured, _))),
-        "this command rejects a flag that is outside an advice::alternative: {text}"
-    );
     let suggestions = advice.suggestions().filter(|suggestion| {
         let line = ShellCommand::from(*suggestion).to_string();
         kept.contains(&line) || !text.contains(&line)
