@@ -27,7 +27,7 @@ pub struct Dispute {
 }
 
 impl Dispute {
-    /// The sentences that tell how to select each side. They continue a message or a remedy.
+    /// The sentences that tell how to select each side. They continue the description.
     pub fn flag_advice(&self) -> Advice {
         let Self { timeline, disputed_by: by, .. } = self;
         alternative(format!(

@@ -44,8 +44,7 @@ pub(super) fn ensure_undisputed(
          revision before the conflict. @{timeline}:{to} restores from the change log despite the \
          conflict"
     );
-    let failure = refuse_with_candidates(dispute.to_string(), candidates);
-    Err(failure.remedy(advice!(remedy, dispute.flag_advice())))
+    Err(refuse_with_candidates(dispute.to_string(), candidates).remedy(remedy))
 }
 
 /// The last base backup before a change of users or roles that no base backup of the history of

@@ -213,17 +213,22 @@ impl From<String> for Advice {
         let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '-';
         let mut parts = Vec::new();
         let mut plain = String::new();
-        let mut is_quoted = false;
+        // A dash or a backtick inside a path or a name has no meaning.
+        let (mut is_quoted, mut begins_word) = (false, true);
         for piece in text.split_inclusive(is_separator) {
             let (word, separator) = piece.split_at(piece.find(is_separator).unwrap_or(piece.len()));
             let name = word.strip_prefix("--");
-            if !is_quoted && name.is_some_and(|name| name.starts_with(char::is_lowercase)) {
+            if begins_word
+                && !is_quoted
+                && name.is_some_and(|name| name.starts_with(char::is_lowercase))
+            {
                 parts.extend([Part::Text(std::mem::take(&mut plain)), Part::Flag(word.to_owned())]);
             } else {
                 plain += word;
             }
             plain += separator;
-            is_quoted ^= separator == "`";
+            is_quoted ^= separator == "`" && (is_quoted || begins_word && word.is_empty());
+            begins_word = separator == "(" || separator.starts_with(char::is_whitespace);
         }
         parts.push(Part::Text(plain));
         Self { parts }
@@ -275,8 +280,8 @@ mod tests {
 
     #[test]
     fn flags_outside_commands_are_parts() {
-        let text = "--a=1 (--b-2), `x --c` a--d -- é--e";
-        assert_eq!(Vec::from_iter(Advice::from(text).flags()), ["--a", "--b-2", "--e"]);
+        let text = "--a=1 (--b-2), `x --c` a--d -- é--e /x/--f g`h --i";
+        assert_eq!(Vec::from_iter(Advice::from(text).flags()), ["--a", "--b-2", "--i"]);
         assert_eq!(Advice::from(text).to_string(), text);
     }
 
