@@ -232,10 +232,16 @@ fn leases_are_restored_from_log() {
     check(&archive);
 }
 
-/// The segment was created, but the following claim check failed. The retry must reuse that segment
-/// instead of creating a second one.
+/// The storage fails from each request of an append on. If the segment was created, the retry must
+/// reuse it instead of creating a second one.
 #[test]
 fn retried_append_does_not_duplicate_segment() {
+    let failed_appends = (1..).take_while(|request| retry_append_that_fails_at(*request)).count();
+    assert!(failed_appends > 1);
+}
+
+/// Returns whether the append has made that many requests.
+fn retry_append_that_fails_at(request: u64) -> bool {
     let mut following = Following::new();
     let faulty = FaultStore::new(Arc::new(InMemory::new()));
     let store = Store::from_backend(faulty.clone(), "place").unwrap();
@@ -245,13 +251,15 @@ fn retried_append_does_not_duplicate_segment() {
     let mut writer = archive.claim(base.facts.timeline, HOST, "here", now()).unwrap();
     following.write(1);
     let cut = cut(&following.keyspace, following.end + 1, following.end + 1);
-    // The first operation, which creates the segment, still succeeds.
-    faulty.fail(Fault::Error, When::From(faulty.operations() + 2));
-    writer.append(&cut, now()).unwrap_err();
+    faulty.fail(Fault::Error, When::From(faulty.operations() + request));
+    if writer.append(&cut, now()).is_ok() {
+        return false;
+    }
     faulty.heal();
     writer.append(&cut, now()).unwrap();
     let listed = archive.store().list("timelines").unwrap();
     assert_eq!(listed.iter().filter(|it| it.name.ends_with(".seg")).count(), 1, "{listed:?}");
+    true
 }
 
 /// A segment was written to another directory at the archive's path while the archive was
