@@ -352,13 +352,15 @@ fn a_journal_is_kept_until_it_can_start_a_timeline() {
         scene.days_later = days_later;
         scene.start(0, &["They are kept there"]);
         scene.write(1);
-        scene.captures[0].take().unwrap().stop();
+        scene.kill(0);
     }
     // The journal may hold keys that were erased since, so capture does not resume from it after a day.
     let journals = fs::read_dir(scene.path(HOSTS[0])).unwrap().map(|it| it.unwrap().path());
-    let own = journals.filter(|path| path.is_dir() && path.extension().is_none());
-    let firsts = own.filter_map(|path| Journal::open(&path, u64::MAX).unwrap().first());
-    assert!(firsts.map(rekindle_etcd::Revision::get).eq([3]));
+    let mut own = journals.filter(|path| path.is_dir() && path.extension().is_none());
+    let journal = Journal::open(&own.next().unwrap(), u64::MAX).unwrap();
+    let oldest = journal.entry_containing(journal.first().unwrap()).unwrap();
+    assert!(oldest.state_at > now(), "{oldest:?}");
+    drop(journal);
     scene.has_key = true;
     scene.start(0, &[]);
     scene.check();

@@ -189,11 +189,11 @@ fn reports_each_host_problem() {
     advice_clears(&own, "DataReadable", "");
     hosts.take_down(1, Host::end);
     finds(&own, "Down");
-    // Corrupt the start of several B+tree pages.
+    // Corrupt the start of every page after the meta pages. Which of them are in use varies.
     let database = host.data_dir.join("member/snap/db");
     let good = fs::read(&database).unwrap();
     let file = fs::File::options().write(true).open(&database).unwrap();
-    for page in 2..8 {
+    for page in 2..good.len() as u64 / 4096 {
         file.write_all_at(&[0xff; 64], page * 4096).unwrap();
     }
     finds(&own, "Damaged");
