@@ -164,7 +164,7 @@ impl<'a> Search<'a> {
         Ok(Self { archive, listing, entries: &journal.entries, link, ends })
     }
 
-    /// Whether `archive forget` has erased keys. An old journal could bring them back.
+    /// Whether `archive forget` has erased keys. An old journal could restore them.
     fn has_erased_keys(&self) -> Result<bool, Error> {
         let inventory = self.archive.inventory(self.ends.iter().map(|end| end.timeline))?;
         let mut segments = self.ends.iter().flat_map(|end| inventory.log(end.timeline));

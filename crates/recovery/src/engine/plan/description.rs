@@ -1,7 +1,7 @@
 //! Text for people that keeps its claims as values.
 //!
 //! Invariant: a claim enters a description only together with its sentence. The simulator checks the
-//! claims, so it checks what the user is told.
+//! claims, so it checks what the plan reports.
 
 use super::Step;
 use super::loss::{count, keys};
