@@ -150,6 +150,14 @@ pub fn told(output: &Output) -> String {
     format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
+/// Sets the clock of a command ahead or back. The `faketime` program is not used, because it fails
+/// if a killed process with the same ID has left its semaphore.
+pub fn shift_clock(command: &mut Command, days: i64) {
+    command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+    command.env("FAKETIME", format!("{days:+}d"));
+    command.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+}
+
 /// A cluster's client URLs, as the value of `--endpoints`.
 pub fn endpoints(cluster: &Cluster) -> String {
     cluster.client_urls().join(",")

@@ -1,6 +1,6 @@
 //! A cleanup job deletes an archive's oldest files. A backup whose data is left must be readable.
 
-use crate::harness::{BINARY, CleanEnv, done, exits, rekindle};
+use crate::harness::{done, exits, rekindle, shift_clock};
 use rekindle_archive::Identity;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_testkit::Version;
@@ -61,12 +61,10 @@ impl Scene {
     }
 
     fn command(&self, words: &[&str]) -> Command {
-        if self.days_ago == 0 {
-            return rekindle(words);
+        let mut command = rekindle(words);
+        if self.days_ago > 0 {
+            shift_clock(&mut command, -i64::from(self.days_ago));
         }
-        let mut command = Command::new("/usr/bin/faketime");
-        command.clean_env().env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        command.args(["-m", "-f", &format!("-{}d", self.days_ago), BINARY]).args(words);
         command
     }
 
