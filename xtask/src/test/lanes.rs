@@ -22,10 +22,13 @@ pub struct Lane {
     /// Fails with the reason if this machine cannot run the lane. The lane is then skipped.
     pub requires: fn() -> Result<()>,
     pub run: fn(&[String]) -> Result<Count>,
+    /// The preceding lane, if both run at the same time because this one mostly waits.
+    pub beside: Option<&'static str>,
 }
 
 const fn lane(name: &'static str, seconds: u64, run: fn(&[String]) -> Result<Count>) -> Lane {
-    Lane { name, budget: Duration::from_secs(seconds), requires: || Ok(()), run }
+    let budget = Duration::from_secs(seconds);
+    Lane { name, budget, requires: || Ok(()), run, beside: None }
 }
 
 /// All lanes, in execution order.
@@ -40,7 +43,7 @@ pub const LANES: &[Lane] = &[
     lane("unit", 260, unit),
     lane("doc", 40, doc),
     lane("real", 800, real),
-    Lane { requires: disasters::machine_is_fit, ..lane("seeds", 240, seeds) },
+    Lane { requires: disasters::machine_is_fit, beside: Some("real"), ..lane("seeds", 240, seeds) },
 ];
 
 fn setup(_: &[String]) -> Result<Count> {
@@ -124,7 +127,7 @@ fn real(filters: &[String]) -> Result<Count> {
     two_at_a_time(targets, |target| {
         // The load decides how many of these threads run: see `crates/testkit/src/admission.rs`.
         let (threads, shown) =
-            if target == "real" { (6 * cores, Shown::ByLine) } else { (cores, Shown::ByBinary) };
+            if target == "real" { (8 * cores, Shown::ByLine) } else { (cores, Shown::ByBinary) };
         let mut cargo = cargo_test(&["--test", &target]);
         cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
         count_possible_tests(cargo, &exclusions, shown)

@@ -8,7 +8,9 @@ mod lanes;
 mod libtest;
 mod needs;
 
+use std::panic::resume_unwind;
 use std::process::ExitCode;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -32,7 +34,7 @@ Lanes, in this order. A lane that exceeds its time budget prints a warning:
   unit    260 s  tests of libraries, binaries and tests/*.rs; includes tidy
   doc      40 s  examples in documentation
   real    800 s  tests/real*.rs: the integration tests that run real servers and tools
-  seeds   240 s  a few fixed seeds of `cargo xtask disasters` and `protection`; skipped without root and network namespaces
+  seeds   240 s  a few fixed seeds of `cargo xtask disasters` and `protection`, beside `real`; skipped without root and network namespaces
 
 With a FILTER, runs the setup, unit and real lanes, and only the tests whose names contain it.
 Missing tools are reported before the first lane. Tests named needs_root_* require root, and those
@@ -55,11 +57,9 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     let needed = lanes.iter().map(|lane| needs::programs(lane.name)).collect::<Result<Vec<_>>>()?;
     prerequisites::check("test", &needed.concat())?;
     let mut reports = Vec::new();
-    for lane in lanes {
-        let report = run_lane(lane, &filters);
-        let stop = lane.name == "setup" && report.count.failed > 0;
-        reports.push(report);
-        if stop {
+    for together in lanes.chunk_by(|one, next| next.beside == Some(one.name)) {
+        reports.extend(run_lanes(together, &filters));
+        if reports.iter().any(|report| report.name == "setup" && report.count.failed > 0) {
             break; // Without its servers and crates, every other lane fails for the same reason.
         }
     }
@@ -78,6 +78,18 @@ fn choose(names: &[String], filtered: bool) -> Result<Vec<&'static Lane>> {
         _ => names.iter().any(|name| name == lane.name),
     };
     Ok(LANES.iter().filter(wanted).collect())
+}
+
+/// Runs the lanes at the same time.
+fn run_lanes(lanes: &[&Lane], filters: &[String]) -> Vec<Report> {
+    thread::scope(|threads| {
+        let running =
+            Vec::from_iter(lanes.iter().map(|it| threads.spawn(|| run_lane(it, filters))));
+        running
+            .into_iter()
+            .map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
+    })
 }
 
 fn run_lane(lane: &Lane, filters: &[String]) -> Report {
@@ -197,6 +209,7 @@ unit      101.0 s    100 s  40 passed, warning: over budget
     #[test]
     fn a_lane_that_the_machine_cannot_run_is_reported_as_skipped() {
         let lane = Lane {
+            beside: None,
             name: "seeds",
             budget: Duration::from_secs(100),
             requires: || bail!("it requires root"),
