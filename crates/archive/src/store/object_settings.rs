@@ -182,7 +182,7 @@ impl Store {
         let Some(class) = &self.inner.offline_class else { return Ok(()) };
         let cause = format!(
             "an archive cannot use the storage class {class}, because backups must be readable \
-             without delay. Choose another class with --storage-class"
+             without delay. Choose another storage class"
         );
         Err(invalid_option(self.location(), &cause))
     }

@@ -42,6 +42,8 @@ enum Part {
     Mention(&'static str),
     /// Parts that a caller may leave out together.
     Group(Role, Advice),
+    /// Shows that the advice includes text from [`older_release::read`], which has no groups.
+    Unstructured,
 }
 
 /// A way to continue that needs the flags that it names. It includes the punctuation that joins it
@@ -99,7 +101,7 @@ impl Advice {
 
     /// Whether the advice has a flag, a suggestion or a [`mention`].
     pub fn needs_command_line(&self) -> bool {
-        self.leaves().into_iter().any(|part| !matches!(part, Part::Text(_)))
+        self.leaves().into_iter().any(|part| !matches!(part, Part::Text(_) | Part::Unstructured))
     }
 
     /// Replaces each suggestion.
@@ -258,7 +260,7 @@ impl Display for Advice {
         self.parts.iter().try_for_each(|part| match part {
             Part::Text(text) | Part::Flag(text) => f.write_str(text),
             Part::Command(suggestion) => write!(f, "`{}`", ShellCommand::from(suggestion)),
-            Part::Described(_) => Ok(()),
+            Part::Described(_) | Part::Unstructured => Ok(()),
             Part::Mention(subcommand) => write!(f, "`rekindle {subcommand}`"),
             Part::Group(_, group) => group.fmt(f),
         })

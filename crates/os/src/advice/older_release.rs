@@ -2,7 +2,7 @@
 //!
 //! This is the only code that finds the structure of advice in its sentences.
 
-use super::Advice;
+use super::{Advice, Part};
 use crate::command::ShellCommand;
 use rekindle_protocol::diagnostics::Role;
 
@@ -11,22 +11,27 @@ const RUN_AGAIN: &str = ". Then run this command again";
 
 /// Reads the text of a remedy.
 pub fn read(text: &str) -> Advice {
+    let mut advice = mark_run_again(text);
+    if advice.flags().next().is_some() {
+        advice.parts.push(Part::Unstructured);
+    }
+    advice
+}
+
+fn mark_run_again(text: &str) -> Advice {
     match text.split_once(RUN_AGAIN) {
         Some((before, after)) => {
             let again = Advice::from(RUN_AGAIN).in_role(Role::RunAgain);
-            Advice::from(before).then(again).then(read(after))
+            Advice::from(before).then(again).then(mark_run_again(after))
         }
         None => text.into(),
     }
 }
 
 /// Removes the clauses that name a rejected flag from advice that came from [`read`]. A line that
-/// loses all its clauses stays as an empty line.
-///
-/// Other advice has no such clause after [`Advice::without_alternatives`], unless its author has
-/// forgotten to mark one.
+/// loses all its clauses stays as an empty line. Other advice is not changed.
 pub fn without_flags(advice: Advice, is_rejected: impl Fn(&str) -> bool) -> Advice {
-    if !advice.flags().any(&is_rejected) {
+    if !advice.leaves().contains(&&Part::Unstructured) {
         return advice;
     }
     let names_flag = |text: &str| Advice::from(text).flags().any(&is_rejected);
@@ -69,5 +74,12 @@ mod tests {
         let text = "free some space. Then run this command again. Or wait";
         assert_eq!(read(text).to_string(), text);
         assert_eq!(read(text).without_run_again().to_string(), "free some space. Or wait");
+    }
+
+    #[test]
+    fn only_text_of_an_older_release_is_cut() {
+        let text = "wait. Then delete the member named --spool";
+        assert_eq!(without_flags(text.into(), |_| true), text.into());
+        assert_eq!(without_flags(read(text), |_| true).to_string(), "wait");
     }
 }

@@ -473,7 +473,7 @@ fn explain_key_error(error: &Error) -> Option<(Code, Advice)> {
                 rekey().arg("--dry-run").purpose("show the current keys and the plan")
             ),
         ),
-        Error::Rekey(_) => (Code::Usage, "see `rekindle archive rekey --help`".into()),
+        Error::Rekey(_) => (Code::Usage, advice!("see ", advice::mention("archive rekey --help"))),
         _ => return None,
     })
 }
