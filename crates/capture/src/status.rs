@@ -129,6 +129,8 @@ pub enum CaptureEvent {
         archive: usize,
         /// Cluster ID of the old timeline.
         cluster: ClusterId,
+        /// The timeline that has the changes.
+        timeline: TimelineId,
         /// Last revision of the old timeline.
         until: Revision,
     },
@@ -143,6 +145,11 @@ pub enum CaptureEvent {
         until: Revision,
         /// Whether the key versions could be compared.
         has_key: bool,
+    },
+    /// The spool had no room to set an old journal aside at startup, so its oldest entries were deleted.
+    BacklogTrimmed {
+        /// The last revision that was deleted.
+        until: Revision,
     },
     /// Shutdown has started. Received changes are written first.
     Stopping,

@@ -22,7 +22,8 @@ impl Histories {
             let archive =
                 if archive.is_encrypted() { unlock(context, archive, keys).ok()? } else { archive };
             let (catalog, mut seen) = (Catalog::read(&archive).ok()?, BTreeSet::new());
-            let newest = catalog.bases().iter().rev().filter(|base| seen.insert(base.timeline()));
+            let bases = catalog.bases().iter().rev().filter(|base| !base.is_detached());
+            let newest = bases.filter(|base| seen.insert(base.timeline()));
             let newest = newest.take(TIMELINES_MAX).map(|base| (archive.clone(), base.clone()));
             Some(newest.collect::<Vec<_>>())
         };

@@ -346,7 +346,8 @@ fn list_restore_points(
         looked.points.bases.iter().filter(|base| names.contains_key(&base.id)).copied().collect();
     let known: std::collections::BTreeSet<_> = bases.iter().map(|base| base.id).collect();
     let new = names.iter().filter(|(id, _)| !known.contains(id)).map(|(_, found)| found.clone());
-    let new = archive.read_base_headers(new.collect())?;
+    let mut new = archive.read_base_headers(new.collect())?;
+    new.bases.retain(|base| !base.is_detached());
     bases.extend(new.bases.iter().map(point_of));
     looked.base_revisions.retain(|id, _| names.contains_key(id));
     for base in &new.bases {

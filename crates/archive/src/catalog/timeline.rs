@@ -6,6 +6,7 @@ use crate::format::header::Moment;
 use crate::format::{DigestDomain, TimelineId};
 use crate::json::{FORMAT_VERSION, MAX_JSON_BYTES, format_time, from_json, to_json};
 use crate::names;
+use crate::plan::entry::BaseEntry;
 use crate::store::StoreErrorKind;
 use rekindle_etcd::{ClusterId, Revision};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ pub(crate) const UNCONFIRMED_REASON: &str =
 /// The `reason` of a timeline whose cluster is known to have left the parent.
 pub(crate) const RESTORED_REASON: &str =
     "the cluster was restored: its data differs from the archive";
+/// The `reason` of a [detached](BaseEntry::is_detached) timeline.
+const DETACHED_REASON: &str = "a journal has changes that differ from those of a later history";
 /// The text that release 474910f wrote instead of [`UNCONFIRMED_REASON`], also after a rollback.
 const FIRST_UNCONFIRMED_REASON: &str =
     "nothing shows that the cluster has what was followed before";
@@ -62,7 +65,23 @@ pub(crate) struct TimelineOrigin {
     pub reason: &'static str,
 }
 
+impl BaseEntry {
+    /// Whether this is the base backup of a detached timeline, which keeps changes that reached the
+    /// archive after a later history. It is never a cluster's present history, and is read only
+    /// if the user names it.
+    pub fn is_detached(&self) -> bool {
+        self.revision() >= Revision::FIRST
+            && TimelineOrigin::detached(self.revision()).id(self.cluster()) == self.timeline()
+    }
+}
+
 impl TimelineOrigin {
+    /// The origin of a detached timeline. No other has a fork revision but no parent, so the header
+    /// of its base backup identifies it.
+    pub(crate) fn detached(base: Revision) -> Self {
+        Self { parent: None, fork_revision: base, reason: DETACHED_REASON }
+    }
+
     pub(crate) fn id(self, cluster: ClusterId) -> TimelineId {
         let parent = self.parent.map_or([0; 16], |parent| parent.0);
         let parts =
@@ -76,7 +95,7 @@ impl TimelineOrigin {
 
 impl Archive {
     /// The cluster's current timeline: the newest one that is not the parent of another timeline
-    /// with a base backup. Clocks alone cannot determine it.
+    /// with a base backup, and is not detached. Clocks alone cannot determine it.
     pub(crate) fn current_timeline(
         &self,
         listing: &Listing,
@@ -87,7 +106,8 @@ impl Archive {
             facts.filter(|facts| facts.cluster == cluster).map(|facts| facts.timeline)
         };
         let all: BTreeSet<_> = of_cluster().collect();
-        let mut left = BTreeSet::new();
+        let detached = listing.bases.iter().filter(|base| base.is_detached());
+        let mut left: BTreeSet<_> = detached.map(BaseEntry::timeline).collect();
         for timeline in all.iter().filter(|_| all.len() > 1) {
             left.extend(self.parent_of(*timeline)?.map(|(parent, _)| parent));
         }

@@ -6,14 +6,15 @@
 //! The journal is not changed, so a capture may be running. A writer's claim is taken over at once,
 //! which loses nothing: the writer notices after its next segment.
 
-use super::branch::{Branch, Comparison};
+use super::branch::{Branch, BranchKind, Comparison};
 use super::continuation::SIMULTANEOUS_MS;
 use super::{ArchiveLink, JournalContents, JournalEntry, JournalView, LogEnd, WatchedPeriod};
 use crate::catalog::{Archive, Listing, object};
 use crate::error::Error;
-use crate::format::TimelineId;
 use crate::format::header::Moment;
+use crate::format::{ObjectFacts, TimelineId};
 use crate::plan::cover::SegmentEntry;
+use crate::read::log_tail;
 use rekindle_etcd::{ClusterId, Revision};
 use std::cmp::Reverse;
 
@@ -44,11 +45,11 @@ impl Backlog {
     ) -> Result<Option<Self>, Error> {
         let Some(newest) = journal.newest() else { return Ok(None) };
         let search = Search::new(archive, journal, newest)?;
-        if !newest.is_old(now) || !search.has_erased_keys()? {
+        if search.may_upload(newest, now)? {
             if let Some(backlog) = search.continuation(newest)? {
                 return Ok(Some(backlog));
             }
-            if let Some(backlog) = search.branch(newest)? {
+            if let Some(backlog) = search.branch(newest, BranchKind::Child)? {
                 return Ok(Some(backlog));
             }
         }
@@ -56,6 +57,21 @@ impl Backlog {
         let own = search.ends.iter().find(|end| Some(end.timeline) == current);
         let own = own.filter(|end| search.link.names(end.timeline) && end.last < newest.last);
         Ok(own.map(|end| Self::after(end, &[])))
+    }
+
+    /// Plans a detached timeline for a journal that differs from the archive, and for which
+    /// [`Self::find`] has found nothing to deliver. Needs the private key.
+    pub fn detach(
+        archive: &Archive,
+        journal: &JournalContents,
+        now: Moment,
+    ) -> Result<Option<Self>, Error> {
+        let Some(newest) = journal.newest() else { return Ok(None) };
+        let search = Search::new(archive, journal, newest)?;
+        if !search.may_upload(newest, now)? {
+            return Ok(None);
+        }
+        search.branch(newest, BranchKind::Detached)
     }
 
     /// Whether the archive has received the journal's last changes, so that it may be deleted.
@@ -164,12 +180,16 @@ impl<'a> Search<'a> {
         Ok(Self { archive, listing, entries: &journal.entries, link, ends })
     }
 
-    /// Whether `archive forget` has erased keys. An old journal could restore them.
-    fn has_erased_keys(&self) -> Result<bool, Error> {
+    /// False for an old journal if `archive forget` has erased keys, because it could restore them.
+    fn may_upload(&self, newest: &JournalEntry, now: Moment) -> Result<bool, Error> {
+        if !newest.is_old(now) {
+            return Ok(true);
+        }
         let inventory = self.archive.inventory(self.ends.iter().map(|end| end.timeline))?;
         let mut segments = self.ends.iter().flat_map(|end| inventory.log(end.timeline));
-        Ok(self.listing.bases.iter().any(|base| base.header.facts.has_erased)
-            || segments.any(SegmentEntry::is_redacted))
+        let has_erased = self.listing.bases.iter().any(|base| base.header.facts.has_erased)
+            || segments.any(SegmentEntry::is_redacted);
+        Ok(!has_erased)
     }
 
     /// The entries without a gap that include `revision`.
@@ -205,14 +225,31 @@ impl<'a> Search<'a> {
                 || bases.any(|it| it.timeline() == end.timeline && it.time() <= newest.state_at);
             let has_ended = end.time().0.saturating_add(SIMULTANEOUS_MS) < newest.state_at.0;
             let run = self.run_with(end.timeline, newest.last);
-            if has_begun
-                && !has_ended
-                && self.comparison(&run).is_same_at(newest.last)? != Some(false)
-            {
+            if !has_begun || has_ended {
+                continue;
+            }
+            let is_same = match self.comparison(&run).is_same_at(newest.last)? {
+                Some(is_same) => is_same,
+                None => self.archive.can_decrypt() || !self.may_follow_revert(end, newest)?,
+            };
+            if is_same {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Whether a timeline has received the journal's last revision at another time, and in another
+    /// raft term. etcd holds an election when it starts from an earlier disk.
+    fn may_follow_revert(&self, end: &LogEnd, newest: &JournalEntry) -> Result<bool, Error> {
+        let mut segments = self.archive.readable_log(end.timeline)?;
+        segments.retain(|segment| (segment.first..=segment.last).contains(&newest.last));
+        let is_alike = |facts: ObjectFacts| {
+            facts.term == newest.source.term
+                || facts.state_at.0.abs_diff(newest.state_at.0) <= SIMULTANEOUS_MS.unsigned_abs()
+        };
+        let headers = log_tail::headers(self.archive, &segments).into_iter().flatten();
+        Ok(!segments.is_empty() && !headers.map(|header| header.facts).any(is_alike))
     }
 
     /// The entries that continue the end of an existing timeline.
@@ -266,22 +303,25 @@ impl<'a> Search<'a> {
         Ok(is_continued.then_some(limit.unwrap_or(Revision::MAX)))
     }
 
-    /// The entries that differ from a timeline, and were received after its end. The cluster has
-    /// then returned to the past. Changes from before the end may come from a corrupt member.
-    fn branch(&self, newest: &JournalEntry) -> Result<Option<Backlog>, Error> {
-        let has_ended = |end: &&LogEnd| newest.state_at > end.time();
-        for end in self.ends.iter().filter(has_ended).filter(|_| self.link.timeline().is_some()) {
+    /// The entries that differ from a timeline. They start a child only if they were received after
+    /// its end, because the cluster has then returned to the past.
+    fn branch(&self, newest: &JournalEntry, kind: BranchKind) -> Result<Option<Backlog>, Error> {
+        let may_branch = |end: &LogEnd, received: Option<Moment>| {
+            kind == BranchKind::Detached
+                || self.link.timeline().is_some() && received > Some(end.time())
+        };
+        for end in self.ends.iter().filter(|end| may_branch(end, Some(newest.state_at))) {
             let last = end.last.min(newest.last);
             let run = self.run_with(end.timeline, last);
             let comparison = self.comparison(&run);
             let Some(difference) = comparison.first_difference(last)? else { continue };
-            if run.received_at(difference)? <= Some(end.time()) {
+            if !may_branch(end, run.received_at(difference)?) {
                 continue;
             }
             if self.is_archived(newest)? {
                 return Ok(None);
             }
-            let Some(branch) = comparison.branch_before(difference)? else { continue };
+            let Some(branch) = comparison.branch_before(difference, kind)? else { continue };
             let (timeline, archived) = branch.end();
             let limit = self.link.writer_of(end.timeline).and_then(|link| link.until);
             let is_next = |entry: &&JournalEntry| {

@@ -112,11 +112,15 @@ impl Comparison<'_> {
 
     /// Plans a timeline that the journal continues. `None` if nothing before `difference` is known
     /// to be common, or if the journal starts too late.
-    pub(super) fn branch_before(&self, difference: Revision) -> Result<Option<Branch>, Error> {
+    pub(super) fn branch_before(
+        &self,
+        difference: Revision,
+        kind: BranchKind,
+    ) -> Result<Option<Branch>, Error> {
         let Some(common) = Revision::new(difference.get() - 1) else { return Ok(None) };
-        let Some(base) = self.bases().rfind(|base| base.revision() <= common) else {
-            return Ok(None);
-        };
+        let mut bases = self.bases().rev().filter(|base| base.revision() <= common);
+        let start = bases.find_map(|base| Some((base, self.unused_origin(base, common, kind)?)));
+        let Some((base, origin)) = start else { return Ok(None) };
         let log = self.archive.readable_log(self.run.timeline)?;
         let slices = base.revision().later(1).map(|next| cover_from(&log, next));
         let segments = slices.into_iter().flatten().map(|slice| slice.segment.clone());
@@ -126,20 +130,37 @@ impl Comparison<'_> {
         if !has_next || self.is_same_at(common)? != Some(true) {
             return Ok(None);
         }
-        let origin = |fork_revision| TimelineOrigin {
+        let base = base.clone();
+        let began = self.run.received_at(difference)?;
+        Ok(began.map(|began| Branch { origin, began, base, segments, last }))
+    }
+
+    /// The origin of a new timeline with a copy of `base`. The cluster may have returned to the same
+    /// revision before, and an origin has one ID.
+    fn unused_origin(
+        &self,
+        base: &BaseEntry,
+        common: Revision,
+        kind: BranchKind,
+    ) -> Option<TimelineOrigin> {
+        let is_unused = |origin: &TimelineOrigin| {
+            let id = origin.id(base.cluster());
+            self.listing.bases.iter().all(|other| other.timeline() != id)
+        };
+        let child = |fork_revision| TimelineOrigin {
             parent: Some(self.run.timeline),
             fork_revision,
             reason: RESTORED_REASON,
         };
-        // The cluster may have returned to the same revision before, and a fork has one ID.
-        let is_unused = |origin: &TimelineOrigin| {
-            let id = origin.id(base.header.facts.cluster);
-            self.listing.bases.iter().all(|base| base.timeline() != id)
-        };
-        let origin = (1..=common.get()).rev().filter_map(Revision::new).map(origin).find(is_unused);
-        let began = self.run.received_at(difference)?;
-        let base = base.clone();
-        Ok(origin.zip(began).map(|(origin, began)| Branch { origin, began, base, segments, last }))
+        match kind {
+            BranchKind::Child if base.is_detached() => None,
+            BranchKind::Child => {
+                (1..=common.get()).rev().filter_map(Revision::new).map(child).find(is_unused)
+            }
+            BranchKind::Detached => {
+                Some(TimelineOrigin::detached(base.revision())).filter(is_unused)
+            }
+        }
     }
 }
 
@@ -158,6 +179,15 @@ fn last_records(
         }
     }
     Ok(recent)
+}
+
+/// How a new timeline relates to the one that its journal differs from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BranchKind {
+    /// The cluster has left that timeline for the new one.
+    Child,
+    /// That timeline remains the cluster's history. See [`BaseEntry::is_detached`].
+    Detached,
 }
 
 /// A new timeline that starts with the common past of its parent and a journal.
@@ -187,8 +217,10 @@ impl Branch {
             let id = object::random_id()?;
             let mut facts = ObjectFacts { timeline, id, new_bytes: 0, ..opened.header.facts };
             let name = if kind == ObjectKind::Base {
-                // Timelines are ordered by their base backups, and this one follows its parent's end.
-                facts.state_at = Moment(self.began.0.saturating_sub(1));
+                // Timelines are ordered by their base backups. A child follows its parent's end, and
+                // the copy in a detached timeline precedes its original.
+                let next = if self.origin.parent.is_some() { self.began } else { facts.state_at };
+                facts.state_at = Moment(next.0.saturating_sub(1));
                 facts.ended_at = facts.state_at;
                 names::base(timeline, facts.last, facts.index, id)
             } else {

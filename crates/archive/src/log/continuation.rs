@@ -62,7 +62,10 @@ impl JournalView {
 
     /// Whether the journal was at the revision of the newest base backup when that was taken.
     fn was_at_base(&self, end: &LogEnd) -> bool {
-        let latest = end.base_at.0.saturating_add(SIMULTANEOUS_MS);
+        // A capture that catches up after the base backup has not seen the cluster at that time.
+        let is_late = self.entry_containing(end.base).map(|it| it.was_received_late(end.base));
+        let delay = if matches!(is_late, Some(Ok(false))) { SIMULTANEOUS_MS } else { 0 };
+        let latest = end.base_at.0.saturating_add(delay);
         matches!(self.received_at(end.base), Ok(Some(reached)) if reached.0 <= latest)
             && !self.had_passed(end.base, end.base_at)
     }

@@ -437,12 +437,21 @@ impl Journal {
         Ok(())
     }
 
-    /// Moves the contents to `directory` with a single rename, replacing anything there, and
-    /// continues with an empty journal.
-    ///
-    /// # Errors
-    /// [`Error::Spool`]. This journal is unchanged after an error.
-    pub fn rotate_to(&mut self, directory: &Path) -> Result<(), Error> {
+    /// Moves the contents to `directory`, replacing anything there, and continues with an empty
+    /// journal. A full disk must not prevent new backups, so the oldest entries are deleted until the
+    /// move succeeds. Returns the last revision that was deleted, or that was only in memory.
+    pub fn retire_to(&mut self, directory: &Path) -> Result<Option<Revision>, Error> {
+        let mut lost = self.entries.iter().rfind(|it| it.is_in_memory()).map(|it| it.last);
+        while self.rotate_to(directory).is_err() {
+            let Some(oldest) = self.entries.front() else { return self.clear().map(|()| lost) };
+            lost = lost.max(Some(oldest.last));
+            self.evict_oldest()?;
+        }
+        Ok(lost)
+    }
+
+    /// Moves the contents with a single rename. This journal is unchanged after an error.
+    fn rotate_to(&mut self, directory: &Path) -> Result<(), Error> {
         let next = self.directory.with_extension(NEXT_EXTENSION);
         for old in [directory, &next] {
             match std::fs::remove_dir_all(old) {

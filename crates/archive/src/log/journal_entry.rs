@@ -235,6 +235,13 @@ impl JournalEntry {
         Ok(meta.times.time_of(revision).map(|seen| seen.at))
     }
 
+    /// Whether a revision existed before it was received, as after a restart of capture.
+    pub(super) fn was_received_late(&self, revision: Revision) -> Result<bool, Error> {
+        let pending = self.read()?;
+        let (meta, _) = segment::parse(&pending.content).map_err(|error| self.corrupt(&error))?;
+        Ok(meta.unobserved_range_end(revision).is_some())
+    }
+
     /// The records of the entry's last revision.
     pub fn last_records(&self) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
         self.records_from(self.last)

@@ -77,7 +77,7 @@ impl<'a> Candidates<'a> {
         id_of: impl Fn(&'a BaseEntry) -> TimelineId,
     ) -> Result<Self, Error> {
         let mut bases: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for base in catalog.bases() {
+        for base in catalog.bases().iter().filter(|base| !base.is_detached()) {
             bases.entry(id_of(base)).or_default().push(base);
         }
         let mut all = Vec::new();

@@ -174,12 +174,12 @@ impl<'a> Catalog<'a> {
         &self.listing.bases
     }
 
-    /// The base backups of a cluster, oldest first.
+    /// The base backups of a cluster, oldest first, except those of detached timelines.
     pub fn bases_of_cluster(
         &self,
         cluster: ClusterId,
     ) -> impl DoubleEndedIterator<Item = &BaseEntry> + Clone {
-        self.bases().iter().filter(move |base| base.cluster() == cluster)
+        self.bases().iter().filter(move |base| base.cluster() == cluster && !base.is_detached())
     }
 
     /// The base backups of a timeline, oldest first.

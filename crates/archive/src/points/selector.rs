@@ -65,11 +65,13 @@ impl Selector {
         self.timeline.is_some() || self.base.is_some()
     }
 
-    /// Whether a base backup has the named cluster, timeline and file name.
+    /// Whether a base backup has the named cluster, timeline and file name. A detached timeline must
+    /// be named.
     pub(super) fn is_in_scope(&self, base: &BaseEntry) -> bool {
         self.cluster.is_none_or(|cluster| cluster == base.cluster())
             && self.timeline.is_none_or(|timeline| timeline == base.timeline())
             && self.base.as_ref().is_none_or(|name| name == base.file_name())
+            && (self.names_timeline() || !base.is_detached())
     }
 
     /// Whether a base backup is in scope, and is at the revision or not after the time.

@@ -44,7 +44,17 @@ pub fn cut_at(
     keyspace: &Keyspace,
     first: i64,
     last: i64,
+    at: impl FnMut(i64) -> Moment,
+) -> PendingSegment {
+    cut_received(keyspace, (first, last), at, false)
+}
+
+/// Like [`cut_at`]. A capture receives revisions late while it catches up.
+pub fn cut_received(
+    keyspace: &Keyspace,
+    (first, last): (i64, i64),
     mut at: impl FnMut(i64) -> Moment,
+    is_late: bool,
 ) -> PendingSegment {
     let mut cutter = SegmentBuilder::new(revision(first));
     for number in first..=last {
@@ -60,6 +70,9 @@ pub fn cut_at(
             })
             .collect();
         cutter.add(&changes, at(number)).unwrap();
+        if is_late {
+            cutter.mark_last_unobserved();
+        }
     }
     let end = at(last);
     cutter.take_segment(witness(), end).unwrap()

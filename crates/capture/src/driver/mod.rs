@@ -350,22 +350,19 @@ impl Driver {
     /// Starts a new journal. The old one may have changes that exist nowhere else, so it is kept
     /// for [`OldJournals`].
     fn retire_journal(&mut self, emit: &mut dyn FnMut(CaptureEvent)) -> Result<(), Error> {
-        let Some((first, last)) = self.journal.first().zip(self.journal.last()) else {
-            return Ok(self.journal.clear()?);
-        };
+        let Some(first) = self.journal.first() else { return Ok(self.journal.clear()?) };
         let directory = journals::retired_directory(self.journal.directory(), (self.now)());
-        if self.journal.rotate_to(&directory).is_ok() {
-            self.old_journals.on_retired();
-            return Ok(());
-        }
-        // The spool may be full. An archive that was never reached may lack the whole journal.
+        let lost = self.journal.retire_to(&directory)?;
+        self.old_journals.on_retired();
+        let Some(last) = lost else { return Ok(()) };
+        // An archive that was never reached may lack the whole journal.
         for (archive, destination) in self.destinations.iter().enumerate() {
             let first = self.machine.written(archive).and_then(|end| end.later(1)).unwrap_or(first);
             if first <= last && !destination.status.is_standby {
                 emit(CaptureEvent::Notice(Notice::Gap { archive, first, last }));
             }
         }
-        Ok(self.journal.clear()?)
+        Ok(())
     }
 
     /// Returns the journal up to revision `last`, with the evidence that it continues the timeline

@@ -154,9 +154,10 @@ impl Uploader {
         let contents = if is_own { own.clone() } else { open()?.contents().map_err(drop)? };
         let mut remaining: BTreeSet<_> = contents.archives().collect();
         let linked = remaining.len();
-        let is_related = contents.newest().is_some() && linked > 0;
         let mut is_complete = true;
-        for (index, opener) in self.openers.iter().enumerate().filter(|_| is_related) {
+        for (index, opener) in
+            self.openers.iter().enumerate().filter(|_| contents.newest().is_some())
+        {
             let state = states.entry(index).or_default();
             if state.is_due() {
                 let task = Task { uploader: self, index, directory, contents: &contents, is_own };
@@ -177,7 +178,7 @@ impl Uploader {
         let is_own_archive = linked == 0 || remaining.len() < linked;
         let has_expired = newest.is_old((self.now)()) && is_complete && is_own_archive;
         if is_retired(directory) {
-            let is_useless = has_expired || is_related && remaining.is_empty();
+            let is_useless = has_expired || linked > 0 && remaining.is_empty();
             return Ok(is_useless && std::fs::remove_dir_all(directory).is_ok());
         }
         Ok(has_expired && !is_own && open()?.clear().is_ok())
@@ -198,12 +199,19 @@ impl Task<'_> {
     fn run(&self, archive: Archive, before: Upload) -> Result<Upload, Error> {
         let Uploader { unlock, settings, host, now, .. } = self.uploader;
         let complete = Upload::Complete(archive.id());
-        let belongs = self.contents.archives().any(|id| id == archive.id());
-        let Some(newest) = self.contents.newest().filter(|_| belongs) else { return Ok(complete) };
+        let Some(newest) = self.contents.newest() else { return Ok(complete) };
         let (cluster, until) = (newest.source.cluster, newest.last);
         let written = self.contents.link_to(archive.id()).writer.map(|link| link.timeline);
         // Another process may have started a timeline while capture was stopped.
         if self.is_own && (written.is_none() || archive.current_timeline_of(cluster)? == written) {
+            return Ok(complete);
+        }
+        // A journal has no link before its first base backup, which may never have been written.
+        let belongs = match self.contents.archives().next() {
+            Some(_) => self.contents.archives().any(|id| id == archive.id()),
+            None => archive.current_timeline_of(cluster)?.is_some(),
+        };
+        if !belongs {
             return Ok(complete);
         }
         let archive = if self.is_own { archive } else { unlock(archive) };
@@ -211,10 +219,14 @@ impl Task<'_> {
         let is_relevant = |backlog: &Backlog| {
             backlog.is_deliverable() && (!self.is_own || Some(backlog.timeline()) == written)
         };
-        let Some(backlog) = backlog.filter(is_relevant) else {
-            let is_complete = self.is_own || Backlog::is_empty(&archive, self.contents)?;
-            return Ok(if is_complete { complete } else { self.keep(&archive, until) });
+        let backlog = match backlog.filter(is_relevant) {
+            None if self.is_own || Backlog::is_empty(&archive, self.contents)? => {
+                return Ok(complete);
+            }
+            None => Backlog::detach(&archive, self.contents, now())?.filter(is_relevant),
+            found => found,
         };
+        let Some(backlog) = backlog else { return Ok(self.keep(&archive, until)) };
         // A writer that is still running has the same changes, and must not be disturbed.
         let activity = archive.activity(backlog.timeline())?;
         if activity.claim.as_ref().is_some_and(|claim| !claim.is_released) {
@@ -232,8 +244,8 @@ impl Task<'_> {
         }
         let reached = backlog.deliver(&archive, host, *now)?;
         if reached > backlog.archived() {
-            let archive = self.index;
-            self.emit(CaptureEvent::BacklogUploaded { archive, cluster, until: reached });
+            let (archive, timeline) = (self.index, backlog.timeline());
+            self.emit(CaptureEvent::BacklogUploaded { archive, cluster, timeline, until: reached });
         }
         // What follows a gap in the journal may continue another timeline.
         Ok(match reached {

@@ -123,9 +123,10 @@ impl CaptureContext {
         let directory = journals::directory(&self.spool, target.cluster, (self.now)());
         let mut journal = self.open_journal(&directory)?;
         if journal.newest().is_some_and(|newest| newest.is_old((self.now)())) {
-            // The spool may be full, which must not prevent new backups.
             let retired = journals::retired_directory(&directory, (self.now)());
-            journal.rotate_to(&retired).or_else(|_| journal.clear())?;
+            if let Some(until) = journal.retire_to(&retired)? {
+                emit(CaptureEvent::BacklogTrimmed { until });
+            }
         }
         let machine = Machine::new(self.settings, target.openers.len(), read_tail(&journal)?);
         let machine = machine.with_recent(read_recent(&journal));

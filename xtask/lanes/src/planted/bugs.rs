@@ -196,8 +196,8 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "an old journal is uploaded although it may hold erased records",
         file: "crates/archive/src/log/backlog.rs",
-        right: "        if !newest.is_old(now) || !search.has_erased_keys()? {",
-        wrong: "        if !newest.is_old(now) || !search.has_erased_keys()? || true {",
+        right: "        Ok(!has_erased)",
+        wrong: "        Ok(!has_erased || true)",
         tests: LOG,
     },
     Bug {

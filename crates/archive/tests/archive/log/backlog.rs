@@ -1,9 +1,14 @@
 //! Tests of delivering a journal without a capture.
 
 use super::following::Following;
-use crate::keyspaces::{Keyspace, advance, all_of, cut, cut_at, forget, now, now_is, revision};
+use crate::keyspaces::{
+    CLUSTER, Keyspace, advance, all_of, cut, cut_at, cut_received, forget, now, now_is, read_up_to,
+    revision,
+};
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Catalog, Outcome, Position, Selector, resolve};
 use rekindle_archive::{Backlog, Error, GRACE_PERIOD_MS, Journal};
+use rekindle_etcd::Revision;
 
 /// The journal of a standby that has received `ranges` of `keyspace`, long after the writer.
 fn standby(following: &Following, keyspace: &Keyspace, ranges: &[(i64, i64)]) -> Journal {
@@ -68,18 +73,71 @@ fn an_old_journal_is_delivered_unless_keys_were_erased() {
 
 /// The timeline has gone on without the host, with the same changes or with other ones.
 #[test]
-fn a_journal_that_a_timeline_has_passed_is_kept_if_it_differs() {
-    let mut following = Following::new();
-    let (mut other, base) = (following.keyspace.clone(), following.end);
-    following.write(5);
-    (0..5).for_each(|_| other.write(&[("/always", false)], 100));
-    for (keyspace, is_same) in [(other, false), (following.keyspace.clone(), true)] {
-        let journal = standby(&following, &keyspace, &[(base + 1, base + 5)]);
+fn a_journal_that_a_timeline_has_passed_is_detached_if_it_differs() {
+    for is_same in [false, true] {
+        let mut following = Following::new();
+        let (archive, own) = (following.saving.archive.clone(), following.writer.timeline());
+        let base = following.end;
+        following.write(2);
+        following.follow();
+        let mut other = following.keyspace.clone();
+        following.write(5);
+        (0..20).for_each(|_| other.write(&[("/always", false)], 100));
+        let keyspace = if is_same { following.keyspace.clone() } else { other };
+        let journal = standby(&following, &keyspace, &[(base + 1, keyspace.revision)]);
         advance(60_000);
         following.write(5);
         following.follow();
-        assert!(find(&following, &journal).is_none());
+        assert!(find(&following, &journal).is_none_or(|it| !it.is_deliverable()));
         assert_eq!(is_empty(&following, &journal), is_same);
+        let detached = Backlog::detach(&archive, &journal.contents().unwrap(), now_is()).unwrap();
+        assert_eq!(detached.is_none(), is_same);
+        let Some(detached) = detached else { continue };
+        detached.deliver(&archive, "there", now).unwrap();
+        assert!(is_empty(&following, &journal));
+
+        assert_eq!(archive.current_timeline_of(CLUSTER).unwrap(), Some(own));
+        let catalog = Catalog::read(&archive).unwrap();
+        assert!(!catalog.has_forked(CLUSTER, now_is()).unwrap());
+        let point = |selector| match resolve(&catalog, &selector, now_is()).unwrap().outcome {
+            Outcome::Point(point) => point,
+            other => panic!("{other:?}"),
+        };
+        for at in
+            [Position::Latest, Position::Time(now_is()), Position::Revision(revision(base + 3))]
+        {
+            assert_eq!(point(at.into()).timeline(), own, "{at:?}");
+        }
+        let named = point(Selector::in_timeline(detached.timeline(), Position::Latest));
+        assert_eq!(named.revision(), revision(keyspace.revision));
+        assert_eq!(
+            read_up_to(&archive, &named.entry, keyspace.revision).unwrap(),
+            keyspace.pairs()
+        );
+        following.write(1);
+        assert_eq!(following.saving.save(&following.keyspace).facts.timeline, own);
+    }
+}
+
+/// Another host saves a base backup. Within two seconds, the cluster is reverted and passes its revision.
+#[test]
+fn revisions_that_were_received_late_do_not_confirm_a_base_backup() {
+    for is_late in [false, true] {
+        let mut following = Following::new();
+        let (archive, end) = (following.saving.archive.clone(), following.end);
+        let timeline = following.writer.timeline();
+        following.journal.link(archive.id(), timeline, Some(revision(end))).unwrap();
+        following.write(2);
+        let saved_at = following.saving.save(&following.keyspace).facts.state_at;
+        following.write(3);
+        let at = |_| Moment(saved_at.0 + 1000);
+        let entry = cut_received(&following.keyspace, (end + 1, end + 5), at, is_late);
+        following.journal.add(&entry).unwrap();
+        let view = following.journal.view(timeline, Revision::MAX);
+        let view = view.with_link(following.journal.link_to(archive.id()));
+        let until = view.continues_until(&archive.log_end(CLUSTER).unwrap().unwrap());
+        assert_eq!(until == Some(Revision::MAX), !is_late);
+        assert_eq!(archive.has_observed_log_end(&view, &|it| it).unwrap(), !is_late);
     }
 }
 

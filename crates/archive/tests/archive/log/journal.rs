@@ -60,25 +60,24 @@ fn journal_persists_entries() {
     assert_eq!((journal.first(), journal.last()), (Some(revision(12)), Some(revision(21))));
     assert_eq!(journal.linked_timeline(archive), None);
 
-    // If the journal cannot be moved, it must stay intact, so that no partial contents carry over
-    // into the next timeline.
-    let in_the_way = directory.path().join("file");
-    std::fs::write(&in_the_way, "").unwrap();
-    journal.rotate_to(&in_the_way).unwrap_err();
-    assert!(journal.newest().unwrap().read().is_ok());
-
     // A busy archive may read an entry after the journal has been moved. The open file must stay
     // readable.
     let kept = journal.newest().unwrap().clone();
     let file = kept.open_file();
-    journal.rotate_to(&directory.path().join("aside")).unwrap();
+    assert_eq!(journal.retire_to(&directory.path().join("aside")).unwrap(), None);
     let aside = Journal::open(&directory.path().join("aside"), 1 << 30).unwrap();
     assert!(kept.read().is_err() && aside.newest().unwrap().read().is_ok());
     assert_eq!(kept.read_from(file).unwrap(), cuts[1]);
     journal.add(&cuts[0]).unwrap();
     drop(journal);
-    let journal = Journal::open(&path, 1 << 30).unwrap();
+    let mut journal = Journal::open(&path, 1 << 30).unwrap();
     assert_eq!(journal.last(), Some(cuts[0].last), "it goes on where it lay");
+
+    // If the journal cannot be moved, nothing may carry over into the next timeline.
+    let in_the_way = directory.path().join("file");
+    std::fs::write(&in_the_way, "").unwrap();
+    assert_eq!(journal.retire_to(&in_the_way).unwrap(), Some(cuts[0].last));
+    assert_eq!(journal.last(), None);
 }
 
 fn following_id() -> rekindle_archive::format::ArchiveId {

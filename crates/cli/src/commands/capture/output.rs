@@ -11,7 +11,7 @@ use rekindle_capture::{
     ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice, WriteActivity,
 };
 use rekindle_client::Endpoint;
-use rekindle_etcd::{ClusterId, MemberId, Revision};
+use rekindle_etcd::{MemberId, Revision};
 use rekindle_ops::runtime::text::{self, group_digits};
 use rekindle_ops::runtime::time::format_time;
 use rekindle_os::command::ShellCommand;
@@ -136,9 +136,19 @@ impl CaptureReporter {
                 let to = self.location(*archive);
                 failed(format!("cannot reuse earlier data for the base backup in {to}: {cause}"))
             }
-            CaptureEvent::BacklogUploaded { archive, cluster, until } => {
-                of_archive(false, *archive, self.format_backlog(*archive, *cluster, *until))
+            CaptureEvent::BacklogUploaded { archive, cluster, timeline, until } => {
+                let (location, until) = (self.location(*archive), group_digits(until.get()));
+                let text = format!(
+                    "wrote the missing changes of cluster {cluster} to {location}, up to revision \
+                     {until} of timeline {timeline}"
+                );
+                of_archive(false, *archive, text)
             }
+            CaptureEvent::BacklogTrimmed { until } => failed(format!(
+                "the spool is full, so the changes up to revision {} were deleted from an old \
+                 journal. An archive that had not received them has a gap",
+                group_digits(until.get())
+            )),
             CaptureEvent::BacklogKept { archive, directory, until, has_key } => {
                 let text = format_kept(self.location(*archive), directory, *until, *has_key);
                 of_archive(false, *archive, text)
@@ -198,13 +208,6 @@ impl CaptureReporter {
             divergence: None,
             text,
         }
-    }
-
-    fn format_backlog(&self, archive: usize, cluster: ClusterId, until: Revision) -> String {
-        let (location, until) = (self.location(archive), group_digits(until.get()));
-        format!(
-            "wrote the missing changes of cluster {cluster} to {location}, up to revision {until}"
-        )
     }
 
     fn archive_note(&self, failed: bool, archive: usize, text: String) -> CaptureLine {

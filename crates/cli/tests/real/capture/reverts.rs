@@ -4,8 +4,8 @@
 //! `REKINDLE_SEEDS` sets the number of random plans, and `REKINDLE_SEED=N` runs only that one.
 
 use crate::capture::harness::{Capturing, Place, put, revision_of};
-use crate::harness::{DEADLINE, done, rekindle, told};
-use crate::save::cleanup::write_key;
+use crate::harness::{BINARY, CleanEnv, DEADLINE, done, rekindle, shift_clock, told};
+use crate::save::cleanup::{delete, files_in, write_key};
 use rekindle_archive::{Identity, Journal, now};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{Version, poll_again};
@@ -80,6 +80,17 @@ fn copy(from: &Path, to: &Path) {
     done(Command::new("cp").arg("-a").args([from, to]));
 }
 
+/// libfaketime leaves its shared memory behind if its process is killed.
+fn remove_clock_files(capture: &Capturing) {
+    for name in ["faketime_shm", "sem.faketime_sem"] {
+        let _ = fs::remove_file(format!("/dev/shm/{name}_{}", capture.pid()));
+    }
+}
+
+fn listed_keys(text: &str) -> BTreeSet<String> {
+    text.split_whitespace().filter(|word| word.starts_with("key-")).map(str::to_owned).collect()
+}
+
 impl Scene {
     fn new(version: Version) -> Self {
         let key = Identity::generate();
@@ -125,14 +136,11 @@ impl Scene {
             command.env_remove("REKINDLE_IDENTITY");
         }
         if self.days_later > 0 {
-            let mut faketime = Command::new("/usr/bin/faketime");
-            let library = done(faketime.args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
-            command.env("LD_PRELOAD", library.trim());
-            command.env("FAKETIME", format!("+{}d", self.days_later));
-            command.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            shift_clock(&mut command, self.days_later.into());
         }
         let mut capture = Capturing::start(command);
         capture.wait_for_all(&[&["continuous backup started"], expected].concat());
+        remove_clock_files(&capture);
         self.captures[host] = Some(capture);
     }
 
@@ -182,10 +190,8 @@ impl Scene {
                 let point = self.place.at(format!("{timeline}:{revision}"));
                 let output = self.command(&["keys", &point]).output().unwrap();
                 assert!(output.status.success(), "{point}: {}\n{listed:#}", told(&output));
-                let text = String::from_utf8(output.stdout).unwrap();
-                let keys = text.split_whitespace().filter(|word| word.starts_with("key-"));
                 let history = timelines.entry(timeline.to_owned()).or_default();
-                history.insert(revision, keys.map(str::to_owned).collect());
+                history.insert(revision, listed_keys(&String::from_utf8(output.stdout).unwrap()));
             }
         }
         timelines
@@ -363,6 +369,99 @@ fn a_journal_is_kept_until_it_can_start_a_timeline() {
     drop(journal);
     scene.has_key = true;
     scene.start(0, &[]);
+    scene.check();
+}
+
+/// Only a standby has the changes from before a revert, because the archive was unreachable. It
+/// returns after the writer has continued the timeline with other changes.
+#[test]
+fn a_journal_that_arrives_after_a_later_history_starts_a_detached_timeline() {
+    for is_linked in [true, false] {
+        let mut scene = Scene::new(Version::LATEST);
+        scene.start(0, &["writing to archive"]);
+        scene.start(1, &["standing by"]);
+        scene.write(3);
+        scene.check();
+        scene.take_images();
+        let past = scene.histories[0].clone();
+        scene.kill(0);
+        fs::rename(scene.place.archive(), scene.path("away")).unwrap();
+        scene.write(5);
+        scene.kill(1);
+        let left_at = now();
+        if !is_linked {
+            let is_link =
+                |it: &&PathBuf| it.extension().is_some_and(|it| it == "beside" || it == "feeds");
+            delete(files_in(&scene.path(HOSTS[1])).iter().filter(is_link));
+        }
+        scene.revert_etcd("etcd.image", past);
+        fs::rename(scene.path("away"), scene.place.archive()).unwrap();
+        // Times that are two seconds apart count as equal.
+        let deadline = Instant::now() + DEADLINE;
+        while now().0 <= left_at.0 + 2000 {
+            assert!(poll_again(deadline));
+        }
+        scene.start(0, &[]);
+        scene.write(9);
+        let present = scene.histories[1].last_key_value().unwrap();
+        let (revision, keys) = (*present.0, present.1.clone());
+        scene.place.wait_until_it_has(revision);
+        scene.kill(0);
+
+        (scene.has_key, scene.days_later) = (false, 2);
+        scene.start(1, &["They are kept there"]);
+        scene.kill(1);
+        scene.has_key = true;
+        scene.start(1, &[]);
+        scene.check();
+        scene.kill(1);
+
+        let (archive, copy) = (scene.place.archive(), scene.path("copy"));
+        done(scene.command(&["archive", "copy"]).args([&archive, &copy]));
+        for archive in [archive, copy] {
+            let run = |words: &[&str]| done(scene.command(words).arg(&archive));
+            run(&["archive", "prune", "--pitr-window=7d", "--keep-last=1", "--yes"]);
+            run(&["archive", "verify", "--level=proven"]);
+            assert_eq!(listed_keys(&run(&["keys"])), keys);
+            let data = archive.with_extension("restored").display().to_string();
+            run(&["restore", "--data-dir", &data]);
+        }
+        scene.check();
+    }
+}
+
+/// The oldest changes make room for the new journal, and the others are kept.
+#[test]
+fn an_old_journal_survives_a_full_spool() {
+    let mut scene = Scene::new(Version::LATEST);
+    scene.start(0, &["writing to archive"]);
+    (0..6).for_each(|_| scene.write(1));
+    scene.check();
+    fs::rename(scene.place.archive(), scene.path("away")).unwrap();
+    scene.write(3);
+    scene.kill(0);
+    fs::rename(scene.path("away"), scene.place.archive()).unwrap();
+
+    let spool = scene.path("small");
+    fs::create_dir(&spool).unwrap();
+    let script = r#"mount -t tmpfs -o size=1m none "$1" && cp -a "$2"/. "$1" &&
+        ! cat /dev/zero > "$1/filler" 2> /dev/null && shift 2 && exec "$@""#;
+    let mut command = Command::new("unshare");
+    command.clean_env().args(["--map-root-user", "--mount", "sh", "-c", script, "sh"]);
+    command.args([&spool, &scene.path(HOSTS[0])]).arg("env");
+    let mut shifted = Command::new(BINARY);
+    shift_clock(&mut shifted, 2);
+    for (name, value) in shifted.get_envs() {
+        command.arg(format!("{}={}", name.display(), value.unwrap().display()));
+    }
+    command
+        .args([BINARY, "capture", "--flush-interval=1s", "--archive"])
+        .arg(scene.place.archive());
+    command.arg(format!("--endpoints={}", scene.cluster.client_urls().join(",")));
+    command.arg("--spool").arg(&spool);
+    let mut capture = Capturing::start(command);
+    capture.wait_for_all(&["deleted from an old journal", "wrote the missing changes"]);
+    remove_clock_files(&capture);
     scene.check();
 }
 
