@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
 
@@ -18,6 +19,9 @@ pub fn require_root(why: &str) -> Result<()> {
 /// Installs the missing packages. Each entry is a package name and a file that shows that it is
 /// installed.
 pub fn install(packages: &[(&str, &str)]) -> Result<()> {
+    // Lanes run side by side, and a second apt-get fails at once.
+    static INSTALLING: Mutex<()> = Mutex::new(());
+    let _installing = INSTALLING.lock().unwrap_or_else(PoisonError::into_inner);
     let missing = packages.iter().filter(|(_, path)| !Path::new(path).exists());
     let missing: Vec<_> = missing.map(|(name, _)| *name).collect();
     if missing.is_empty() {
