@@ -42,7 +42,7 @@ pub const LANES: &[Lane] = &[
     },
     lane("unit", 260, unit),
     lane("doc", 40, doc),
-    lane("real", 800, real),
+    lane("real", 1000, real),
     Lane { requires: disasters::machine_is_fit, beside: Some("real"), ..lane("seeds", 240, seeds) },
 ];
 

@@ -33,7 +33,7 @@ Lanes, in this order. A lane that exceeds its time budget prints a warning:
   shell    20 s  shellcheck; skipped if it cannot be installed
   unit    260 s  tests of libraries, binaries and tests/*.rs; includes tidy
   doc      40 s  examples in documentation
-  real    800 s  tests/real*.rs: the integration tests that run real servers and tools
+  real   1000 s  tests/real*.rs: the integration tests that run real servers and tools
   seeds   240 s  a few fixed seeds of `cargo xtask disasters` and `protection`, beside `real`; skipped without root and network namespaces
 
 With a FILTER, runs the setup, unit and real lanes, and only the tests whose names contain it.
