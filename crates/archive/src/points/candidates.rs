@@ -3,7 +3,8 @@
 use super::catalog::{Catalog, ClusterSpan};
 use super::resolution::Choice;
 use super::selector::{Position, Selector};
-use crate::ancestry::RecordSample;
+use super::standing::Standing;
+use crate::ancestry::{RecordSample, peer_urls};
 use crate::catalog::history_record::{HistoryEvent, HistoryRecord};
 use crate::error::Error;
 use crate::format::TimelineId;
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 
 /// Minimum time without a backup, in milliseconds, after which a recommendation assumes that a
 /// cluster has stopped.
-const PROBABLY_STOPPED_AFTER_MS: i64 = 3_600_000;
+pub(super) const PROBABLY_STOPPED_AFTER_MS: i64 = 3_600_000;
 /// Maximum bytes of a candidate's change log that are read to count its keys.
 const MAX_COUNT_SCAN_BYTES: u64 = 16 << 20;
 
@@ -35,13 +36,6 @@ pub(super) struct Candidate {
     pub last_written: Moment,
 }
 
-impl Candidate {
-    /// When it was last seen, even if that time is in the future.
-    pub(super) fn last_active(&self) -> Moment {
-        self.span.last_seen.max(self.last_written)
-    }
-}
-
 /// The candidates of an archive.
 pub(super) struct Candidates<'a> {
     pub catalog: &'a Catalog<'a>,
@@ -49,6 +43,8 @@ pub(super) struct Candidates<'a> {
     bases: BTreeMap<TimelineId, Vec<&'a BaseEntry>>,
     /// The candidates in the order in which they started.
     pub all: Vec<Candidate>,
+    /// The time of the query.
+    pub now: Moment,
     /// The history records of restores.
     restores: Vec<&'a HistoryRecord>,
     /// The results of [`Self::sample`].
@@ -88,7 +84,8 @@ impl<'a> Candidates<'a> {
         }
         all.sort_by_key(|candidate| (candidate.span.first_seen, candidate.span.cluster));
         let restores = catalog.records()?.valid.iter().filter(|it| it.is_restore()).collect();
-        let mut candidates = Self { catalog, bases, all, restores, samples: RefCell::default() };
+        let mut candidates =
+            Self { catalog, bases, all, now, restores, samples: RefCell::default() };
         let is_restored = |it: &Candidate| {
             candidates.records_of(it).next().is_some()
                 || it.is_restored && !candidates.is_reverted(it)
@@ -220,6 +217,16 @@ impl<'a> Candidates<'a> {
         pair.is_some_and(|(last, first)| last != first && self.catalog.is_unrelated(last, first))
     }
 
+    /// The peer URLs at the end of a history, if they can be read.
+    pub(super) fn peer_urls(&self, history: &Candidate) -> Option<Vec<String>> {
+        peer_urls(self.catalog.archive(), self.bases_of(history).last()?)
+    }
+
+    /// Whether two histories have a peer URL in common, if that can be read.
+    pub(super) fn share_hosts(&self, one: &Candidate, other: &Candidate) -> Option<bool> {
+        Some(share(&self.peer_urls(one)?, &self.peer_urls(other)?))
+    }
+
     /// The oldest key versions at the end of a candidate, if they can be read.
     pub(super) fn sample(&self, candidate: &Candidate) -> Option<RecordSample> {
         let read = || self.catalog.sample(self.bases_of(candidate).last()?).ok();
@@ -290,14 +297,20 @@ impl<'a> Candidates<'a> {
         }
     }
 
-    /// The choices for an ambiguous selector, with one recommended.
+    /// The choices for an ambiguous selector, with at most one recommended.
     pub(super) fn choices(&self, selector: &Selector) -> Result<Vec<Choice>, Error> {
         let matching = self.matching(selector)?;
         let mut begun = matching.clone();
         if let Position::Time(time) = selector.at {
             begun.retain(|candidate| candidate.span.first_seen <= time);
         }
-        let recommended = self.recommend(&begun);
+        let standing = Standing::of_records(self, &self.catalog.records()?.valid);
+        let mut recommended = self.recommend(&begun);
+        if !selector.has_scope() {
+            recommended = recommended
+                .and_then(|history| standing.instead_of(self, history, selector.at))
+                .filter(|history| !standing.has_lost_data(self, history));
+        }
         let choice = |candidate: &Candidate| {
             let (keys, counted_at) = self.count_keys(candidate);
             Choice {
@@ -311,6 +324,10 @@ impl<'a> Candidates<'a> {
         };
         Ok(matching.into_iter().map(choice).collect())
     }
+}
+
+pub(super) fn share(one: &[String], other: &[String]) -> bool {
+    one.iter().any(|url| other.contains(url))
 }
 
 /// Summarises base backups, given oldest first, and the change logs after them.
@@ -345,8 +362,9 @@ fn read_candidate(
         let began = catalog.timeline_start(timeline)?;
         span.first_seen = began.map_or(span.first_seen, |began| span.first_seen.min(began));
     }
+    span.last_active = span.last_seen.max(last_written);
     // Clamp future timestamps: one clock that ran ahead would make all other clusters look retired.
-    span.last_seen = span.last_seen.max(last_written).min(now);
+    span.last_seen = span.last_active.min(now);
     let is_restored = bases.first().is_some_and(|first| catalog.shows_restore(first));
     Ok(Some(Candidate { span, id, timelines, term: term.0, is_restored, last_written }))
 }

@@ -63,6 +63,8 @@ pub struct ClusterSpan {
     pub last_seen: Moment,
     /// The highest revision seen in the cluster.
     pub last_revision: Revision,
+    /// Like `last_seen`, but it may be in the future, as `first_seen` may.
+    pub(super) last_active: Moment,
     /// The longest interval between two consecutive base backups, in milliseconds.
     pub(super) max_interval_ms: i64,
 }
@@ -77,6 +79,7 @@ impl ClusterSpan {
             cluster: bases.first()?.cluster(),
             first_seen: bases.first()?.time(),
             last_seen: bases.last()?.time(),
+            last_active: bases.last()?.time(),
             last_revision: bases.iter().map(|base| base.revision()).max()?,
             max_interval_ms: intervals.max().unwrap_or_default(),
         })
@@ -91,8 +94,8 @@ impl ClusterSpan {
     /// Whether two different clusters were backed up at the same time.
     pub fn runs_beside(&self, other: &Self) -> bool {
         self.cluster != other.cluster
-            && self.first_seen <= other.last_seen
-            && other.first_seen <= self.last_seen
+            && self.first_seen <= other.last_active
+            && other.first_seen <= self.last_active
     }
 }
 

@@ -5,6 +5,7 @@ use super::catalog::Catalog;
 use super::evidence::MemberEvidence;
 use super::resolve::RETIRED_AFTER_MS;
 use super::standing::Standing;
+use super::view::END_OF_TIME;
 use crate::catalog::history_record::{GivenUp, HistoryEvent, HistoryPoint, HistoryRecord};
 use crate::error::Error;
 use crate::format::header::Moment;
@@ -64,13 +65,14 @@ pub fn record_decision(
     };
     let is_repeated =
         last.is_some_and(|last| (last.event, last.cluster) == (decision.event, cluster));
-    if is_repeated || catalog.bases().is_empty() {
+    // The same data may be kept again, in place of a cluster that has run since.
+    if is_repeated && !decision.keeps_data() || catalog.bases().is_empty() {
         return Ok(());
     }
     let candidates = Candidates::of_histories(catalog, now)?;
-    let standing = Standing::of_records(&candidates, earlier, now);
+    let mut standing = Standing::of_records(&candidates, earlier);
     let source = decision.source.as_ref().and_then(|source| match source {
-        DecisionSource::Point(point) => Some((standing.history_with(point.timeline)?, *point)),
+        DecisionSource::Point(point) => Some((candidates.with_timeline(point.timeline)?, *point)),
         DecisionSource::Member(member) => {
             let history = candidates.history_of(member)?;
             let revision = Revision::new(member.revision)?;
@@ -78,12 +80,14 @@ pub fn record_decision(
         }
     });
     let history = source.map(|(history, _)| history);
+    let kept = history.filter(|_| decision.event == HistoryEvent::Start);
+    standing.on_members = kept.map(|history| history.id);
     let plan = RecordPlan { candidates: &candidates, standing: &standing, decision, history, now };
     let event = if plan.recovers_copy() { HistoryEvent::Copy } else { decision.event };
     let given_up = match event {
         HistoryEvent::Restore => plan.replaced_by(cluster),
         HistoryEvent::Start if decision.keeps_data() => plan.displaced(),
-        HistoryEvent::Start => plan.empty_starts(),
+        HistoryEvent::Start => plan.left_on_hosts(),
         HistoryEvent::Rollback => plan.rolled_back(cluster),
         HistoryEvent::Origin | HistoryEvent::Copy => Vec::new(),
     };
@@ -91,7 +95,7 @@ pub fn record_decision(
         HistoryEvent::Start => {
             // Without the private key, a fork may look like a restart of `capture`.
             let may_have_forked = history.is_some_and(|it| it.timelines.len() > 1);
-            !given_up.is_empty() || decision.keeps_data() && may_have_forked
+            !given_up.is_empty() || decision.keeps_data() && may_have_forked && !is_repeated
         }
         // In the copy's own archive, it is the real cluster.
         HistoryEvent::Copy => history.is_some() || decision.event != HistoryEvent::Copy,
@@ -100,11 +104,13 @@ pub fn record_decision(
     if !is_relevant {
         return Ok(());
     }
+    // A record must follow those that it cancels, whatever the clocks of the hosts show.
+    let cancelled = earlier.iter().filter(|record| kept.is_some_and(|it| record.gives_up(it)));
+    let times = cancelled.chain(last).map(|record| Moment(record.time.0.saturating_add(1)));
     catalog.archive().add_history_record(&HistoryRecord {
         event,
         cluster,
-        // A rollback must follow its restore, whatever the clocks of the two hosts show.
-        time: last.map_or(now, |last| now.max(Moment(last.time.0.saturating_add(1)))),
+        time: times.fold(now, Moment::max),
         operation: decision.operation.clone(),
         continues_from: source.map(|(_, point)| point),
         first_timeline: None,
@@ -125,6 +131,14 @@ struct RecordPlan<'a> {
 impl RecordPlan<'_> {
     fn was_on_hosts(&self, history: &Candidate) -> bool {
         self.decision.replaced.iter().any(|member| member.cluster() == history.span.cluster)
+    }
+
+    /// Whether one of two histories has returned after the other had taken its place.
+    fn are_rivals(&self, one: &Candidate, other: &Candidate) -> bool {
+        [(one, other), (other, one)].into_iter().any(|(history, successor)| {
+            let returns = self.standing.returns(self.candidates, history, END_OF_TIME);
+            returns.iter().any(|it| it.is_certain && it.successor == successor)
+        })
     }
 
     /// Whether the hosts ran a copy, or got the data of one, and the result is a copy again. Only a
@@ -152,7 +166,9 @@ impl RecordPlan<'_> {
                 && candidates.of_cluster(history.span.cluster).next() == Some(history)
                 && !standing.is_given_up(history)
                 && !history.span.is_silent(self.now, RETIRED_AFTER_MS)
-                && real().any(|other| other.span.runs_beside(&history.span))
+                && real().any(|other| {
+                    other.span.runs_beside(&history.span) && !self.are_rivals(history, other)
+                })
         };
         let replaced = real().filter(|it| it.span.cluster != cluster && !is_other_cluster(it));
         let mut terms = BTreeMap::new();
@@ -164,24 +180,34 @@ impl RecordPlan<'_> {
         replaced.map(|it| entry(it, self.is_empty_start(it))).chain(on_disks).collect()
     }
 
-    /// The histories in whose place the source's history has started, without a restore of another cluster.
+    /// The rivals of the source's history, and the histories in whose place it has started without a
+    /// restore of another cluster.
     fn displaced(&self) -> Vec<GivenUp> {
         let Some(kept) = self.history else { return Vec::new() };
-        let earlier = self.candidates.all.iter().take_while(|history| *history != kept);
-        let displaced = earlier.filter(|history| {
+        let all = &self.candidates.all;
+        let earlier: Vec<_> = all.iter().take_while(|history| *history != kept).collect();
+        let displaced = all.iter().filter(|history| {
             let has_ended = !kept.is_restored && !history.span.runs_beside(&kept.span);
-            (history.span.cluster == kept.span.cluster || has_ended)
+            let is_left = earlier.contains(history)
+                && (history.span.cluster == kept.span.cluster || has_ended)
                 && !self.standing.is_given_up(history)
-                && !self.standing.is_aside(history)
+                && !self.standing.is_aside(history);
+            is_left || self.are_rivals(kept, history)
         });
         displaced.map(|history| entry(history, false)).collect()
     }
 
-    /// The histories that the replaced members began on an empty data directory.
-    fn empty_starts(&self) -> Vec<GivenUp> {
+    /// The histories of the replaced members that began on an empty data directory, or that are rivals
+    /// of the source's history.
+    fn left_on_hosts(&self) -> Vec<GivenUp> {
         let on_hosts = self.candidates.all.iter().filter(|history| self.was_on_hosts(history));
-        let new = on_hosts.filter(|history| !self.standing.is_given_up(history));
-        new.filter(|history| self.is_empty_start(history)).map(|it| entry(it, true)).collect()
+        let left = on_hosts.filter_map(|history| {
+            let is_rival = self.history.is_some_and(|kept| self.are_rivals(kept, history));
+            let is_empty =
+                !is_rival && !self.standing.is_given_up(history) && self.is_empty_start(history);
+            (is_rival || is_empty).then(|| entry(history, is_empty))
+        });
+        left.collect()
     }
 
     fn rolled_back(&self, cluster: ClusterId) -> Vec<GivenUp> {
@@ -215,7 +241,7 @@ fn entry(history: &Candidate, is_discarded: bool) -> GivenUp {
         cluster: history.span.cluster,
         timeline: Some(history.id),
         term: history.term,
-        last_seen: history.last_active(),
+        last_seen: history.span.last_active,
         is_discarded,
     }
 }

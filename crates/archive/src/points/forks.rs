@@ -8,6 +8,7 @@ use super::view::END_OF_TIME;
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
+use crate::plan::entry::BaseEntry;
 use crate::position::{Position, Relation, Window};
 use rekindle_etcd::{ClusterId, Revision};
 
@@ -22,8 +23,8 @@ pub struct Fork {
     pub earlier: ClusterSpan,
     /// The newest timeline of `earlier`.
     pub timeline: TimelineId,
-    /// The history that the cluster began on an empty or outdated data directory.
-    pub later: ClusterSpan,
+    /// The first backup of the history that began on an empty or outdated data directory.
+    pub since: Moment,
     /// The last revision that both are known to share, if any.
     pub shared: Option<i64>,
 }
@@ -35,7 +36,7 @@ impl Catalog<'_> {
     /// A storage request fails.
     pub fn has_forked(&self, cluster: ClusterId, now: Moment) -> Result<bool, Error> {
         let candidates = Candidates::of_histories(self, now)?;
-        let undecided = Standing::of_records(&candidates, &[], now);
+        let undecided = Standing::of_records(&candidates, &[]);
         for history in candidates.of_cluster(cluster) {
             if candidates.fork_before(history, &undecided)?.is_some() {
                 return Ok(true);
@@ -57,8 +58,37 @@ impl Catalog<'_> {
         }
         let candidates = Candidates::of_histories(self, now)?;
         let Some(history) = candidates.with_timeline(timeline) else { return Ok(None) };
-        let standing = Standing::of_records(&candidates, &self.records()?.valid, now);
-        candidates.fork_before(history, &standing)
+        let standing = Standing::of_records(&candidates, &self.records()?.valid);
+        // A wrong clock may have dated the start of a history before that of its parent.
+        let later = candidates.of_cluster(cluster).skip_while(|other| *other != history).skip(1);
+        let is_undecided = !history.is_restored && !standing.is_kept(history);
+        let mut parents = later.filter(|other| {
+            is_undecided && !standing.is_given_up(other) && candidates.is_parent(other, history)
+        });
+        candidates.fork_before(parents.next().unwrap_or(history), &standing)
+    }
+
+    /// The fork with which the history of `base` began, if a wrong clock has dated that base backup
+    /// before the timeline that it has left, and that timeline had begun by `time`.
+    pub(super) fn misdated_fork(
+        &self,
+        base: &BaseEntry,
+        time: Moment,
+        now: Moment,
+    ) -> Result<Option<Fork>, Error> {
+        if self.timelines_of(base.cluster()).len() < 2 {
+            return Ok(None);
+        }
+        let Some((parent, _)) = self.archive().parent_of(base.timeline())? else { return Ok(None) };
+        if self.timeline_start(parent)?.is_none_or(|began| !(base.time()..=time).contains(&began)) {
+            return Ok(None);
+        }
+        let candidates = Candidates::of_histories(self, now)?;
+        let pair = candidates.with_timeline(parent).zip(candidates.with_timeline(base.timeline()));
+        Ok(pair.filter(|(earlier, later)| earlier != later).map(|(earlier, later)| {
+            let since = later.span.first_seen;
+            Fork { earlier: earlier.span, timeline: earlier.id, since, shared: None }
+        }))
     }
 
     fn may_have_forked(&self, cluster: ClusterId) -> Result<bool, Error> {
@@ -118,7 +148,12 @@ impl Candidates<'_> {
             // A wrong clock may have dated a history before the one that it has left.
             let is_misdated = self.is_parent(history, other);
             let [earlier, later] = if is_misdated { [history, other] } else { [other, history] };
-            Fork { earlier: earlier.span, timeline: earlier.id, later: later.span, shared }
+            Fork {
+                earlier: earlier.span,
+                timeline: earlier.id,
+                since: later.span.first_seen,
+                shared,
+            }
         }))
     }
 

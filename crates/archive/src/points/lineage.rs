@@ -3,11 +3,12 @@
 //! The record of a recovery proves a succession. Without one, a later cluster is a successor only if
 //! nothing shows that the earlier one stayed in use.
 
-use super::candidates::{Candidate, Candidates};
+use super::candidates::{Candidate, Candidates, share};
 use super::catalog::{Catalog, ClusterSpan};
+use super::periods::Return;
 use super::resolve::RETIRED_AFTER_MS;
 use super::standing::Standing;
-use crate::ancestry::peer_urls;
+use super::view::END_OF_TIME;
 use crate::catalog::history_record::HistoryEvent;
 use crate::error::Error;
 use crate::format::TimelineId;
@@ -59,7 +60,18 @@ pub(super) fn displaced_by(
         return Ok(None);
     }
     let candidates = Candidates::of_histories(catalog, now)?;
-    let standing = Standing::of_records(&candidates, &catalog.records()?.valid, now);
+    let mut standing = Standing::of_records(&candidates, &catalog.records()?.valid);
+    let newest = candidates.of_cluster(cluster).last();
+    // A restore may reuse the ID of the original cluster.
+    standing.on_members = newest.filter(|own| own.is_restored || !is_restored).map(|own| own.id);
+    let returns = newest.map(|own| standing.returns(&candidates, own, END_OF_TIME));
+    let is_current = |it: &&Return<'_>| it.is_certain && !standing.is_given_up(it.successor);
+    if let Some(last) = returns.iter().flatten().rfind(is_current) {
+        return Ok(Some(Displaced {
+            history: last.successor.clone(),
+            is_proven: last.is_backed_up,
+        }));
+    }
     let lineage = Lineage { candidates, standing };
     let Lineage { candidates, standing } = &lineage;
     let own = candidates.of_cluster(cluster).last().filter(|own| !standing.is_given_up(own));
@@ -90,8 +102,7 @@ fn select(
     }
     let records = &catalog.records()?.valid;
     let among = |candidates| {
-        let lineage =
-            Lineage { standing: Standing::of_records(&candidates, records, now), candidates };
+        let lineage = Lineage { standing: Standing::of_records(&candidates, records), candidates };
         let Some(own) = lineage.candidates.with_timeline(base.timeline()) else {
             return Vec::new();
         };
@@ -116,13 +127,7 @@ impl Lineage<'_> {
         let mut records = self.standing.records.iter();
         let record =
             records.rfind(|it| it.given_up.iter().any(|entry| entry.cluster == cluster))?;
-        let successor = match record.event {
-            HistoryEvent::Rollback => {
-                self.candidates.with_timeline(record.continues_from?.timeline)
-            }
-            _ => self.candidates.of_cluster(record.cluster).last(),
-        };
-        successor.filter(|history| history.span.cluster != cluster)
+        record.successor(&self.candidates.all).filter(|history| history.span.cluster != cluster)
     }
 
     /// The history of another cluster that ran on one of the hosts of `own` until recently.
@@ -131,11 +136,7 @@ impl Lineage<'_> {
         let previous = earlier
             .find(|it| it.span.cluster != own.span.cluster && !self.standing.is_aside(it))?;
         let is_recent = !previous.span.is_silent(now, RETIRED_AFTER_MS);
-        (is_recent && share(&self.peer_urls(previous)?, &self.peer_urls(own)?)).then_some(previous)
-    }
-
-    fn peer_urls(&self, history: &Candidate) -> Option<Vec<String>> {
-        peer_urls(self.candidates.catalog.archive(), self.candidates.bases_of(history).last()?)
+        (is_recent && self.candidates.share_hosts(previous, own)?).then_some(previous)
     }
 
     /// Whether the recovery that created `later` gave up `earlier`. That holds whatever the clocks show.
@@ -164,15 +165,12 @@ impl Lineage<'_> {
         if !was_in_use && restored.is_empty() {
             return false;
         }
-        let Some(of_later) = self.peer_urls(later).filter(|urls| !share(urls, restored)) else {
+        let Some(of_later) = candidates.peer_urls(later).filter(|urls| !share(urls, restored))
+        else {
             return false;
         };
-        self.peer_urls(earlier).is_some_and(|of_earlier| {
+        candidates.peer_urls(earlier).is_some_and(|of_earlier| {
             !share(&of_earlier, &of_later) && (was_in_use || share(&of_earlier, restored))
         })
     }
-}
-
-fn share(one: &[String], other: &[String]) -> bool {
-    one.iter().any(|url| other.contains(url))
 }

@@ -4,7 +4,8 @@
 //! rules print nothing, read no clock, and reach the storage only through the catalogue.
 //!
 //! The history records and the evidence of the members come first: `standing.rs` removes the
-//! histories that a position cannot mean. Three rules choose among the rest, and differ on purpose:
+//! histories that a position cannot mean, and `periods.rs` finds those that have returned after
+//! they were replaced. Three rules choose among the rest, and differ on purpose:
 //!
 //! | Rule | Chooses | Where |
 //! |---|---|---|
@@ -19,6 +20,7 @@ mod evidence;
 mod forks;
 mod lineage;
 mod newest;
+mod periods;
 mod ranges;
 mod resolution;
 mod resolve;

@@ -31,11 +31,20 @@ pub fn displaced_history(
     let Some(fork) = catalog.undecided_fork(base.cluster(), base.timeline(), now)? else {
         return Ok(None);
     };
-    let choices = Candidates::of_histories(catalog, now)?.choices(selector)?;
+    let candidates = Candidates::of_histories(catalog, now)?;
+    let choices = candidates.choices(selector)?;
     let ambiguity = Ambiguity { cause: AmbiguityCause::Forked(fork), choices };
     // Members that still have the later history need no backup of it.
     let has_data = catalog.evidence().iter().any(|it| it.cluster() == base.cluster());
-    Ok(Some(if has_data { ambiguity.recommending(&fork.earlier) } else { ambiguity }))
+    if !has_data {
+        return Ok(Some(ambiguity));
+    }
+    let displaced = displaced_by(catalog, base.cluster(), false, now)?.filter(|it| it.is_proven);
+    let standing = Standing::of_records(&candidates, &catalog.records()?.valid);
+    let earlier = candidates.with_timeline(fork.timeline);
+    let earlier = earlier.filter(|history| !standing.has_lost_data(&candidates, history));
+    let advised = displaced.as_ref().map(|known| &known.history).or(earlier);
+    Ok(Some(ambiguity.recommending(advised.map(|history| history.span))))
 }
 
 /// Returns an ambiguity if another timeline of the cluster reached a higher revision than `last`.
@@ -159,8 +168,8 @@ impl CurrentBackups {
             latest_cluster(&catalog.of_histories(|_| true), now)?
         };
         let newest_of = |cluster| candidates.of_cluster(cluster).last();
-        let running =
-            live.and_then(|live| newest_of(live.id).or_else(|| standing?.copy_with_id(live.id)));
+        let running = live
+            .and_then(|live| newest_of(live.id).or_else(|| standing?.outsider_with_id(live.id)));
         let current = running.or_else(|| newest_of(selected?)).unwrap_or(recommended);
         let records = &catalog.records()?.valid;
         let live = live.map(|live| {
@@ -182,17 +191,18 @@ impl CurrentBackups {
         let end = |history: &Candidate| HistoryEnd::new(history.id, &history.span);
         let fork = running.map(|it| catalog.undecided_fork(it.span.cluster, it.id, now));
         let fork = fork.transpose()?.flatten();
-        let advised = fork.map(|fork| fork.earlier).or(continued.map(|history| history.span));
+        let lost = known.as_ref().map(|known| known.history.span).or(fork.map(|it| it.earlier));
+        let advised = lost.or(continued.map(|history| history.span));
         Ok(Some(Self {
             cluster: current.span.cluster,
             newest: (current.span.last_revision, current.span.last_seen),
             expected: expected.map(end),
             continued: displaced.or(own).map(end),
-            left: fork
-                .map(|fork| HistoryEnd::new(fork.timeline, &fork.earlier))
-                .or(proven.map(end)),
+            left: proven
+                .map(end)
+                .or(fork.map(|fork| HistoryEnd::new(fork.timeline, &fork.earlier))),
             ambiguity: match advised {
-                Some(span) => ambiguity.map(|ambiguity| ambiguity.recommending(&span)),
+                Some(_) => ambiguity.map(|ambiguity| ambiguity.recommending(advised)),
                 None => ambiguity,
             },
         }))
@@ -216,8 +226,8 @@ fn latest_cluster(
     })
 }
 
-/// The clusters other than `own` that may still write to an archive: no record has given them up,
-/// and their backups have not stopped. Needs no private key.
+/// The clusters other than `own` that may still write to an archive: their backups have not stopped,
+/// and no record has given them up since. Needs no private key.
 ///
 /// # Errors
 /// A storage request fails.
@@ -230,10 +240,10 @@ pub fn other_writers(
         return Ok(Vec::new());
     }
     let candidates = Candidates::of_histories(catalog, now)?;
-    let standing = Standing::of_records(&candidates, &catalog.records()?.valid, now);
+    let standing = Standing::of_records(&candidates, &catalog.records()?.valid);
     let others = candidates.all.iter().filter(|history| {
         history.span.cluster != own
-            && !standing.is_given_up(history)
+            && (!standing.is_given_up(history) || standing.has_returned(history))
             && !history.span.is_silent(now, RETIRED_AFTER_MS)
     });
     Ok(others.map(|history| history.span).collect())

@@ -148,10 +148,15 @@ pub struct Ambiguity {
 }
 
 impl Ambiguity {
-    /// Recommends the history with this span instead.
-    pub(super) fn recommending(mut self, span: &ClusterSpan) -> Self {
+    /// The span of the recommended history.
+    pub(super) fn recommended(&self) -> Option<ClusterSpan> {
+        self.choices.iter().find(|choice| choice.is_recommended).map(|choice| choice.span)
+    }
+
+    /// Recommends the history with this span instead, or none.
+    pub(super) fn recommending(mut self, span: Option<ClusterSpan>) -> Self {
         for choice in &mut self.choices {
-            choice.is_recommended = choice.span == *span;
+            choice.is_recommended = Some(choice.span) == span;
         }
         self
     }
@@ -184,6 +189,8 @@ pub enum AmbiguityCause {
     CorruptRecord,
     /// This cluster is the last one, but was restored on other hosts, and may be only a copy.
     RestoredElsewhere(ClusterId),
+    /// A record has given up this cluster, but it has run again.
+    Returned(ClusterId),
     /// The newest history lacks writes of an earlier one, and no record has chosen between them.
     Forked(Fork),
     /// An older timeline reached a higher revision than the newest one.

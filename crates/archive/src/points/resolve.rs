@@ -41,17 +41,52 @@ pub fn resolve(
     if selector.names_timeline() {
         return infer(catalog, listing, selector, now);
     }
-    let mut resolution = match catalog.narrowed(selector.at, now, |it| selector.is_in_scope(it))? {
-        Some(narrowed) => resolve_narrowed(catalog, &narrowed, selector, now)?,
-        None => infer(catalog, listing, selector, now)?,
+    let narrowed = catalog.narrowed(selector.at, now, |it| selector.is_in_scope(it))?;
+    let mut resolution = match (contest(catalog, selector, now)?, narrowed) {
+        (Some(ambiguity), _) => ambiguity.into(),
+        (None, Some(narrowed)) => resolve_narrowed(catalog, &narrowed, selector, now)?,
+        (None, None) => infer(catalog, listing, selector, now)?,
     };
     if let Outcome::Point(point) = &resolution.outcome
         && let Some(ambiguity) = doubt(catalog, selector, point, now)?
     {
-        resolution = Resolution { outcome: Outcome::Ambiguous(ambiguity), notes: Vec::new() };
+        resolution = ambiguity.into();
     }
     resolution.notes.extend(catalog.records()?.ignored.iter().cloned().map(Note::RecordIgnored));
     Ok(resolution)
+}
+
+impl From<Ambiguity> for Resolution {
+    fn from(ambiguity: Ambiguity) -> Self {
+        Self { outcome: Outcome::Ambiguous(ambiguity), notes: Vec::new() }
+    }
+}
+
+/// An ambiguity with the histories of a catalogue as its choices.
+fn choices_of(
+    catalog: &Catalog<'_>,
+    cause: AmbiguityCause,
+    selector: &Selector,
+    now: Moment,
+) -> Result<Ambiguity, Error> {
+    Ok(Ambiguity { cause, choices: Candidates::of_histories(catalog, now)?.choices(selector)? })
+}
+
+/// The choice between a history that has run again after a record gave it up, and its successor.
+fn contest(
+    catalog: &Catalog<'_>,
+    selector: &Selector,
+    now: Moment,
+) -> Result<Option<Ambiguity>, Error> {
+    let standing = catalog.standing(now)?.filter(|_| !selector.has_scope());
+    let Some(standing) = standing else { return Ok(None) };
+    let Some(history) = standing.contested(selector.at) else { return Ok(None) };
+    let candidates = Candidates::of_histories(catalog, now)?;
+    let is_complete = catalog.records()?.corrupt == 0;
+    let successor = standing.instead_of(&candidates, history, selector.at).filter(|_| is_complete);
+    let cause = AmbiguityCause::Returned(history.span.cluster);
+    let ambiguity = Ambiguity { cause, choices: candidates.choices(selector)? };
+    Ok(Some(ambiguity.recommending(successor.map(|history| history.span))))
 }
 
 /// Why the history of `point` may not be the one that `latest` or a time means.
@@ -70,22 +105,24 @@ fn doubt(
         Position::Time(time) => time,
     };
     if catalog.records()?.corrupt > 0 {
-        let mut choices = Candidates::of_histories(catalog, now)?.choices(selector)?;
-        if choices.iter().filter(|choice| choice.span.first_seen <= time).count() > 1 {
+        let ambiguity = choices_of(catalog, AmbiguityCause::CorruptRecord, selector, now)?;
+        if ambiguity.choices.iter().filter(|choice| choice.span.first_seen <= time).count() > 1 {
             // An estimate would prefer the last history, which the record may have discarded.
-            for choice in &mut choices {
-                choice.is_recommended = false;
-            }
-            return Ok(Some(Ambiguity { cause: AmbiguityCause::CorruptRecord, choices }));
+            return Ok(Some(ambiguity.recommending(None)));
         }
+    }
+    if time < END_OF_TIME
+        && let Some(fork) = catalog.misdated_fork(&point.entry, time, now)?
+    {
+        let ambiguity = choices_of(catalog, AmbiguityCause::Forked(fork), selector, now)?;
+        return Ok(Some(ambiguity.recommending(None)));
     }
     if selector.has_scope() || is_continued {
         return Ok(None);
     }
     let Some(original) = original_of(catalog, &point.entry, now)? else { return Ok(None) };
-    let choices = Candidates::of_histories(catalog, now)?.choices(selector)?;
     let cause = AmbiguityCause::RestoredElsewhere(point.entry.cluster());
-    Ok(Some(Ambiguity { cause, choices }.recommending(&original)))
+    Ok(Some(choices_of(catalog, cause, selector, now)?.recommending(Some(original))))
 }
 
 /// Resolves a selector in a part of the catalogue `whole`, and notes what was left out.
@@ -104,8 +141,7 @@ fn resolve_narrowed(
             return infer(whole, whole.listing(), selector, now);
         }
         (Outcome::Ambiguous(ambiguity), ..) => {
-            let refusal = Resolution { outcome: Outcome::Ambiguous(ambiguity), notes };
-            return Ok(infer_within(whole, catalog, selector, now)?.unwrap_or(refusal));
+            return infer_within(whole, catalog, selector, ambiguity, now);
         }
         (outcome, ..) => return Ok(Resolution { outcome, notes }),
     };
@@ -123,11 +159,13 @@ fn resolve_narrowed(
         None => false,
     };
     let is_unexplained = is_doubted
+        || standing.is_last_by_wrong_dates(point.timeline(), selector.at)
         || source.is_some_and(|source| source != history)
         || standing.has_wrong_dates(selector.at);
     if is_unexplained {
-        let inferred = infer_within(whole, catalog, selector, now)?;
-        return inferred.map_or_else(|| ask(whole, catalog, selector, now), Ok);
+        let choices = |catalog| choices_of(catalog, AmbiguityCause::Clusters, selector, now);
+        let refusal = choices(whole)?.recommending(choices(catalog)?.recommended());
+        return infer_within(whole, catalog, selector, refusal, now);
     }
     let cluster = point.entry.cluster();
     let others = standing.spans_except(cluster);
@@ -175,33 +213,32 @@ fn is_inferred_without(
 }
 
 /// The restore point that the backups of the catalogue `whole` suggest, if its `part` has it.
+/// Otherwise `refusal`, which recommends nothing if the backups favour another history of `part`,
+/// if the dates are wrong, or in place of a history that has started over.
 fn infer_within(
     whole: &Catalog<'_>,
     part: &Catalog<'_>,
     selector: &Selector,
-    now: Moment,
-) -> Result<Option<Resolution>, Error> {
-    let inferred = infer(whole, whole.listing(), selector, now)?;
-    let is_within =
-        matches!(&inferred.outcome, Outcome::Point(point) if part.bases().contains(&point.entry));
-    Ok(is_within.then_some(inferred))
-}
-
-/// A refusal that lists the histories of the catalogue `whole`, and recommends one of its `part`.
-fn ask(
-    whole: &Catalog<'_>,
-    part: &Catalog<'_>,
-    selector: &Selector,
+    refusal: Ambiguity,
     now: Moment,
 ) -> Result<Resolution, Error> {
-    let choices = |catalog| Candidates::of_histories(catalog, now)?.choices(selector);
-    let recommended = choices(part)?.into_iter().find(|choice| choice.is_recommended);
-    let mut choices = choices(whole)?;
-    for choice in &mut choices {
-        choice.is_recommended = recommended.as_ref().is_some_and(|it| it.span == choice.span);
-    }
-    let outcome = Outcome::Ambiguous(Ambiguity { cause: AmbiguityCause::Clusters, choices });
-    Ok(Resolution { outcome, notes: Vec::new() })
+    let inferred = infer(whole, whole.listing(), selector, now)?;
+    let Some(standing) = whole.standing(now)? else { return Ok(inferred) };
+    let is_contradicted = match &inferred.outcome {
+        Outcome::Point(it) if standing.is_last_by_wrong_dates(it.timeline(), selector.at) => true,
+        Outcome::Point(point) if part.bases().contains(&point.entry) => return Ok(inferred),
+        Outcome::Ambiguous(other) if other.recommended() != refusal.recommended() => {
+            let remaining = Candidates::of_histories(part, now)?.all;
+            other.recommended().is_none_or(|span| remaining.iter().any(|it| it.span == span))
+        }
+        _ => false,
+    };
+    let mut accidents =
+        standing.histories.iter().filter(|it| standing.started_over.contains(&it.id));
+    let is_doubtful = is_contradicted
+        || standing.has_wrong_dates(selector.at)
+        || accidents.any(|history| Some(history.span) == refusal.recommended());
+    Ok(if is_doubtful { refusal.recommending(None) } else { refusal }.into())
 }
 
 /// Resolves a selector from the backups alone. `listing` has the unreadable base backups.

@@ -11,7 +11,7 @@ use crate::catalog::history_record::{GivenUp, HistoryEvent, HistoryRecord};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
-use rekindle_etcd::ClusterId;
+use rekindle_etcd::{ClusterId, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What is known about each history of an archive.
@@ -19,15 +19,22 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Standing {
     /// The histories in the order in which they started.
     pub histories: Vec<Candidate>,
-    /// The records that were neither rolled back nor contradicted, oldest first.
+    /// The records that still hold, oldest first.
     pub records: Vec<HistoryRecord>,
     /// The cluster that the surveyed members continue, and its history if it has backups.
     pub continued: Option<(ClusterId, Option<TimelineId>)>,
+    /// A history that the members have, although another one may have replaced it.
+    pub on_members: Option<TimelineId>,
     /// The histories that began on an empty or reverted disk, and that no recovery has chosen.
     pub started_over: BTreeSet<TimelineId>,
     /// The histories that seem to have run beside a restored cluster, because an empty start has
     /// continued their timeline.
     pub spliced: BTreeSet<TimelineId>,
+    /// The clusters that an offline restore created before the backups of their source had ended, and
+    /// that are not known to be on other hosts.
+    pub early_restores: BTreeSet<ClusterId>,
+    /// The time of the query.
+    pub now: Moment,
 }
 
 impl GivenUp {
@@ -52,14 +59,33 @@ impl HistoryRecord {
     /// Whether a history that this record gave up has run again. Its last writes may reach the
     /// archive after the record, but are dated before it. If the clocks are evidently wrong, a
     /// later election shows that the history has run again.
-    fn is_contradicted_by(&self, history: &Candidate, now: Moment) -> bool {
+    pub(super) fn is_contradicted_by(&self, history: &Candidate, now: Moment) -> bool {
         let entries = || self.entries_for(history);
         let Some(last_seen) = entries().map(|entry| entry.last_seen).max() else { return false };
         let has_restarted = |entry: &GivenUp| {
-            let is_clock_wrong = self.time > now || history.last_active() <= entry.last_seen;
+            let is_clock_wrong = self.time > now || history.span.last_active <= entry.last_seen;
             entry.timeline.is_some() && is_clock_wrong && (1..history.term).contains(&entry.term)
         };
-        history.last_active() > last_seen.max(self.time) || entries().any(has_restarted)
+        history.span.last_active > last_seen.max(self.time) || entries().any(has_restarted)
+    }
+
+    /// The history in whose favour this record has given up the others.
+    pub(super) fn successor<'a>(&self, histories: &'a [Candidate]) -> Option<&'a Candidate> {
+        if self.event == HistoryEvent::Rollback {
+            let resumed = self.continues_from?.timeline;
+            return histories.iter().find(|history| history.timelines.contains(&resumed));
+        }
+        histories.iter().rfind(|history| history.span.cluster == self.cluster)
+    }
+
+    /// Whether a history stays given up even if it runs again. That needs an alternative: backups of
+    /// another cluster, which a wrong clock has not dated before all of this cluster's.
+    pub(super) fn binds(&self, history: &Candidate, histories: &[Candidate]) -> bool {
+        self.successor(histories).is_some_and(|successor| {
+            let first = histories.iter().find(|own| own.span.cluster == history.span.cluster);
+            successor.span.cluster != history.span.cluster
+                && first.is_some_and(|first| first.span.first_seen <= successor.span.last_active)
+        })
     }
 
     /// The time of the last backup that this record gave up.
@@ -72,6 +98,58 @@ impl HistoryRecord {
     fn release(&mut self, history: &Candidate) {
         let others = self.given_up.iter().filter(|entry| !entry.concerns(self, history));
         self.given_up = others.copied().collect();
+    }
+
+    /// Applies the later ones of `records`. A history is no longer given up if one has kept it, or has
+    /// created its cluster again. Otherwise the histories that began on its data are given up too.
+    fn update(&mut self, candidates: &Candidates<'_>, records: &[Self]) {
+        let time = self.time;
+        let later = |history: &Candidate| {
+            let cluster = history.span.cluster;
+            records.iter().filter(move |record| {
+                record.time > time
+                    && record.cluster == cluster
+                    && record.event != HistoryEvent::Rollback
+            })
+        };
+        for history in &candidates.all {
+            let has_run = self.is_contradicted_by(history, candidates.now);
+            if later(history).any(|record| record.keeps(history) || has_run) {
+                self.release(history);
+            }
+            let Some(entry) = self.entries_for(history).find(|it| !it.is_discarded).copied() else {
+                continue;
+            };
+            let is_revival = |other: &&Candidate| {
+                other.span.first_seen > time
+                    && later(other).next().is_none()
+                    && self.binds(history, &candidates.all)
+                    && !self.gives_up(other)
+                    && candidates.revives(other, history)
+            };
+            let revivals = candidates.of_cluster(history.span.cluster).filter(is_revival);
+            let entries: Vec<_> =
+                revivals.map(|other| GivenUp { timeline: Some(other.id), ..entry }).collect();
+            self.given_up.extend(entries);
+        }
+    }
+
+    /// Whether this recovery has continued a history that an `earlier` record gave up, and has found
+    /// the successor already discarded.
+    fn overrules(&self, earlier: &Self, history: &Candidate, histories: &[Candidate]) -> bool {
+        self.event == HistoryEvent::Restore
+            && self.time > earlier.time
+            && self.continues(history)
+            && earlier.successor(histories).is_some_and(|successor| !self.gives_up(successor))
+    }
+
+    fn continues(&self, history: &Candidate) -> bool {
+        self.continues_from.is_some_and(|point| history.timelines.contains(&point.timeline))
+    }
+
+    /// Whether this record has kept a history, with whatever it lacks.
+    fn keeps(&self, history: &Candidate) -> bool {
+        self.event == HistoryEvent::Start && self.continues(history)
     }
 
     /// Whether the event created the cluster that the record names.
@@ -89,7 +167,7 @@ impl Standing {
             return Ok(None);
         }
         let candidates = Candidates::of_histories(catalog, now)?;
-        let mut standing = Self::of_records(&candidates, &catalog.records()?.valid, now);
+        let mut standing = Self::of_records(&candidates, &catalog.records()?.valid);
         let has_started_over = |history: &&Candidate| {
             !standing.is_chosen(history)
                 && candidates.has_started_over(history, |other| !standing.is_aside(other))
@@ -101,18 +179,27 @@ impl Standing {
                 && candidates.is_spliced(history)
         };
         standing.spliced = candidates.all.iter().filter(is_spliced).map(|it| it.id).collect();
+        let is_early = |record: &&HistoryRecord| standing.is_early_restore(&candidates, record);
+        standing.early_restores =
+            standing.records.iter().filter(is_early).map(|record| record.cluster).collect();
         standing.continued = standing.find_continued(&candidates, catalog.evidence());
         if let Some(history) = standing.continued_history().cloned() {
-            standing.records.retain(|record| !record.gives_up(&history));
+            let is_binding = |record: &HistoryRecord| {
+                record.entries_for(&history).any(|entry| !entry.is_discarded)
+                    && record.binds(&history, &candidates.all)
+            };
+            if standing.records.iter().any(is_binding) {
+                standing.continued = None;
+                standing.on_members = Some(history.id);
+            } else {
+                standing.records.retain(|record| !record.gives_up(&history));
+            }
         }
         Ok(Some(standing))
     }
 
-    pub(super) fn of_records(
-        candidates: &Candidates<'_>,
-        records: &[HistoryRecord],
-        now: Moment,
-    ) -> Self {
+    pub(super) fn of_records(candidates: &Candidates<'_>, records: &[HistoryRecord]) -> Self {
+        let now = candidates.now;
         let histories = candidates.all.clone();
         let mut valid = records.to_vec();
         for record in valid.iter_mut().filter(|record| record.event != HistoryEvent::Rollback) {
@@ -125,7 +212,20 @@ impl Standing {
                 }
             }
         }
-        valid.retain(|record| !histories.iter().any(|it| record.is_contradicted_by(it, now)));
+        valid.retain(|record| {
+            let mut members = candidates.catalog.evidence().iter();
+            let is_running = record.event == HistoryEvent::Restore
+                && members.any(|member| member.cluster() == record.cluster);
+            let mut returned = histories.iter().filter(|it| record.is_contradicted_by(it, now));
+            is_running
+                || returned.all(|history| {
+                    record.binds(history, &histories)
+                        && !records.iter().any(|it| it.overrules(record, history, &histories))
+                })
+        });
+        for record in &mut valid {
+            record.update(candidates, records);
+        }
         let rollbacks = valid.iter().filter(|record| record.event == HistoryEvent::Rollback);
         let rolled_back: BTreeMap<_, _> = rollbacks.map(|it| (it.cluster, it.time)).collect();
         valid.retain(|record| {
@@ -136,9 +236,24 @@ impl Standing {
             histories,
             records: valid,
             continued: None,
+            on_members: None,
             started_over: BTreeSet::new(),
             spliced: BTreeSet::new(),
+            early_restores: BTreeSet::new(),
+            now,
         }
+    }
+
+    fn is_early_restore(&self, candidates: &Candidates<'_>, record: &HistoryRecord) -> bool {
+        let source = record.continues_from.and_then(|point| self.history_with(point.timeline));
+        let pair = source.zip(candidates.of_cluster(record.cluster).next());
+        pair.is_some_and(|(source, own)| {
+            record.event == HistoryEvent::Origin
+                && own.span.first_seen < source.span.last_seen
+                && !self.spliced.contains(&source.id)
+                && !self.is_kept(own)
+                && candidates.share_hosts(source, own) != Some(false)
+        })
     }
 
     /// The one cluster that the members continue, if they agree on one.
@@ -155,7 +270,7 @@ impl Standing {
         found.retain(|(cluster, id), members| match id.and_then(|id| self.history_with(id)) {
             Some(history) => {
                 !self.started_over.contains(&history.id)
-                    && !self.spliced.contains(&history.id)
+                    && !candidates.is_spliced(history)
                     && self
                         .term_when_replaced(history)
                         .is_none_or(|term| candidates.has_outlived(history, term, members))
@@ -195,9 +310,10 @@ impl Standing {
         self.is_copied_cluster(history.span.cluster)
     }
 
-    /// The newest history of a cluster, if that cluster is a copy.
-    pub(super) fn copy_with_id(&self, cluster: ClusterId) -> Option<&Candidate> {
-        self.histories.iter().rfind(|it| it.span.cluster == cluster && self.is_copy(it))
+    /// The newest history of a cluster, if that is a copy or has returned after it was given up.
+    pub(super) fn outsider_with_id(&self, cluster: ClusterId) -> Option<&Candidate> {
+        let newest = self.histories.iter().rfind(|history| history.span.cluster == cluster);
+        newest.filter(|history| self.is_copy(history) || self.has_returned(history))
     }
 
     pub(super) fn is_given_up(&self, history: &Candidate) -> bool {
@@ -211,10 +327,7 @@ impl Standing {
 
     /// Whether a restore has continued a history, which makes it part of the real one.
     fn is_ancestor(&self, history: &Candidate) -> bool {
-        let restores = self.records.iter().filter(|it| it.event == HistoryEvent::Restore);
-        restores
-            .filter_map(|it| it.continues_from)
-            .any(|it| history.timelines.contains(&it.timeline))
+        self.records.iter().any(|it| it.event == HistoryEvent::Restore && it.continues(history))
     }
 
     /// Whether an administrator has chosen to continue from a history.
@@ -222,14 +335,28 @@ impl Standing {
         let is_choice = |record: &&HistoryRecord| {
             !matches!(record.event, HistoryEvent::Rollback | HistoryEvent::Copy)
         };
-        let mut sources = self.records.iter().filter(is_choice).filter_map(|it| it.continues_from);
-        sources.any(|source| history.timelines.contains(&source.timeline))
+        self.records.iter().filter(is_choice).any(|record| record.continues(history))
     }
 
     /// Whether an administrator has chosen to keep a history, with whatever it lacks.
     pub(super) fn is_kept(&self, history: &Candidate) -> bool {
-        let starts = self.records.iter().filter(|it| it.event == HistoryEvent::Start);
-        starts.filter_map(|it| it.continues_from).any(|it| history.timelines.contains(&it.timeline))
+        self.records.iter().any(|record| record.keeps(history))
+    }
+
+    /// Whether a history began on an empty or reverted disk of its cluster, and nobody has chosen it.
+    /// It may since have outgrown the history whose data it lacks.
+    pub(super) fn has_lost_data(&self, candidates: &Candidates<'_>, history: &Candidate) -> bool {
+        let is_rival = |other: &Candidate| {
+            other.span.cluster == history.span.cluster
+                && other.span.last_revision > Revision::FIRST
+                && !self.is_aside(other)
+        };
+        !self.is_chosen(history) && candidates.has_started_over(history, is_rival)
+    }
+
+    /// Whether a record has created or chosen a history.
+    pub(super) fn is_recorded(&self, history: &Candidate) -> bool {
+        self.records.iter().any(|it| it.cluster == history.span.cluster) || self.is_chosen(history)
     }
 
     /// Whether a history began in a way that neither the records nor the members explain: with an
@@ -237,8 +364,7 @@ impl Standing {
     pub(super) fn is_unexplained(&self, history: &Candidate) -> bool {
         let lacks_record = history.is_restored
             && self.records.first().is_some_and(|first| first.time < history.span.first_seen)
-            && self.records.iter().all(|record| record.cluster != history.span.cluster)
-            && !self.is_chosen(history);
+            && !self.is_recorded(history);
         (lacks_record || self.started_over.contains(&history.id))
             && self.continued_history() != Some(history)
     }

@@ -170,6 +170,7 @@ fn born(cluster: u64, first: i64, until: i64, last: i64) -> Candidate {
         cluster: ClusterId(cluster),
         first_seen: Moment(first),
         last_seen: Moment(until),
+        last_active: Moment(until),
         last_revision: Revision::new(last).unwrap(),
         max_interval_ms: 0,
     };

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// The time that `latest` stands for.
 pub(super) const END_OF_TIME: Moment = Moment(i64::MAX);
 
-fn time_of(at: Position) -> Moment {
+pub(super) fn time_of(at: Position) -> Moment {
     match at {
         Position::Latest | Position::Base => END_OF_TIME,
         Position::Time(time) => time,
@@ -38,7 +38,7 @@ impl Standing {
     }
 
     /// Whether a record's decision had taken effect at a time.
-    fn is_in_effect(&self, record: &HistoryRecord, time: Moment) -> bool {
+    pub(super) fn is_in_effect(&self, record: &HistoryRecord, time: Moment) -> bool {
         let first_backup = self.first_backup(record).filter(|_| record.is_restore());
         // A time before the end of what the record gave up is from a wrong clock.
         let end = record.end_of_given_up();
@@ -51,9 +51,15 @@ impl Standing {
     pub(super) fn origin_at(&self, time: Moment) -> Option<(ClusterId, HistoryPoint)> {
         let is_successor =
             |it: &&HistoryRecord| matches!(it.event, HistoryEvent::Restore | HistoryEvent::Origin);
-        let last = self.records.iter().filter(is_successor).rfind(|it| self.is_in_effect(it, time));
-        let last = last.filter(|record| record.event == HistoryEvent::Restore)?;
+        let restores = self.records.iter().filter(is_successor);
+        let mut restores = restores.filter(|record| self.is_in_effect(record, time));
         // A recovery gives up all earlier ones, whatever their dates.
+        let all = restores.clone();
+        let last = restores.rfind(|record| {
+            let own = self.histories.iter().rfind(|it| it.span.cluster == record.cluster);
+            own.is_none_or(|own| !all.clone().any(|other| other.gives_up(own)))
+        });
+        let last = last.filter(|record| record.event == HistoryEvent::Restore)?;
         let is_later = |history: &Candidate| {
             let cluster = history.span.cluster;
             self.records.iter().any(|it| it.event == HistoryEvent::Restore && it.cluster == cluster)
@@ -92,7 +98,8 @@ impl Standing {
     }
 
     /// Whether a history started over, and a position is before that or after the next restore.
-    fn is_start_of_other_time(&self, history: &Candidate, at: Position) -> bool {
+    /// A restore without a record does not count, because it may have created a copy.
+    pub(super) fn is_start_of_other_time(&self, history: &Candidate, at: Position) -> bool {
         let ClusterSpan { first_seen, last_seen, .. } = history.span;
         let period = match at {
             Position::Time(time) => first_seen..=time,
@@ -100,24 +107,30 @@ impl Standing {
             Position::Revision(_) => return false,
         };
         let has_followed = |other: &Candidate| {
-            other.is_restored && period.contains(&other.span.first_seen) && !self.is_aside(other)
+            other.is_restored
+                && period.contains(&other.span.first_seen)
+                && self.is_recorded(other)
+                && !self.is_aside(other)
         };
         [&self.started_over, &self.spliced].iter().any(|ids| ids.contains(&history.id))
             && (period.is_empty() || self.histories.iter().any(has_followed))
     }
 
-    /// Whether a restored cluster is dated before the end of its predecessor, and may still have
+    /// Whether the dates of a restored cluster and of its predecessor conflict, and it may still have
     /// been the real one at a position. For `latest`, the record of a recovery needs no dates.
     pub(super) fn has_wrong_dates(&self, at: Position) -> bool {
         let time = time_of(at);
         let is_misdated = |record: &&HistoryRecord| {
             let Some(first) = self.first_backup(record) else { return false };
-            let source = record.continues_from.and_then(|it| self.history_with(it.timeline));
+            let has_future_backups = |history: &Candidate| {
+                history.span.last_active > self.now && record.is_contradicted_by(history, self.now)
+            };
             match record.event {
-                HistoryEvent::Restore => {
-                    time < END_OF_TIME && first.min(record.time) < record.end_of_given_up()
+                HistoryEvent::Restore if time < END_OF_TIME => {
+                    first.min(record.time) <= record.end_of_given_up()
+                        || self.histories.iter().any(has_future_backups)
                 }
-                HistoryEvent::Origin => source.is_some_and(|it| first < it.span.last_seen),
+                HistoryEvent::Origin => self.early_restores.contains(&record.cluster),
                 _ => false,
             }
         };
@@ -125,6 +138,31 @@ impl Standing {
             let mut own = self.histories.iter().filter(|it| it.span.cluster == record.cluster);
             !own.all(|history| self.is_replaced(history, time))
         })
+    }
+
+    /// Whether the history of a timeline may only seem to be the one that `latest` means, because a
+    /// wrong clock has dated a restored cluster before its predecessor.
+    pub(super) fn is_last_by_wrong_dates(&self, timeline: TimelineId, at: Position) -> bool {
+        let history = self.history_with(timeline).filter(|_| at == Position::Latest);
+        let Some(history) = history else { return false };
+        if self.started_over.contains(&history.id) {
+            return self.has_wrong_dates(Position::Time(self.now));
+        }
+        let is_misdated = |record: &HistoryRecord| {
+            let source = self.history_with(record.continues_from?.timeline)?;
+            let own = self.histories.iter().find(|it| it.span.cluster == record.cluster)?;
+            let is_predecessor = history == source
+                || self
+                    .records
+                    .iter()
+                    .any(|other| other.cluster == history.span.cluster && other.gives_up(source));
+            let is_rival = own != history && is_predecessor && !self.is_given_up(own);
+            Some(is_rival && own.span.first_seen < source.span.first_seen)
+        };
+        let mut origins = self.records.iter().filter(|it| it.event == HistoryEvent::Origin);
+        self.continued.is_none()
+            && !self.is_kept(history)
+            && origins.any(|record| is_misdated(record) == Some(true))
     }
 
     /// The histories that a position may mean. A revision may mean any that was once the real one.

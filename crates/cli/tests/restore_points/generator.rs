@@ -1,13 +1,15 @@
 //! Writes an archive from a script of events, without etcd and with a simulated clock.
 
 use crate::keyspaces::{HOST, Keyspace, a_spool, revision};
+use rekindle_archive::ancestry::RecordSample;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::MemberEvidence;
 use rekindle_archive::{
     Archive, BaseRequest, Change, Journal, LogWriter, SegmentBuilder, SnapshotOrigin, SourceMember,
     WriteProgress, prepare_base,
 };
-use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm};
+use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, schema};
 use std::collections::BTreeSet;
 use tempfile::TempDir;
 
@@ -45,6 +47,10 @@ pub enum Event {
     Create(u64),
     /// The current cluster and the one that was set aside change places.
     Switch,
+    /// etcd starts again, and holds an election.
+    Restart,
+    /// The cluster's only member gets the peer URL of the host with this number.
+    Host(u8),
     /// This many seconds pass.
     Wait(i64),
     /// The host's clock is wrong by this many seconds from here on.
@@ -117,6 +123,17 @@ impl<'a> Generator<'a> {
         }
     }
 
+    /// What the disk of the cluster's only member shows.
+    pub fn evidence(&self) -> MemberEvidence {
+        let Cluster { id, keyspace, .. } = &self.cluster;
+        MemberEvidence {
+            term: 5 + keyspace.elections,
+            voters: 1,
+            sample: RecordSample::of_database(&keyspace.backend()),
+            ..MemberEvidence::of_status(id.0, keyspace.revision)
+        }
+    }
+
     /// What the host's clock shows.
     pub fn now(&self) -> Moment {
         Moment(START.0 + (self.elapsed_s + self.skew_s) * 1000)
@@ -160,6 +177,11 @@ impl<'a> Generator<'a> {
                 if let Some(aside) = &mut self.aside {
                     std::mem::swap(&mut self.cluster, aside);
                 }
+            }
+            Event::Restart => self.cluster.keyspace.elections += 1,
+            Event::Host(number) => {
+                let member = format!(r#"{{"id":2,"peerURLs":["http://10.0.0.{number}:2380"]}}"#);
+                self.cluster.keyspace.small.insert((schema::MEMBERS, b"2".to_vec()), member.into());
             }
             Event::Wait(seconds) => self.elapsed_s += seconds,
             Event::Skew(seconds) => self.skew_s = seconds,

@@ -11,6 +11,7 @@ mod generator;
 #[path = "../../../archive/tests/keyspaces/mod.rs"]
 mod keyspaces;
 mod listings;
+mod periods;
 mod private_keys;
 mod scripts;
 mod seeded;

@@ -4,7 +4,6 @@
 
 use crate::generator::{Cluster, Event, Generator, START};
 use crate::keyspaces::{Keyspace, a_spool, revision};
-use rekindle_archive::ancestry::RecordSample;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{
@@ -20,6 +19,20 @@ use rekindle_testkit::content::noise;
 use std::collections::BTreeMap;
 
 const SEEDS: u64 = 120;
+const RARE_SEEDS: [u64; 12] = [
+    343,  // A slow clock dates a recovery at the last backup of its predecessor.
+    445,  // An empty start continues the first timeline, with dates in the future.
+    1255, // The same, with dates in the past.
+    740,  // A copy without its record follows an empty start.
+    785,  // The same, with another empty start after it.
+    503,  // A recovery follows a rollback whose record is lost.
+    850,  // A rollback whose record is lost has dates in the future.
+    977,  // A recovery is dated before its source, and an empty start follows.
+    229,  // An offline restore is dated before its source.
+    640,  // A rollback returns to an empty start that has outgrown the real history.
+    1923, // An empty start continues the source of an offline restore.
+    1989, // An empty start continues a history that was replaced three times.
+];
 const MAX_INCIDENTS: usize = 6;
 const RECORDS: &str = "records/_history";
 /// The ID that etcd computes on every empty start.
@@ -147,16 +160,6 @@ impl<'a> World<'a> {
         }
     }
 
-    fn evidence(&self) -> MemberEvidence {
-        let Cluster { id, keyspace, .. } = &self.generator.cluster;
-        MemberEvidence {
-            term: 5 + keyspace.elections,
-            voters: 1,
-            sample: RecordSample::of_database(&keyspace.backend()),
-            ..MemberEvidence::of_status(id.0, keyspace.revision)
-        }
-    }
-
     fn record(
         &mut self,
         event: HistoryEvent,
@@ -188,7 +191,7 @@ impl<'a> World<'a> {
 
     fn restore(&mut self) {
         let Some((source, cluster)) = self.restored() else { return };
-        let (id, old) = (cluster.id.0, self.evidence());
+        let (id, old) = (cluster.id.0, self.generator.evidence());
         self.undo.push(Replaced {
             cluster: std::mem::replace(&mut self.generator.cluster, cluster),
             life: std::mem::replace(&mut self.life, Life::Real(id)),
@@ -400,7 +403,7 @@ impl<'a> World<'a> {
                 "{answer:?} with records, {inferred:?} without: {story}"
             );
             improved += usize::from(answer > inferred);
-            let surveyed = self.answer(&at.into(), want, &[self.evidence()]);
+            let surveyed = self.answer(&at.into(), want, &[self.generator.evidence()]);
             // The members tell their history, but not whether its backups are dated correctly.
             assert!(
                 surveyed >= answer || self.had_wrong_clock && at != Position::Latest,
@@ -432,16 +435,35 @@ fn latest_and_times_select_the_true_history() {
         Some(seed) => seed..seed + 1,
         None => 0..number("REKINDLE_SEEDS").unwrap_or(SEEDS),
     };
-    let mut improved = 0;
-    for seed in seeds.clone() {
+    let improved = check_seeds(seeds.clone());
+    assert!(improved > 0 || seeds.count() == 1, "the records have never mattered");
+}
+
+#[test]
+fn rare_sequences_select_the_true_history() {
+    check_seeds(RARE_SEEDS.into_iter());
+}
+
+/// Runs all seeds, even after a failure. Returns the number of answers that the records have improved.
+fn check_seeds(seeds: impl Iterator<Item = u64>) -> usize {
+    let check = |seed| {
         let archive = Archive::init_unencrypted(Store::memory().unwrap(), START).unwrap();
         let mut world = World::new(&archive, seed);
-        for _ in 0..MAX_INCIDENTS {
+        let step = |_| {
             world.incident();
-            improved += world.check(seed);
+            world.check(seed)
+        };
+        (0..MAX_INCIDENTS).map(step).sum::<usize>()
+    };
+    let (mut improved, mut failed) = (0, Vec::new());
+    for seed in seeds {
+        match std::panic::catch_unwind(|| check(seed)) {
+            Ok(count) => improved += count,
+            Err(_) => failed.push(seed),
         }
     }
-    assert!(improved > 0 || seeds.count() == 1, "the records have never mattered");
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+    improved
 }
 
 /// A restore with etcdutl leaves no record. A later recovery and its rollback must not put that

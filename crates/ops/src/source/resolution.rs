@@ -191,10 +191,14 @@ pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguit
             "the archive has backups of several clusters. The newest cluster, {cluster}, was \
              restored on other hosts, and may be only a test copy"
         ),
-        AmbiguityCause::Forked(Fork { later, shared, .. }) => format!(
+        AmbiguityCause::Returned(cluster) => format!(
+            "the archive has backups of several clusters. Cluster {cluster} was replaced, but has \
+             run again since"
+        ),
+        AmbiguityCause::Forked(Fork { since, shared, .. }) => format!(
             "the archive has two different series of backups{1}. Cause: at some time before {0}, \
              etcd was started with an empty or old data directory",
-            format_time(later.first_seen),
+            format_time(since),
             shared.map(|shared| format!(" after revision {shared}")).unwrap_or_default(),
         ),
         AmbiguityCause::Overlap { timeline, saved_at, revision, other, later } => {
