@@ -169,6 +169,7 @@ fn a_rollback_resumes_the_old_history_with_or_without_its_record() {
         scene.fill(0, 4);
         scene.save();
         let archive = scene.path("archive");
+        let old = format!("{archive}@{}:latest", cluster_id(&scene));
         let printed = done(recover(&scene, &[&scene.path("archive@3"), ANYWAY]));
         scene.fill(100, 110);
         scene.save();
@@ -184,7 +185,13 @@ fn a_rollback_resumes_the_old_history_with_or_without_its_record() {
         // The disk contradicts the record of the restore, whose cluster has a higher revision.
         scene.fill(4, 5);
         scene.hosts.host(0).end();
-        done(recover(&scene, &[&archive]));
+        if is_recorded {
+            done(recover(&scene, &[&archive]));
+        } else {
+            // An old data directory that has returned by accident looks the same.
+            failed(4, recover(&scene, &[&archive]));
+            done(recover(&scene, &[&old, "--unless-newer"]));
+        }
         scene.has(5);
     }
 }
