@@ -2,7 +2,6 @@
 
 use super::RecoverOptions;
 use crate::member::{BackupLabel, HostReport, ReplayReport, VotersAt};
-use crate::plan::recover::BackupFacts;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
@@ -93,11 +92,6 @@ impl Backup {
 
     pub(crate) fn is_archive(&self) -> bool {
         self.file.is_none()
-    }
-
-    pub(crate) fn facts(&self) -> BackupFacts {
-        let Self { revision, cluster, is_explicit, .. } = *self;
-        BackupFacts { revision, cluster, is_explicit }
     }
 
     /// Makes `options` name exactly this backup, whatever reaches its archive later. Unless the user

@@ -23,7 +23,7 @@ pub(crate) use goal::{Goal, Intent};
 pub use options::{
     DataOptions, HostOptions, InterruptedOptions, LostMemberOptions, OfflineOptions, RecoverOptions,
 };
-use plan::{NoPlan, Outcome, Plan, PlanReport, Refusal};
+use plan::{NoPlan, Objection, Outcome, Plan, PlanReport, Reason, Refusal};
 pub(crate) use real::{RealWorld, probe_hosts, recall, with_other_members};
 pub use rebuild::{RebuildOptions, RebuildReport, rebuild};
 use rekindle_ops::runtime::context::Context;
@@ -97,11 +97,13 @@ fn preview_replacement(
         Ok((Err(refusal), survey)) => (refusal.objections, survey),
         Err(failure) => return Replacement::Unknown(failure.message),
     };
-    if let Some((lead, why)) =
-        objections.iter().find_map(|it| Some((it.lead?, &it.failure.message)))
-    {
-        let has_other_history = lead == plan::Lead::History;
-        return Replacement::WouldLose { why: why.clone(), has_other_history };
+    for Objection { reason, failure, .. } in &objections {
+        let has_other_history = match reason {
+            Reason::MemberIsAhead => false,
+            Reason::MemberHasOtherWrites | Reason::SetAsideDataIsAhead => true,
+            _ => continue,
+        };
+        return Replacement::WouldLose { why: failure.message.clone(), has_other_history };
     }
     let transient = objections.iter().map(|it| &it.failure).find(|it| it.code == Code::Transient);
     let unknown = survey.failed_query().or(transient);

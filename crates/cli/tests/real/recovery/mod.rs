@@ -40,6 +40,7 @@ mod rehearsals;
 mod replace;
 mod restore_job;
 mod restored;
+mod returned;
 pub mod scene;
 mod second_incidents;
 mod selection;

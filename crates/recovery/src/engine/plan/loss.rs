@@ -1,19 +1,12 @@
 //! The writes that a plan gives up, from comparisons of the copies' positions.
 
-use super::{
-    Claim, Description, Draft, Kind, Objection, Planner, Reason, Source, Step, Stop,
-    member_source_label,
-};
-use crate::engine::goal::{Intent, Statement};
+use super::{Claim, Description, Draft, Kind, Planner, Source, Step, Stop, member_source_label};
+use crate::engine::goal::Intent;
 use crate::engine::survey::{Answer, Comparison, CopyId, Question, Surplus};
-use crate::member::NewerKeyCounts;
 use crate::member::data_dir::DataDirState;
-use crate::plan::recover::{MemberData, startable_hosts};
-use crate::remedy::Action;
+use crate::member::{NewerKeyCounts, StateAfterUndo};
 use rekindle_archive::position::Relation;
-use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::text::group_digits;
-use rekindle_os::advice;
 use rekindle_os::text::escape_controls;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -64,9 +57,8 @@ impl Planner<'_> {
             Kind::Restore(Source::Backup(backup)) if !backup.is_salvaged => (None, all),
             Kind::Restore(Source::Host(at)) => (Some(*at), all),
             Kind::Start => {
-                let started = startable_hosts(&survey.host_facts());
-                let others = all.into_iter().filter(|at| !started.contains(at)).collect();
-                (self.longest(started).first().copied(), others)
+                let started = self.longest(draft.released(StateAfterUndo::Started));
+                (started.first().copied(), draft.released(StateAfterUndo::Stopped))
             }
             Kind::Repair => (self.serving_host(), draft.replaced()),
             Kind::Rollback => return self.rollback_losses(),
@@ -134,18 +126,7 @@ impl Planner<'_> {
 
     /// Of the `hosts` that have data, the one with the most revisions in each history. The longest is first.
     fn longest(&self, hosts: Vec<usize>) -> Vec<usize> {
-        let with_data =
-            hosts.into_iter().filter_map(|at| Some((at, self.survey.hosts[at].facts()?)));
-        let mut hosts: Vec<_> = with_data.collect();
-        let is_comparable = |at: usize| self.survey.hosts[at].features.compares;
-        hosts.sort_by_key(|(at, data)| std::cmp::Reverse((data.revision, is_comparable(*at))));
-        let mut longest = Vec::<(usize, MemberData)>::new();
-        for (at, data) in hosts {
-            if !longest.iter().any(|(_, other)| other.shares_history(&data)) {
-                longest.push((at, data));
-            }
-        }
-        longest.into_iter().map(|(at, _)| at).collect()
+        self.survey.histories(hosts).iter().map(|hosts| hosts[0]).collect()
     }
 
     /// The host with the longest data among those whose members serve, if any data was read.
@@ -158,114 +139,37 @@ impl Planner<'_> {
         self.longest(serving).first().copied()
     }
 
-    /// Objects to continuing the data of the host at index `at` if the backup has another history. The
-    /// longer side of a fork is not the newer one. `from` is the value of `--from` that keeps the host's data,
-    /// unless the cluster keeps serving.
-    pub(super) fn ensure_no_fork(&self, at: usize, from: Option<&str>) -> Result<(), Stop> {
-        let Self { survey, goal } = *self;
-        let Some(backup) = survey.backup() else { return Ok(()) };
-        if goal.chosen_source().is_some() || goal.accepts_loss() {
-            return Ok(());
-        }
-        // A restored cluster may lack the writes of its predecessor on purpose.
-        let host = &survey.hosts[at];
-        if let Some((archived, own)) = backup.cluster.zip(host.evidence())
-            && archived != own.cluster
-            && host.facts().map_or(survey.cluster.is_restored, |data| !data.has_started_empty())
-            && !self.is_true(Question::Succeeded(own.cluster))?
-        {
-            return Ok(());
-        }
-        let comparison = self.compare(CopyId::Member(at), CopyId::Backup)?;
-        let name = self.copy_name(CopyId::Member(at));
-        let place = self.copy_place(CopyId::Member(at));
-        // The user has asked for a proof that the host is newer. A resumed recovery has had it.
-        let needs_proof = goal.options.data.unless_newer
-            && goal.options.interrupted.id.is_none()
-            && goal.names_point;
-        let was_available = survey.first_cluster.healthy().any(|it| host.has(&it.identity));
-        let (reason, message) = match (comparison.relation, &comparison.surplus) {
-            (Relation::Forked { at }, [Some(own), Some(of_backup)]) => (
-                Reason::ForkedFromBackup,
-                format!(
-                    "cannot tell which data is correct: {name} and the backup have different writes \
-                 after revision {at}. etcd was started with an empty or old data \
-                 directory\nrestoring the backup would lose {}\nkeeping {name} would lose {}",
-                    describe(own, &place),
-                    describe(of_backup, "of the backup"),
-                ),
-            ),
-            // Clients may have taken the cluster past the backup since the disk was read.
-            (Relation::Unknown | Relation::Behind, _)
-                if was_available && self.has_left_archive()? =>
+    /// The message of a refusal to choose among `copies`. It compares the first with each of the others.
+    pub(super) fn conflict_text(&self, copies: &[CopyId], cause: &str) -> Result<String, Stop> {
+        let (mut differences, mut losses) = (Vec::new(), String::new());
+        let Some((first, others)) = copies.split_first() else { return Ok(cause.to_owned()) };
+        for other in others {
+            let Comparison { relation, surplus } = self.compare(*other, *first)?;
+            let names = format!("{} and {}", self.copy_name(*other), self.copy_name(*first));
+            differences.push(match relation {
+                Relation::Forked { at } => {
+                    format!("{names} have different writes after revision {at}")
+                }
+                Relation::Unknown => format!("{names} may have different writes"),
+                _ => format!("{names} have different writes"),
+            });
+            for ((kept, lost), surplus) in [(first, other), (other, first)].into_iter().zip(surplus)
             {
-                (
-                    Reason::MemberLacksArchivedWrites,
-                    format!(
-                        "cannot tell which data is correct: some writes in the backup are missing \
-                     from {name}. etcd was started with an empty or old data directory, perhaps \
-                     on purpose"
-                    ),
-                )
+                let place = self.copy_place(*lost);
+                let lost = match (surplus, relation == Relation::Unknown) {
+                    (Some(lost), false) => describe(&lost, &place),
+                    (Some(lost), true) => format!("at least {}", describe(&lost, &place)),
+                    (None, false) => format!("no writes {place}"),
+                    (None, true) => format!("an unknown number of writes {place}"),
+                };
+                let verb = if *kept == CopyId::Backup { "restoring" } else { "keeping" };
+                let _ = write!(losses, "\n{verb} {} would lose {lost}", self.copy_name(*kept));
             }
-            (Relation::Unknown, _) if needs_proof => (
-                Reason::NotProvenNewer,
-                format!(
-                    "cannot tell whether {name} is newer than the backup: {}",
-                    if host.features.compares {
-                        "the revisions needed to compare them are compacted or unreadable"
-                    } else {
-                        "that member's host has an older release of Rekindle"
-                    }
-                ),
-            ),
-            _ => return Ok(()),
-        };
-        let choose = |source: &str| {
-            let mut chosen = goal.stating(&Statement::From(source.to_owned()));
-            chosen.options.data.unless_newer = false;
-            chosen.options.allow_healthy_cluster |=
-                survey.holds_any_host() || !survey.is_unavailable(goal);
-            chosen.same_command()
-        };
-        let restore = choose("backup").purpose(Action::RecoverNewest.purpose());
-        if from.is_some()
-            && backup.is_archive()
-            && survey.served_revision().is_some()
-            && !survey.holds_any_host()
-        {
-            // A restart of the serving members would decide nothing.
-            let restore = advice!("choose one:\n  - To restore the backup, run ", restore);
-            let remedy = remedy![
-                restore,
-                "\n  - To keep the members' data, and give up the writes that exist only in the \
-                 backup, run ",
-                Action::KeepData
-            ];
-            return Err(Objection::advising(reason, Failure::refused(message), remedy)
-                .naming([&host.name])
-                .into());
         }
-        let keep = from.map_or_else(|| goal.stating(&Statement::AcceptLoss).same_command(), choose);
-        let remedy = advice!(
-            "choose one:\n  - To keep the members' data, without the writes that exist only in \
-             the backup, run ",
-            keep.purpose("continue without the backup's writes"),
-            "\n  - To restore the backup, run ",
-            restore
-        );
-        Err(Objection::new(reason, Failure::refused(message).remedy(remedy))
-            .naming([&host.name])
-            .into())
-    }
-
-    /// Whether etcd's API shows that the cluster lacks archived writes, or did so before it was stopped.
-    pub(super) fn has_left_archive(&self) -> Result<bool, Stop> {
-        let survey = self.survey;
-        if survey.cluster.healthy().count() == 0 && survey.answer(&Question::Archived).is_none() {
-            return Ok(false);
-        }
-        Ok(matches!(self.ask(Question::Archived)?, Answer::Archived(found) if found.left.is_some()))
+        Ok(format!(
+            "cannot tell which data is correct: {}. {cause}{losses}",
+            differences.join(", and ")
+        ))
     }
 
     pub(super) fn copy_name(&self, copy: CopyId) -> String {

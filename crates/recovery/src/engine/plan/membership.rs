@@ -135,12 +135,10 @@ impl Planner<'_> {
                 && Some(data.cluster) == cluster.id
                 && cluster.members.iter().any(|member| member.identity.id == data.member)
                 && (self.survey.member_of(at).is_none_or(|it| it.identity.id == data.member))
-                && (serving.is_empty() || serving.iter().any(|other| data.shares_history(other)))
+                && (serving.is_empty() || serving.iter().any(|other| data.fits_log_of(other)))
         });
         // etcd itself rejects data that does not fit, so a start needs no comparison.
-        Ok(is_usable
-            && !host.is_duplicate()
-            && self.lead_over_cluster(at)?.is_none_or(|lead| lead == super::Lead::Unknown))
+        Ok(is_usable && !host.is_duplicate() && !self.has_own_writes(at)?)
     }
 
     /// Refuses to replace a voter that runs on its own data, and is only slow or rejects this client.
@@ -158,7 +156,7 @@ impl Planner<'_> {
         if !host.is_running || !has_own_data || is_faulty {
             return Ok(());
         }
-        if self.lead_over_cluster(at)?.is_some_and(|lead| lead != super::Lead::Unknown) {
+        if self.has_own_writes(at)? {
             return Ok(());
         }
         let failure = Failure::refused(format!(

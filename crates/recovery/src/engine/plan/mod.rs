@@ -4,9 +4,10 @@
 //! check every draft, and only a draft that passes all of them becomes a [`Plan`].
 
 mod api_servers;
+mod choice;
 mod description;
+mod discard;
 mod json;
-mod lead;
 mod loss;
 mod membership;
 mod outcome;
@@ -31,7 +32,6 @@ use crate::plan::recover::Voter;
 pub(super) use api_servers::ApiServers;
 pub(super) use description::{Claim, Description};
 pub use json::{Outcome, PlanReport};
-pub(super) use lead::Lead;
 pub(super) use loss::Loss;
 pub(super) use outcome::{Expected, Match};
 pub(super) use reason::Reason;
@@ -198,6 +198,9 @@ impl<'a> Planner<'a> {
         if needs_consent && matches!(self.survey.service(self.goal), Ok(Service::Unknown(_))) {
             self.ask(Question::Service)?;
         }
+        if self.goal.intent == Intent::Recover && !self.survey.is_activated() {
+            self.ensure_one_history()?;
+        }
         let mut draft = match self.goal.intent {
             Intent::Recover if self.survey.is_activated() => self.resume()?,
             Intent::Recover => match self.repair_if_serving()? {
@@ -330,6 +333,12 @@ impl Draft {
             Kind::Restore(source) => Some(source),
             _ => None,
         }
+    }
+
+    /// The hosts that this draft leaves in `state`, with their own data.
+    fn released(&self, state: StateAfterUndo) -> Vec<usize> {
+        let Some(Step::Release(hosts)) = self.steps.first() else { return Vec::new() };
+        hosts.iter().filter(|(_, then)| *then == state).map(|(at, _)| *at).collect()
     }
 
     /// The hosts whose members this draft replaces.

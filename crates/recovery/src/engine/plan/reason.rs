@@ -29,8 +29,10 @@ reasons! {
     SourceNotIntact,
     /// `--from` names no member.
     UnknownSource,
-    /// The named members have data of different clusters.
-    SeveralClusters,
+    /// The named members and the backup do not have one history.
+    MembersForked,
+    /// A cluster that a recovery gave up has writes that its successor lacks.
+    GivenUpClusterHasWrites,
     /// A member's WAL may be newer than the backup.
     WalMayBeNewer,
     /// The named members have new peer URLs.
@@ -113,8 +115,6 @@ reasons! {
     MemberLacksArchivedWrites,
     /// The named member cannot be proven newer than the backup.
     NotProvenNewer,
-    /// Two members have committed different writes.
-    MembersForked,
     /// An earlier recovery has left out the only member to start.
     MemberWasLeftOut,
     /// The named member has a higher revision than the cluster.

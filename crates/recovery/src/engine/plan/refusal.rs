@@ -27,8 +27,6 @@ pub(crate) struct Objection {
     pub remedy: Option<Remedy>,
     /// What the user can state to get past this objection.
     pub statement: Option<Statement>,
-    /// How a member is ahead of the cluster, if that is the reason.
-    pub lead: Option<super::Lead>,
 }
 
 /// All reasons against a goal.
@@ -44,7 +42,7 @@ pub(crate) struct Refusal {
 
 impl Objection {
     pub(crate) fn new(reason: Reason, failure: Failure) -> Self {
-        Self { reason, members: Vec::new(), failure, remedy: None, statement: None, lead: None }
+        Self { reason, members: Vec::new(), failure, remedy: None, statement: None }
     }
 
     /// See [`Reason::PassedOn`].

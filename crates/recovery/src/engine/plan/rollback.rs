@@ -96,7 +96,17 @@ impl Planner<'_> {
 
     /// A member stays stopped if it would be a second cluster, or if a later recovery has left it out.
     pub(super) fn state_after_undo(&self, host: &SurveyedHost) -> StateAfterUndo {
-        if self.survey.later_recovery.is_some() || (host.is_alone() && self.has_rival(host)) {
+        let survey = self.survey;
+        let has_rival = match survey.given_up_quorum() {
+            Some(given_up) if host.has_replaced(given_up) => false,
+            Some(given_up) if host.evidence().is_some_and(|own| own.cluster == given_up) => {
+                let returns =
+                    |it: &SurveyedHost| it.has_replaced(given_up) && it.was_running == Some(true);
+                survey.is_activated() && survey.hosts.iter().any(returns)
+            }
+            _ => host.is_alone() && self.has_rival(host),
+        };
+        if survey.later_recovery.is_some() || has_rival {
             StateAfterUndo::Stopped
         } else {
             StateAfterUndo::AsBefore

@@ -4,22 +4,17 @@ use super::{Objection, Planner, Reason, Stop};
 use crate::engine::backup::Backup;
 use crate::engine::goal::Statement;
 use crate::engine::survey::{Answer, Question};
-use crate::plan::recover::{NoSource, RecoverySource, choose_source};
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 
 impl<'a> Planner<'a> {
-    /// The salvaged data to restore instead of the survey's backup, if any.
+    /// The salvaged data to restore instead of the survey's backup, if no intact member continues.
     pub(super) fn salvage_if_best(&self) -> Result<Option<&'a Backup>, Stop> {
         let Self { survey, goal } = *self;
-        if goal.chosen_source().is_some() {
-            return Ok(None);
-        }
         let mut corrupt = self.salvageable();
-        let backup = survey.backup();
-        match (choose_source(&survey.host_facts(), backup.map(Backup::facts)), backup) {
-            (Err(NoSource::NoData), _) => {
+        match survey.backup() {
+            None => {
                 // A backup that cannot be opened may hold more than a salvage.
                 let may_salvage = survey.unopened_backup().is_none() || goal.accepts_loss();
                 let salvaged = if may_salvage { self.salvage_any(&corrupt)? } else { None };
@@ -34,9 +29,7 @@ impl<'a> Planner<'a> {
                     (salvaged, _) => Ok(salvaged),
                 }
             }
-            (Ok(RecoverySource::BackupFacts), Some(backup))
-                if goal.all_members() && !backup.is_explicit =>
-            {
+            Some(backup) if goal.all_members() => {
                 let may_be_newer = |at: &usize| {
                     survey.hosts[*at].data.as_ref().is_none_or(|it| it.revision >= backup.revision)
                 };

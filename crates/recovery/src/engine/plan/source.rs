@@ -1,20 +1,18 @@
 //! Drafts the recovery of a cluster that has no quorum, or whose data the user wants to replace.
 
+use super::choice::Side;
 use super::{Draft, Expected, Kind, Objection, Planner, Reason, Source, Step, Stop};
-
-use crate::engine::backup::Backup;
 use crate::engine::goal::Statement;
 use crate::engine::survey::Question;
 use crate::member::StateAfterUndo;
-use crate::plan::recover::{NoSource, RecoverySource, choose_source, startable_hosts};
-use crate::remedy::{Action, input};
+use crate::plan::recover::Continuation;
+use crate::remedy::Action;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 
-const FROM_BACKUP: &str = "recover the cluster from the backup";
 const REMOVE_FROM: &str = "remove --from. Rekindle then chooses the source with the newest data";
 
 impl Planner<'_> {
@@ -41,28 +39,58 @@ impl Planner<'_> {
 
     /// Uses the source that the user chose, or else the one that loses the least.
     pub(super) fn start_or_restore(&self) -> Result<Draft, Stop> {
-        let survey = self.survey;
-        let salvaged = self.salvage_if_best()?;
-        if let (Err(failure), Some("backup")) = (&survey.backup, self.goal.chosen_source()) {
-            return Err(Objection::passed_on(failure.clone()).into());
+        let Self { survey, goal } = *self;
+        let backup = match goal.chosen_source() {
+            Some("start") => return self.chosen_start(),
+            Some("backup") => survey.backup.clone().map_err(Objection::passed_on)?,
+            Some(name) => return Ok(self.restore(Source::Host(self.intact_source(name)?))),
+            None if survey.is_backup_chosen(goal) => survey.backup().cloned(),
+            None => {
+                if let Some(side) = self.choose_history(survey.backup())? {
+                    return self.continue_side(&side);
+                }
+                let backup = self.salvage_if_best()?.or(survey.backup());
+                Some(backup.ok_or_else(|| self.no_data())?.clone())
+            }
+        };
+        let backup = backup.ok_or_else(|| {
+            let remedy = advice!("give a backup: ", goal.with_backup());
+            let failure = Failure::usage("no backup was given to recover from");
+            Objection::new(Reason::NoBackupGiven, failure.remedy(remedy))
+        })?;
+        Ok(self.restore(Source::Backup(Box::new(backup))))
+    }
+
+    fn continue_side(&self, side: &Side) -> Result<Draft, Stop> {
+        let name = &self.survey.hosts[side.at].name;
+        let from = if side.continuation == Continuation::Start { "start" } else { name };
+        self.ensure_no_fork(side.at, Some(from))?;
+        match side.continuation {
+            Continuation::Start => Ok(self.start(&side.hosts)),
+            Continuation::AddressesChanged(at) => Err(self.addresses_changed(at).into()),
+            Continuation::Restore(at) => Ok(self.restore(Source::Host(at))),
         }
-        let backup = salvaged.or(survey.backup());
-        let (source, revision) = match (self.choose(backup)?, backup) {
-            (RecoverySource::Restart, _) => return Ok(self.start()),
-            (RecoverySource::Host(at), _) => {
-                (Source::Host(at), survey.hosts[at].data.as_ref().map_or(1, |data| data.revision))
-            }
-            (RecoverySource::BackupFacts, Some(backup)) => {
-                (Source::Backup(Box::new(backup.clone())), backup.revision)
-            }
-            (RecoverySource::BackupFacts, None) => {
-                let remedy = advice!("give a backup: ", self.goal.with_backup());
-                return Err(Objection::new(
-                    Reason::NoBackupGiven,
-                    Failure::usage("no backup was given to recover from").remedy(remedy),
-                )
-                .into());
-            }
+    }
+
+    fn chosen_start(&self) -> Result<Draft, Stop> {
+        let side = self.choose_history(None)?;
+        // The data of running members is known only after they are stopped.
+        if side.as_ref().is_some_and(Side::can_start)
+            || self.survey.reports().any(|host| host.is_running)
+        {
+            return Ok(self.start(&side.map(|side| side.hosts).unwrap_or_default()));
+        }
+        let failure = Failure::refused(
+            "cannot use --from start: the members with intact and current data do not form a quorum",
+        );
+        Err(Objection::new(Reason::NoQuorumToStart, failure.remedy(REMOVE_FROM)).into())
+    }
+
+    fn restore(&self, source: Source) -> Draft {
+        let survey = self.survey;
+        let revision = match &source {
+            Source::Host(at) => survey.hosts[*at].data.as_ref().map_or(1, |data| data.revision),
+            Source::Backup(backup) => backup.revision,
         };
         let all = survey.select(|_| true);
         let mut steps = Vec::from_iter(survey.prepares(self.goal).then_some(Step::Prepare));
@@ -73,26 +101,25 @@ impl Planner<'_> {
             Step::StartClients(all.clone()),
         ]);
         let expected = Expected { serving: all, are_voters: true, revision, ..Expected::default() };
-        Ok(Draft::new(Kind::Restore(source), steps, expected))
+        Draft::new(Kind::Restore(source), steps, expected)
     }
 
     /// Starts only the members that share one history. Another member would add a conflicting history,
     /// or would have forgotten writes that it acknowledged.
-    fn start(&self) -> Draft {
+    fn start(&self, started: &[usize]) -> Draft {
         let Self { survey, goal } = *self;
-        let started = startable_hosts(&survey.host_facts());
         let all = survey.select(|_| true);
         let state = |at| {
             if started.contains(&at) { StateAfterUndo::Started } else { StateAfterUndo::Stopped }
         };
         let mut steps = vec![
             Step::Release(all.iter().map(|at| (*at, state(*at))).collect()),
-            Step::StartClients(started.clone()),
+            Step::StartClients(started.to_vec()),
         ];
         let data = started.iter().filter_map(|at| survey.hosts[*at].data.as_ref());
         let newest = data.clone().max_by_key(|data| (data.last_term, data.last_index));
         let voters = newest.map_or(&[][..], |data| &data.members);
-        let mut serving = started.clone();
+        let mut serving = started.to_vec();
         if goal.all_members() {
             let members = voters.iter().chain(newest.iter().flat_map(|data| &data.learners));
             let is_gone =
@@ -121,36 +148,12 @@ impl Planner<'_> {
         Draft::new(Kind::Start, steps, expected)
     }
 
-    fn choose(&self, backup: Option<&Backup>) -> Result<RecoverySource, Stop> {
-        let hosts = &self.survey.hosts;
-        let facts = self.survey.host_facts();
-        let name = match self.goal.chosen_source() {
-            None => {
-                return choose_source(&facts, backup.map(Backup::facts))
-                    .map_err(|it| self.no_source(it).into());
-            }
-            Some("backup") => return Ok(RecoverySource::BackupFacts),
-            Some("start") => {
-                return match choose_source(&facts, None) {
-                    Ok(RecoverySource::Restart) | Err(NoSource::AddressesChanged(_)) => {
-                        Ok(RecoverySource::Restart)
-                    }
-                    Err(several @ NoSource::SeveralClusters) => Err(self.no_source(several).into()),
-                    // The data of running members is known only after they are stopped.
-                    _ if hosts.iter().any(|host| host.is_running) => Ok(RecoverySource::Restart),
-                    _ => Err(Objection::new(Reason::NoQuorumToStart, Failure::refused(
-                        "cannot use --from start: the members with intact and current data do not \
-                         form a quorum",
-                    )
-                    .remedy(REMOVE_FROM)).into()),
-                };
-            }
-            Some(name) => name,
-        };
+    /// The index of the host whose member `--from` names, unless its data is known to be unusable.
+    fn intact_source(&self, name: &str) -> Result<usize, Stop> {
         let at = self.source_host(name)?;
-        let host = &hosts[at];
+        let host = &self.survey.hosts[at];
         if host.is_running || (host.data.is_some() && host.fault.is_none()) {
-            return Ok(RecoverySource::Host(at));
+            return Ok(at);
         }
         let why = host.fault_message().unwrap_or("the member has no data");
         let message =
@@ -168,87 +171,64 @@ impl Planner<'_> {
         })
     }
 
-    fn no_source(&self, reason: NoSource) -> Objection {
+    /// The objection to restoring a backup that the WAL of the host at index `at` may have passed.
+    pub(super) fn wal_may_be_newer(&self, at: usize) -> Objection {
+        let from = |source: &str| self.goal.with_source(Some(source));
+        let host = &self.survey.hosts[at];
+        let name = &host.name;
+        let entries = host.data.as_ref().map_or(0, |data| data.beyond);
+        let entries = rekindle_os::text::count(entries, "entry");
+        let text = format!(
+            "add `--from {}` to restore that member's data including its WAL, or `--from \
+             backup` to restore the backup",
+            quote_for_display(name)
+        );
+        let choices = [
+            from(name).purpose(Action::RecoverMember.purpose()),
+            from("backup").purpose("recover the cluster from the backup"),
+        ];
+        let failure = Failure::refused(format!(
+            "cannot determine the newest source: the backup is newer than the database \
+             of {name}, but that member's write-ahead log (WAL) has {entries} that the \
+             database lacks. The WAL may be newer than the backup"
+        ));
+        Objection::new(
+            Reason::WalMayBeNewer,
+            failure.remedy(Advice::from(text).describing(choices)),
+        )
+    }
+
+    /// The host at index `at` has the newest data.
+    fn addresses_changed(&self, at: usize) -> Objection {
         let Self { survey, goal } = *self;
         let from = |source: &str| goal.with_source(Some(source));
-        match reason {
-            NoSource::SeveralClusters => {
-                let with_data =
-                    survey.hosts.iter().filter_map(|host| Some((&host.name, host.facts()?)));
-                let found = with_data.clone().map(|(name, data)| {
-                    format!(
-                        "{name} has data of cluster {:x} up to revision {}",
-                        data.cluster, data.revision
-                    )
-                });
-                let of_backup =
-                    survey.backup().map(|it| format!("the backup has revision {}", it.revision));
-                let found = found.chain(of_backup).collect::<Vec<_>>().join(", ");
-                let choose = goal.with_source(None).input_flag("--from", input::MEMBER);
-                let backup = survey.backup().map(|_| from("backup").purpose(FROM_BACKUP));
-                let or_backup = if backup.is_some() { ", or add --from backup" } else { "" };
-                let remedy = Advice::from(format!(
-                    "select the member with the correct data with --from NAME{or_backup}, or omit the \
-                     hosts of the other clusters"
-                ));
-                let remedy = remedy
-                    .describing([choose.purpose(Action::RecoverMember.purpose())])
-                    .describing(backup);
-                let failure = Failure::refused(format!(
-                    "the hosts have data from different clusters: {found}"
-                ));
-                Objection::new(Reason::SeveralClusters, failure.remedy(remedy))
-                    .naming(with_data.map(|(name, _)| name))
-            }
-            NoSource::WalMayBeNewer(at) => {
-                let name = &survey.hosts[at].name;
-                let entries = survey.hosts[at].data.as_ref().map_or(0, |data| data.beyond);
-                let entries = rekindle_os::text::count(entries, "entry");
-                let text = format!(
-                    "add `--from {}` to restore that member's data including its WAL, or `--from \
-                     backup` to restore the backup",
-                    quote_for_display(name)
-                );
-                let choices = [
-                    from(name).purpose(Action::RecoverMember.purpose()),
-                    from("backup").purpose(FROM_BACKUP),
-                ];
-                let failure = Failure::refused(format!(
-                    "cannot determine the newest source: the backup is newer than the database \
-                     of {name}, but that member's write-ahead log (WAL) has {entries} that the \
-                     database lacks. The WAL may be newer than the backup"
-                ))
-                .remedy(Advice::from(text).describing(choices));
-                Objection::new(Reason::WalMayBeNewer, failure)
-            }
-            NoSource::AddressesChanged(at) => {
-                let moved: Vec<_> =
-                    survey.reports().filter(|it| it.has_moved).map(|it| &*it.name).collect();
-                let name = &survey.hosts[at].name;
-                let failure = Failure::refused(format!(
-                    "the peer URLs of {} have changed. The members' data still has the old URLs, \
-                     so the members would not find each other",
-                    moved.join(", ")
-                ))
-                .remedy(advice!(
-                    "choose one:\n  - To restore the newest data at the new addresses, run ",
-                    from(name).purpose(Action::RecoverMember.purpose()),
-                    "\n  - If the old addresses still reach these hosts, start the members without a \
-                     restore: ",
-                    from("start").purpose("start the members with their data")
-                ));
-                Objection::new(Reason::AddressesChanged, failure)
-                    .naming(moved)
-                    .unless(Statement::From(name.clone()))
-            }
-            NoSource::NoData if !survey.unreached(goal).is_empty() => self.unreached_objection(),
-            NoSource::NoData => {
-                let message =
-                    "nothing to recover from: no host has intact data, and no backup was given";
-                let failure = Failure::refused(message).of_kind(FailureKind::NothingToRecover);
-                Objection::new(Reason::NoData, failure.remedy(self.no_data_remedy()))
-            }
+        let moved: Vec<_> =
+            survey.reports().filter(|it| it.has_moved).map(|it| &*it.name).collect();
+        let name = &survey.hosts[at].name;
+        let failure = Failure::refused(format!(
+            "the peer URLs of {} have changed. The members' data still has the old URLs, \
+             so the members would not find each other",
+            moved.join(", ")
+        ))
+        .remedy(advice!(
+            "choose one:\n  - To restore the newest data at the new addresses, run ",
+            from(name).purpose(Action::RecoverMember.purpose()),
+            "\n  - If the old addresses still reach these hosts, start the members without a \
+             restore: ",
+            from("start").purpose("start the members with their data")
+        ));
+        Objection::new(Reason::AddressesChanged, failure)
+            .naming(moved)
+            .unless(Statement::From(name.clone()))
+    }
+
+    fn no_data(&self) -> Objection {
+        if !self.survey.unreached(self.goal).is_empty() {
+            return self.unreached_objection();
         }
+        let message = "nothing to recover from: no host has intact data, and no backup was given";
+        let failure = Failure::refused(message).of_kind(FailureKind::NothingToRecover);
+        Objection::new(Reason::NoData, failure.remedy(self.no_data_remedy()))
     }
 
     fn no_data_remedy(&self) -> Advice {

@@ -54,7 +54,7 @@ pub(super) struct Administrator<'a> {
     ids: Vec<String>,
 }
 
-fn words(line: &str) -> Vec<String> {
+pub(super) fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
@@ -309,7 +309,7 @@ impl<'a> Administrator<'a> {
     }
 
     /// The first suggestion of a failure whose statements are true. Does what the failure asks of a person.
-    fn follow(&self, (here, line): &Typed, failure: &Failure) -> Option<Typed> {
+    pub(super) fn follow(&self, (here, line): &Typed, failure: &Failure) -> Option<Typed> {
         let mut model = self.model.lock();
         if model.told.objects(Reason::ForcesNewCluster) {
             model.tell("force-new-cluster is removed from the settings");
@@ -341,11 +341,6 @@ impl<'a> Administrator<'a> {
             .iter()
             .map(|at| if at == here { "here".to_owned() } else { format!("h{at}") })
             .collect();
-        let candidates = model.told.named(Reason::SeveralClusters);
-        let keeper = model
-            .select(|it| it.has_power && !it.is_unrelated)
-            .into_iter()
-            .find(|at| model.has_best_copy(*at) && candidates.contains(at));
         let has_moved = |it: &Machine| {
             it.moved_to.is_some_and(|at| at != *here && model.machines[at].has_power)
         };
@@ -366,7 +361,6 @@ impl<'a> Administrator<'a> {
                     _ if *argument == Input::COMMAND.into() => {
                         Some(format!("rekindle {}", line.join(" ")))
                     }
-                    (_, "MEMBER") => keeper.map(|at| format!("m{at}")),
                     _ => None,
                 };
                 let typed =

@@ -29,6 +29,9 @@ pub(super) fn live(model: &Mutex<Model>) {
             return;
         }
     }
+    if model.lock().one_in(3) {
+        super::returning::excluded_hosts_return(model, &mut administrator);
+    }
 }
 
 impl Model {

@@ -13,6 +13,7 @@ mod host;
 mod incidents;
 mod invariants;
 mod model;
+mod returning;
 mod scenarios;
 mod told;
 mod world;

@@ -277,6 +277,8 @@ impl Survey {
         );
         // A copy does not continue the data that it replaces.
         members.retain(|_| !options.copy);
+        let given_up = self.given_up_quorum();
+        members.retain(|member| Some(member.cluster) != given_up);
         let has_nothing = self
             .reports()
             .all(|report| !report.is_running && report.data.as_ref().is_none_or(|it| !it.sound));
@@ -375,7 +377,7 @@ pub(super) fn open_configured_archives(
             continue;
         };
         let copies = [&backup, other].map(DataCopy::Backup);
-        let is_newer = match relate(world, copies, [backup.revision, other.revision])? {
+        let is_newer = match relate(world, copies, [backup.revision, other.revision], None)? {
             Relation::Ahead => true,
             Relation::Same | Relation::Behind => false,
             Relation::Unknown if backup.cluster == other.cluster => {

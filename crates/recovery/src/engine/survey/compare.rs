@@ -101,8 +101,16 @@ impl Survey {
             let Some(revision) = revision else { return Ok(Comparison::default()) };
             revisions[side] = revision;
         }
+        let is_bumped = |side: &usize| {
+            matches!(
+                [ids[1 - side], ids[*side]],
+                [CopyId::Member(_), CopyId::Member(_) | CopyId::Backup]
+            ) && revisions[*side].saturating_sub(revisions[1 - side]) >= (DEFAULT_BUMP / 2) as i64
+        };
         let relation = match copies {
-            [Some(first), Some(second)] => relate(world, [first, second], revisions)?,
+            [Some(first), Some(second)] => {
+                relate(world, [first, second], revisions, (0..2).find(is_bumped))?
+            }
             _ => Position::at(revisions[0]).compare(&Position::at(revisions[1])),
         };
         // Whatever their histories, no copy has the revisions after its own.
@@ -129,15 +137,22 @@ impl Survey {
     }
 }
 
-/// How the first of two copies with these `revisions` relates to the second.
+/// How the first of two copies with these `revisions` relates to the second. A restore has `bumped` the
+/// revision of the copy at that index past the other's.
 pub(super) fn relate(
     world: &dyn World,
     [first, second]: [DataCopy<'_>; 2],
     revisions: [i64; 2],
+    bumped: Option<usize>,
 ) -> Result<Relation, Failure> {
     let located = Position::locate(revisions, |Window { after, until }| {
         let sample = |copy| world.read_history(copy, HistoryRequest::Sample { after, until });
-        Ok([sample(first)?.position, sample(second)?.position])
+        let mut positions = [sample(first)?.position, sample(second)?.position];
+        if let Some(side) = bumped.filter(|side| until == revisions[1 - side]) {
+            // A skipped revision has no write, and so differs from the other copy's last one.
+            positions[side].add_digest(until, 0);
+        }
+        Ok(positions)
     });
     Ok(unless_unknown(Some(located))?.unwrap_or(Relation::Unknown))
 }

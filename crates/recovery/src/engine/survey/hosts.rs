@@ -205,7 +205,7 @@ impl Survey {
             data.members.iter().any(|it| it.has_any_url(&only.peer_urls))
                 && (facts.revision == 1
                     || facts.revision > own.revision
-                    || !facts.shares_history(&own))
+                    || !facts.fits_log_of(&own))
         };
         let found = for_each(world, &peers, |it| world.connect(Target::Member(it, &peers), &look));
         for (peer, found) in peers.iter().zip(found) {

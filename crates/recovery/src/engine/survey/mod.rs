@@ -7,6 +7,7 @@ mod archives;
 mod collect;
 mod compare;
 mod doubt;
+mod histories;
 mod hosts;
 mod member_ids;
 mod questions;
@@ -20,7 +21,7 @@ use crate::etcd_calls::{ClusterView, MemberState, MemberView};
 use crate::member::addresses::OldAddress;
 use crate::member::data_dir::DataDirState;
 use crate::member::{HostReport, MemberDataReport, REPLACE_FENCE_PREFIX};
-use crate::plan::recover::{HostFacts, MemberData, Voter};
+use crate::plan::recover::{MemberData, Voter};
 pub(super) use archives::{ArchiveComparison, Commits};
 pub(super) use collect::{Relay, look_step};
 pub(super) use compare::{Comparison, CopyId, Surplus};
@@ -97,6 +98,10 @@ impl SurveyedHost {
         self.data.as_ref().map(MemberDataReport::to_facts)
     }
 
+    pub(super) fn has_corrupt_data(&self) -> bool {
+        self.data.as_ref().is_some_and(|data| !data.sound)
+    }
+
     /// Whether the host is this member's machine.
     pub(super) fn has(&self, member: &Voter) -> bool {
         member.is_at(&self.peer_urls, self.data.as_ref().map(|it| it.member), self.is_duplicate())
@@ -124,6 +129,12 @@ impl SurveyedHost {
     pub(super) fn is_alone(&self) -> bool {
         self.evidence().is_some_and(|own| own.voters == 1)
             && self.data.as_ref().is_none_or(|data| data.learners.is_empty())
+    }
+
+    /// Whether the member's cluster has never had another member. A released host reports only its voters.
+    pub(super) fn has_always_been_alone(&self) -> bool {
+        self.is_founded_alone
+            || (!self.features.relays && self.evidence().is_some_and(|own| own.voters == 1))
     }
 
     /// Whether a recovery on this host may have replaced `cluster` with the cluster of the member's data.
@@ -161,12 +172,6 @@ impl Survey {
     /// The indexes of the hosts that pass `test`.
     pub(super) fn select(&self, test: impl Fn(&SurveyedHost) -> bool) -> Vec<usize> {
         (0..self.hosts.len()).filter(|at| test(&self.hosts[*at])).collect()
-    }
-
-    pub(super) fn host_facts(&self) -> Vec<HostFacts> {
-        let facts =
-            |host: &SurveyedHost| HostFacts { data: host.facts(), has_moved: host.has_moved };
-        self.hosts.iter().map(facts).collect()
     }
 
     /// The hosts that could not be asked, except those that the user has stated to be gone.

@@ -6,6 +6,7 @@ use crate::engine::goal::{Goal, Intent};
 use crate::engine::world::World;
 use crate::etcd_calls::ClusterView;
 use crate::member::MemberDataReport;
+use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
 
 /// The best knowledge of the cluster's members.
@@ -156,7 +157,19 @@ impl Survey {
             _ => false,
         };
         let real = lists.iter().filter(|(_, list)| !is_of_stray(list));
-        real.max_by_key(|(age, _)| *age).map(|(_, list)| list.clone()).unwrap_or_default()
+        let mut real =
+            real.max_by_key(|(age, _)| *age).map(|(_, list)| list.clone()).unwrap_or_default();
+        // Former members that serve as a quorum of their own must take part.
+        let is_real =
+            |member: &Voter| real.voters.iter().any(|it| it.has_any_url(&member.peer_urls));
+        let former = cluster.healthy().map(|member| &member.identity).filter(|it| !is_real(it));
+        let former: Vec<_> = former.cloned().collect();
+        if is_quorum(former.len(), cluster.voters().count())
+            && cluster.voters().any(|member| is_real(&member.identity))
+        {
+            real.voters.extend(former);
+        }
+        real
     }
 
     /// Whether a single member has left the others that list it: it has started empty, or has kept their

@@ -7,8 +7,8 @@ use crate::engine::goal::Statement;
 use crate::engine::survey::Question;
 use crate::etcd_calls::{MemberView, Query};
 use crate::health::inconsistency_remedy;
+use crate::member::StateAfterUndo;
 use crate::plan::members::is_quorum;
-use crate::plan::recover::startable_hosts;
 use crate::remedy::Action;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
@@ -17,7 +17,7 @@ use rekindle_protocol::exit::Code;
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let cluster = &planner.survey.cluster;
     if matches!(draft.kind, Kind::Start) {
-        return started_members_agree(planner);
+        return started_members_agree(planner, draft);
     }
     if !matches!(draft.kind, Kind::Repair | Kind::Replace)
         || !draft.steps.iter().any(Step::is_for_one_member)
@@ -78,7 +78,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
 }
 
 /// All members apply one log, so one that has applied as many entries as another has no lower revision.
-fn started_members_agree(planner: Planner<'_>) -> Result<(), Stop> {
+fn started_members_agree(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     if goal.chosen_source().is_some() || goal.accepts_loss() {
         return Ok(());
@@ -86,7 +86,7 @@ fn started_members_agree(planner: Planner<'_>) -> Result<(), Stop> {
     // Only the databases count. A WAL may end in entries that were never committed.
     let with_data = |at: usize| Some((&survey.hosts[at].name, survey.hosts[at].data.as_ref()?));
     let mut started: Vec<_> =
-        startable_hosts(&survey.host_facts()).into_iter().filter_map(with_data).collect();
+        draft.released(StateAfterUndo::Started).into_iter().filter_map(with_data).collect();
     started.sort_by_key(|(_, data)| (data.applied, std::cmp::Reverse(data.revision)));
     let Some([(ahead, own), (behind, other)]) =
         started.windows(2).find(|pair| pair[0].1.revision > pair[1].1.revision)

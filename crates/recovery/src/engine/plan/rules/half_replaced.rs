@@ -26,7 +26,7 @@ pub(super) fn none_is_ahead(planner: Planner<'_>, draft: &Draft) -> Result<(), S
 }
 
 /// The objection to continuing without the data of `host`.
-pub(super) fn objection(planner: Planner<'_>, host: &SurveyedHost) -> Objection {
+pub(in super::super) fn objection(planner: Planner<'_>, host: &SurveyedHost) -> Objection {
     let failure = Failure::refused(format!(
         "an unfinished replacement has moved {} to another directory. This old data has writes \
          that are not in the cluster",

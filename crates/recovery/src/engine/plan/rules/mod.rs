@@ -2,7 +2,7 @@
 
 mod equal_data;
 mod feasible;
-mod half_replaced;
+pub(super) mod half_replaced;
 mod identity;
 mod newest_copy;
 mod one_cluster;

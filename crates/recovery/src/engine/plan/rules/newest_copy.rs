@@ -1,10 +1,7 @@
 //! The newest copy: no step sets aside a copy that is ahead of the cluster that remains, unless the user
 //! chose the source or accepted that loss. The archive is such a copy.
 
-use super::super::lead::Lead;
-use super::super::{
-    Draft, Kind, Loss, Objection, Planner, Reason, Source, Step, Stop, member_source_label,
-};
+use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop};
 use super::half_replaced;
 use super::serving::{
     cluster_does_not_serve, no_second_cluster_is_stopped, restored_cluster_has_no_writes,
@@ -15,11 +12,9 @@ use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Answer, ArchiveComparison, CopyId, Question, Service, SurveyedHost};
 use crate::etcd_calls::{Proof, Responder};
 use crate::member::StateAfterUndo;
-use crate::plan::members::is_quorum;
 use crate::remedy::{Action, recover_cluster};
 use rekindle_ops::access::arguments::ToArgs;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
@@ -33,25 +28,10 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             serving_history_is_the_backups(planner)
         }
         Kind::Start => {
-            // The copy that would lose most is named, because --accept-loss gives up all of them.
-            let archived = survey.backup().map(|backup| backup.revision);
-            let is_longer = |loss: &Loss| match loss.copy {
-                CopyId::Member(at) => survey.hosts[at].facts().map(|data| data.revision) > archived,
-                _ => false,
-            };
-            if !draft.losses.iter().any(is_longer) {
-                backup_has_no_other_history(planner, draft, Some("start"))?;
-            }
-            started_history_is_the_only_one(planner, draft)?;
-            half_replaced::none_is_ahead(planner, draft)?;
-            backup_has_no_other_history(planner, draft, Some("start"))
+            started_members_are_current(planner, draft)?;
+            half_replaced::none_is_ahead(planner, draft)
         }
         Kind::Restore(source) => {
-            // A fork comes first, because the flags that answer the other objections would decide it too.
-            restored_history_is_the_real_one(planner, source)?;
-            if let Source::Host(at) = source {
-                backup_has_no_other_history(planner, draft, Some(&survey.hosts[*at].name))?;
-            }
             no_source_may_be_newer(planner, source)?;
             every_disk_was_read(planner)?;
             half_replaced::none_is_ahead(planner, draft)?;
@@ -66,7 +46,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         }
         Kind::Repair | Kind::Replace | Kind::RollbackReplace => {
             cluster_is_not_behind(planner, draft)?;
-            backup_has_no_other_history(planner, draft, None)?;
+            backup_has_no_other_history(planner, draft)?;
             no_second_cluster_is_stopped(planner, draft)
         }
         Kind::Rollback => restored_cluster_has_no_writes(planner),
@@ -75,13 +55,9 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
 }
 
 /// Clients take a cluster that was emptied or set back past the revision of its backup.
-fn backup_has_no_other_history(
-    planner: Planner<'_>,
-    draft: &Draft,
-    from: Option<&str>,
-) -> Result<(), Stop> {
+fn backup_has_no_other_history(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     match draft.losses.iter().find(|loss| loss.copy == CopyId::Backup).map(|loss| loss.kept) {
-        Some(CopyId::Member(at)) => planner.ensure_no_fork(at, from),
+        Some(CopyId::Member(at)) => planner.ensure_no_fork(at, None),
         _ => Ok(()),
     }
 }
@@ -208,9 +184,9 @@ fn cluster_is_not_behind(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop
     if goal.accepts_loss() || survey.cluster.healthy().count() == 0 || is_rollback {
         return Ok(());
     }
-    let mut leads = Vec::new();
+    let mut ahead = Vec::new();
     for at in draft.replaced() {
-        leads.extend(planner.lead_over_cluster(at)?.map(|lead| (&survey.hosts[at], lead)));
+        ahead.extend(planner.objection_to_discarding(at)?.map(|it| (&survey.hosts[at], it)));
     }
     // A learner keeps its data. It is ahead only if the disks of the voters were set back.
     if matches!(draft.steps[..], [Step::Promote(_), ..] | [Step::Join { has_data: true, .. }, ..])
@@ -218,25 +194,26 @@ fn cluster_is_not_behind(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop
         && let Some(own) = survey.hosts[0].evidence().map(|it| it.revision)
         && let Some(cluster) = planner.cluster_revision_below(own)?
     {
-        leads.push((&survey.hosts[0], Lead::Revision { own, cluster }));
+        ahead.push((&survey.hosts[0], planner.higher_revision(&survey.hosts[0], own, cluster)));
     }
-    let lead = leads.into_iter().max_by_key(|(host, _)| host.evidence().map(|it| it.revision));
+    let newest = ahead.into_iter().max_by_key(|(host, _)| host.evidence().map(|it| it.revision));
     let is_next_step = goal.intent == Intent::Repair
         || (goal.intent == Intent::Replace && draft.replaced().is_empty());
     // The newest copy is named, because --accept-loss gives up all of them.
     if !is_next_step {
         let archived = compare_with_backups(planner)?.expected_revision;
         let is_newest = |host: &SurveyedHost| {
-            !is_corrupt(host) && host.evidence().is_some_and(|own| Some(own.revision) >= archived)
+            !host.has_corrupt_data()
+                && host.evidence().is_some_and(|own| Some(own.revision) >= archived)
         };
-        if lead.is_none_or(|(host, _)| !is_newest(host))
+        if newest.as_ref().is_none_or(|(host, _)| !is_newest(host))
             && let Some(objection) = lacks_archived_writes(planner)?
         {
             return Err(objection.into());
         }
     }
-    if let Some((host, lead)) = lead {
-        return Err(is_ahead(planner, host, lead).into());
+    if let Some((_, objection)) = newest {
+        return Err(objection.into());
     }
     if is_next_step {
         return Ok(());
@@ -251,24 +228,16 @@ fn cluster_is_not_behind(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop
     })
 }
 
-fn is_corrupt(host: &SurveyedHost) -> bool {
-    host.data.as_ref().is_some_and(|data| !data.sound)
-}
-
-/// A quorum of disks may have been emptied, and may have accepted more writes than the real cluster had.
-fn started_history_is_the_only_one(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
+/// Intact data may be outdated, although no other intact data shows it.
+fn started_members_are_current(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
-    let Some(Step::Release(hosts)) = draft.steps.first() else { return Ok(()) };
-    let with_state =
-        |wanted| hosts.iter().filter(move |(_, state)| *state == wanted).map(|(at, _)| *at);
-    let kept = with_state(StateAfterUndo::Started).filter_map(|at| survey.hosts[at].facts());
+    let started = draft.released(StateAfterUndo::Started);
+    let kept = started.iter().filter_map(|at| survey.hosts[*at].facts());
     let Some(kept) = kept.max_by_key(|data| data.revision) else { return Ok(()) };
     if goal.accepts_loss() || (goal.chosen_source().is_some() && !goal.all_members()) {
         return Ok(());
     }
-    if kept.voters.len() == 1
-        && with_state(StateAfterUndo::Started).all(|at| survey.hosts[at].is_left_out)
-    {
+    if kept.voters.len() == 1 && started.iter().all(|at| survey.hosts[*at].is_left_out) {
         let failure = Failure::refused(
             "acknowledged writes could be lost: the member that would \
              be started was left out of an earlier recovery, which kept other data",
@@ -282,128 +251,15 @@ fn started_history_is_the_only_one(planner: Planner<'_>, draft: &Draft) -> Resul
             .unless(Statement::AcceptLoss)
             .into());
     }
-    let mut leads = with_state(StateAfterUndo::Stopped)
-        .filter_map(|at| Some((at, planner.lead_over_data(at, &kept)?)));
-    leads.next().map_or(Ok(()), |(at, lead)| Err(is_ahead(planner, &survey.hosts[at], lead).into()))
-}
-
-/// Of two histories with the same IDs, the one with the higher revision is the real one only if the other alone
-/// is that of a quorum, which was then emptied or set back.
-fn restored_history_is_the_real_one(planner: Planner<'_>, source: &Source) -> Result<(), Stop> {
-    let Planner { survey, goal } = planner;
-    let Source::Host(at) = source else { return Ok(()) };
-    let Some(kept) = survey.hosts[*at]
-        .facts()
-        .filter(|_| goal.chosen_source().is_none() && !goal.accepts_loss())
-    else {
-        return Ok(());
-    };
-    let is_rival = |other: &usize| {
-        survey.hosts[*other].facts().is_some_and(|it| it.cluster == kept.cluster)
-            && planner.lead_over_data(*other, &kept) == Some(Lead::History)
-    };
-    let rivals: Vec<_> = (0..survey.hosts.len()).filter(is_rival).collect();
-    let Some(rival) =
-        rivals.iter().max_by_key(|it| survey.hosts[**it].facts().map(|data| data.revision))
-    else {
-        return Ok(());
-    };
-    let is_own_quorum = |host: &SurveyedHost| {
-        host.facts().is_some_and(|data| {
-            let all = survey.hosts.iter().filter_map(SurveyedHost::facts);
-            let voting = all.filter(|it| it.is_intact && data.voters.contains(&it.member));
-            let sharing = voting.filter(|it| it.revision > 1 && it.shares_history(&data));
-            is_quorum(sharing.count(), data.voters.len())
-        })
-    };
-    // The data of a removed member ends at its removal, which may be long ago.
-    let is_removed = kept.learners == 0 && !kept.voters.contains(&kept.member);
-    let [mut own, mut other] = [at, rival].map(|at| &survey.hosts[*at]);
-    if kept.voters.len() == 1 && kept.has_started_empty() {
-        // A member that starts empty and alone needs no quorum to accept writes.
-        (own, other) = (other, own);
-    } else if is_own_quorum(other) && !is_own_quorum(own) && !is_removed {
-        return Ok(());
-    }
-    let choose = |host: &SurveyedHost| {
-        goal.stating(&Statement::From(host.name.clone()))
-            .same_command()
-            .purpose(Action::RecoverMember.purpose())
-    };
-    let failure = Failure::refused(format!(
-        "cannot tell which data is correct: {} and {} have committed different writes. One of them was started with an empty or old data directory",
-        own.name, other.name
-    ));
-    let remedy = advice!(
-        "compare the two with `rekindle diff`. Then run ",
-        choose(own),
-        ", or ",
-        choose(other)
-    );
-    let remedy = if survey.backup().is_some() {
-        let mut restore = goal.stating(&Statement::From("backup".to_owned()));
-        restore.options.data.unless_newer = false;
-        let restore = restore.same_command().purpose(Action::RecoverNewest.purpose());
-        advice!(remedy, ". To restore the backup instead, run ", restore)
-    } else {
-        remedy
-    };
-    Err(Objection::new(Reason::MembersForked, failure.remedy(remedy)).into())
-}
-
-fn is_ahead(planner: Planner<'_>, host: &SurveyedHost, lead: Lead) -> Objection {
-    let source = member_source_label(&host.name);
-    let objection = match lead {
-        Lead::Revision { .. } | Lead::History if host.is_being_replaced() => {
-            half_replaced::objection(planner, host)
-        }
-        Lead::Revision { own, cluster }
-            if is_corrupt(host) && planner.goal.intent != Intent::Replace =>
+    // Such data would be refused only after the start, when its member is replaced.
+    for host in survey.hosts.iter().filter(|host| host.has_corrupt_data()) {
+        if let Some(own) = host.data.as_ref().filter(|data| data.cluster == kept.cluster)
+            && own.revision > kept.revision_max()
         {
-            let failure = Failure::refused(format!(
-                "{source} is corrupt, but reaches revision {own}, and the other members have only revision \
-                 {cluster}. They were started with an empty or old data directory"
-            ));
-            let salvage = salvage_command(&host.data_dir).purpose(Action::Salvage.purpose());
-            let discard = planner.goal.stating(&Statement::AcceptLoss).same_command();
-            let remedy = advice!(
-                "run ",
-                host.host.locate(salvage),
-                " on that member's host, and recover from that file. To continue without those writes, run ",
-                discard.purpose("continue without those writes")
-            );
-            Objection::new(Reason::CorruptMemberIsAhead, failure.remedy(remedy))
-                .unless(Statement::AcceptLoss)
+            return Err(planner.higher_revision(host, own.revision, kept.revision).into());
         }
-        Lead::Revision { own, cluster } => {
-            planner.outdated_cluster(Reason::MemberIsAhead, cluster, &source, own)
-        }
-        Lead::Unknown => {
-            let failure = Failure::refused(format!(
-                "cannot compare {source} with the cluster. The etcd user lacks permission to read the keys"
-            ));
-            let remedy = "choose one:\n  - Use an etcd user who can read all keys\n  - To continue without the comparison, add --accept-loss";
-            let failure = failure
-                .remedy(remedy)
-                .or_again_with(["--accept-loss"], "continue without the comparison");
-            return Objection::new(Reason::ComparisonDenied, failure)
-                .naming([&host.name])
-                .unless(Statement::AcceptLoss);
-        }
-        Lead::History => {
-            let failure = Failure::refused(format!(
-                "{source} has committed writes that the other members do not have. Those members \
-                 may have been started empty or from older data"
-            ));
-            planner.keep_or_discard(
-                Reason::MemberHasOtherWrites,
-                failure,
-                &source,
-                Some(&host.name),
-            )
-        }
-    };
-    Objection { lead: Some(lead), ..objection.naming([&host.name]) }
+    }
+    Ok(())
 }
 
 /// A restore loses what only an unread source has, so the user must then choose the source exactly.

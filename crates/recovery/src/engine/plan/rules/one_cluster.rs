@@ -6,7 +6,7 @@ use crate::engine::goal::Intent;
 use crate::engine::survey::{Question, SurveyedHost};
 use crate::member::{MemberDataReport, StateAfterUndo, VoterSets, VotersAt};
 use crate::plan::members::is_quorum;
-use crate::plan::recover::{Voter, startable_hosts};
+use crate::plan::recover::Voter;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use std::collections::BTreeSet;
@@ -252,7 +252,7 @@ impl Planner<'_> {
     /// Every set of voters that the hosts' data and the backup allow.
     pub(in super::super) fn voter_sets(&self, source: &Source) -> Vec<Vec<Voter>> {
         let survey = self.survey;
-        let startable = startable_hosts(&survey.host_facts());
+        let startable = survey.intact_histories().into_iter().next().unwrap_or_default();
         let good = startable.iter().filter_map(|at| survey.hosts[*at].data.as_ref());
         let last = good
             .filter(|data| !data.members.is_empty())

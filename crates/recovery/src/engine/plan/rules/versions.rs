@@ -4,8 +4,8 @@
 use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop};
 use crate::engine::backup::Backup;
 use crate::engine::survey::{Survey, SurveyedHost};
+use crate::member::StateAfterUndo;
 use crate::plan::members::is_quorum;
-use crate::plan::recover::startable_hosts;
 use rekindle_etcd::{Boots, Line, Version};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
@@ -32,7 +32,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         }
         // The other members start if they are a quorum.
         Kind::Start => {
-            let started = startable_hosts(&survey.host_facts());
+            let started = draft.released(StateAfterUndo::Started);
             let able = started.iter().filter(|at| accepts(at).is_ok()).count();
             let voters =
                 started.iter().filter_map(|at| Some(survey.hosts[*at].facts()?.voters.len()));

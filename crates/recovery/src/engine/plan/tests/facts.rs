@@ -121,6 +121,9 @@ pub(super) struct HostFacts {
     /// Another operation, with this ID, has stopped etcd and fenced its data.
     #[arg(long)]
     pub fenced: Option<String>,
+    /// An earlier recovery on this host has replaced the cluster with this ID.
+    #[arg(long, value_parser = |text: &str| u64::from_str_radix(text, 16))]
+    pub replaced: Option<u64>,
     /// An earlier recovery has left the member stopped.
     #[arg(long)]
     pub left_out: bool,

@@ -184,6 +184,7 @@ impl Facts {
             newer_data: report.evidence().map(|_| "3.7".to_owned()),
         });
         report.is_left_out = host.left_out;
+        report.predecessors.extend(host.replaced);
         report.chosen_backup =
             host.chosen.clone().map(Into::into).filter(|_| host.recovery.is_some());
         report.backup_of_fence =
