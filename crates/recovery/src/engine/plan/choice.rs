@@ -207,13 +207,21 @@ impl Planner<'_> {
     ) -> Result<bool, Stop> {
         let Self { survey, goal } = *self;
         let relation = self.relation(side, CopyId::Member(kept.at))?;
+        let is_same_cluster = side.data.cluster == kept.data.cluster;
         if matches!(relation, Relation::Same | Relation::Behind) {
-            return Ok(true);
+            if side.is_given_up {
+                // A quorum that runs may accept a write at any moment.
+                let runs = side.hosts.iter().all(|at| survey.hosts[*at].is_running);
+                return Ok(!runs
+                    || goal.options.allow_healthy_cluster
+                    || !self.is_own_quorum(side));
+            }
+            // A restore by hand may have gone back on purpose.
+            return Ok(is_same_cluster || side.data.has_started_empty() || kept.can_start());
         }
         if side.revision > kept.revision {
             return Ok(false);
         }
-        let is_same_cluster = side.data.cluster == kept.data.cluster;
         // Without --all-members, a start leaves the other hosts' data in place.
         let only_starts = goal.chosen_source().is_some() && !goal.all_members();
         let has_consent = goal.accepts_loss() || only_starts;
