@@ -97,7 +97,7 @@ impl LogState {
 
     /// Whether the log began with a restore, so that the data is older than its first entry. Only a
     /// restore makes a snapshot before the first election.
-    pub(crate) fn is_restored(&self) -> bool {
+    pub fn is_restored(&self) -> bool {
         self.marks.iter().any(|mark| mark.index.0 > 0 && mark.term.0 <= 1)
     }
 

@@ -134,6 +134,9 @@ pub struct MemberDataReport {
     pub(crate) member: u64,
     pub(crate) changes: usize,
     pub(crate) first: u64,
+    /// Whether the WAL begins with a restore. Older releases do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored: Option<bool>,
     pub(crate) prints: BTreeMap<u64, u32>,
     pub(crate) last_term: u64,
     pub(crate) last_index: u64,
@@ -241,6 +244,7 @@ impl MemberDataReport {
             is_intact: self.sound,
             fingerprints: self.prints.clone(),
             first_index: self.first,
+            is_restored: self.restored == Some(true),
         }
     }
 }
@@ -363,6 +367,7 @@ fn inspect_source(source: Source, since: Option<Revision>) -> Result<Inspection,
         member: metadata.member.0,
         changes: roster.pending_changes,
         first: log.state.first_entry.unwrap_or_default().0,
+        restored: Some(log.state.is_restored()),
         prints: log.state.fingerprints().map(|(index, print)| (index.0, print)).collect(),
         last_term: term.0,
         last_index: index.0,

@@ -89,6 +89,8 @@ pub(crate) struct MemberData {
     pub fingerprints: BTreeMap<u64, u32>,
     /// Index of the first WAL entry.
     pub first_index: u64,
+    /// Whether the WAL is known to begin with a restore.
+    pub is_restored: bool,
 }
 
 impl MemberData {
@@ -117,10 +119,9 @@ impl MemberData {
         self.cluster == other.cluster && self.fingerprints.iter().any(differs)
     }
 
-    /// Whether this member's cluster began without data. The log of a restored cluster does not begin
-    /// at index 1.
+    /// Whether this member's cluster began without data. A restore also begins the log at index 1.
     pub(crate) fn has_started_empty(&self) -> bool {
-        self.first_index == 1
+        self.first_index == 1 && !self.is_restored
     }
 
     /// Whether `member` may be a voter according to this data.
@@ -207,6 +208,7 @@ mod tests {
             is_intact: true,
             fingerprints: BTreeMap::from([(5, 1), (64, 2)]),
             first_index: 1,
+            is_restored: false,
         }
     }
 

@@ -430,6 +430,7 @@ fn data_report(data: &Data) -> MemberDataReport {
         cluster: data.cluster,
         member: data.member,
         first,
+        restored: Some(data.is_restored),
         prints: (first..).zip(data.log.iter().copied()).collect(),
         last_term: 2,
         last_index: last,

@@ -10,7 +10,7 @@ impl SurveyedHost {
     pub(in crate::engine) fn has_replaced(&self, cluster: u64) -> bool {
         self.predecessors.contains(&cluster)
             && self.evidence().is_some_and(|own| own.cluster != cluster)
-            && self.facts().is_none_or(|data| !data.has_started_empty())
+            && self.data.as_ref().is_none_or(|data| data.first != 1 || data.restored != Some(false))
             && !self.is_left_out
     }
 }

@@ -225,6 +225,7 @@ impl Facts {
             cluster: data.cluster,
             member: host.voter().id,
             first: if data.restored { 2 } else { 1 },
+            restored: Some(data.restored),
             prints: (2..=data.revision).map(print).collect(),
             last_term: 2,
             last_index: data.index() + host.skipped + host.wal,
