@@ -1,6 +1,7 @@
 //! Access to this host's files and to systemd. Tests substitute a directory and canned replies.
 
 use super::properties::Properties;
+use crate::runtime::context::PartOf;
 use crate::runtime::error::Failure;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -25,11 +26,17 @@ pub(super) struct Host {
     /// The directory below which absolute paths are looked up.
     pub root: PathBuf,
     pub systemctl: Systemctl,
+    /// The recovery for which the host is searched.
+    pub part_of: PartOf,
 }
 
 impl Host {
     pub(super) fn local() -> Self {
-        Self { root: PathBuf::from("/"), systemctl: Box::new(run_systemctl) }
+        Self::during(PartOf::Nothing)
+    }
+
+    pub(super) fn during(part_of: PartOf) -> Self {
+        Self { root: PathBuf::from("/"), systemctl: Box::new(run_systemctl), part_of }
     }
 
     /// A node of which a container sees only some directories, below `root`.
@@ -37,6 +44,7 @@ impl Host {
         Self {
             root: root.to_owned(),
             systemctl: Box::new(|_| Err("systemd is not visible".to_owned())),
+            part_of: PartOf::Nothing,
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Each source (manifest, systemd unit, environment file, configuration file, process, API server)
 //! has a module that produces a [`LocalEtcd`]. `search` collects them, `choice` picks one, and
-//! `distribution` is the table of what differs between distributions.
+//! `distribution` is the table of what differs between distributions. `stopped` stands in for a process
+//! that Rekindle has stopped.
 
 mod api_server;
 mod choice;
@@ -26,6 +27,7 @@ mod select;
 mod settings;
 mod shell;
 mod static_pod;
+mod stopped;
 #[cfg(test)]
 mod tests;
 mod unit;

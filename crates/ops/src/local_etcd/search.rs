@@ -9,6 +9,7 @@ use super::manifest::{KUBEADM_PATH, Manifest};
 use super::model::{LocalEtcd, Supervisor};
 use super::process::Process;
 use super::settings::{HostPath, SettingSource, Settings};
+use super::stopped::StoppedEtcd;
 use super::unit::{self, Program, Unit};
 use super::{client, config_file, env_file, static_pod};
 use crate::runtime::error::Failure;
@@ -50,6 +51,7 @@ pub(super) fn search(
         }
     }
     add_units_and_processes(host, &mut found);
+    add_stopped(host, &mut found);
     let moved = add_moved_manifests(host, &mut found, purpose);
     let api_server = ApiServer::find(host);
     match &api_server {
@@ -295,6 +297,44 @@ fn add_units_and_processes(host: &Host, found: &mut Vec<LocalEtcd>) {
     }
 }
 
+/// Adds the etcds that Rekindle has stopped, and that only their processes led to.
+fn add_stopped(host: &Host, found: &mut Vec<LocalEtcd>) {
+    for stopped in StoppedEtcd::valid(host) {
+        let settings = stopped.settings(host);
+        let is_it = |etcd: &LocalEtcd| {
+            etcd.selector_value().as_ref() == Some(&stopped.selector)
+                || is_same(&etcd.settings, &settings)
+        };
+        if found.iter().any(is_it) {
+            continue;
+        }
+        found.extend(match stopped.selector.parse() {
+            Ok(pid) => Some(from_stopped(pid, settings)),
+            Err(_) if stopped.selector.contains('/') => None,
+            Err(_) => unit::read(host, &stopped.selector).ok().map(|unit| unit.etcd),
+        });
+    }
+}
+
+fn from_stopped(pid: u32, settings: Settings) -> LocalEtcd {
+    LocalEtcd::new(SettingSource::Process(pid), Supervisor::Unknown, settings)
+}
+
+/// Reads the process `pid`. If Rekindle has stopped it, its successor or its record takes its place.
+pub(super) fn read_process(host: &Host, pid: u32) -> Option<LocalEtcd> {
+    Process::read(host, pid).map(from_process).or_else(|| {
+        let is_it = |stopped: &StoppedEtcd| stopped.selector == pid.to_string();
+        let earlier = StoppedEtcd::all(host).find(is_it)?.settings(host);
+        let has_same_data = |it: &Process| it.settings.path("data-dir") == earlier.path("data-dir");
+        match Process::all(host).into_iter().find(has_same_data) {
+            Some(successor) => Some(from_process(Process { pid, ..successor })),
+            None => {
+                StoppedEtcd::valid(host).any(|it| is_it(&it)).then(|| from_stopped(pid, earlier))
+            }
+        }
+    })
+}
+
 /// Whether a process belongs to a unit. A container's process is in another control group.
 fn runs(host: &Host, unit: &Unit, process: &Process) -> bool {
     unit.main_pid == Some(process.pid)
@@ -323,7 +363,7 @@ fn attach(etcd: &mut LocalEtcd, process: Process) {
     etcd.settings.confirm_with(process.settings);
 }
 
-pub(super) fn from_process(Process { pid, settings }: Process) -> LocalEtcd {
+fn from_process(Process { pid, settings }: Process) -> LocalEtcd {
     let etcd = LocalEtcd::new(SettingSource::Process(pid), Supervisor::Unknown, settings);
     LocalEtcd { pid: Some(pid), ..etcd }
 }
@@ -351,12 +391,18 @@ fn paths(settings: &Settings) -> Vec<String> {
     named.chain(settings.files.iter().map(|path| path.display().to_string())).collect()
 }
 
-/// Adds what follows from the settings: the distribution and the client's settings.
+/// Adds the settings of a process that Rekindle has stopped, and what follows from the settings: the
+/// distribution and the client's settings.
 pub(super) fn complete(
     host: &Host,
     mut etcd: LocalEtcd,
     api_server: Option<ApiServer>,
 ) -> LocalEtcd {
+    let selector = etcd.selector_value().filter(|_| etcd.pid.is_none());
+    let is_own = |stopped: &StoppedEtcd| selector.as_ref() == Some(&stopped.selector);
+    if let Some(stopped) = StoppedEtcd::valid(host).find(is_own) {
+        stopped.confirm(host, &mut etcd.settings);
+    }
     etcd.api_server = etcd.api_server.or(api_server);
     if !etcd.distribution.is_known() {
         let mut paths = paths(&etcd.settings);

@@ -6,7 +6,6 @@ use super::export::{self, EXPORT_VAR};
 use super::host::Host;
 use super::manifest::{KUBEADM_PATH, Manifest};
 use super::model::{LocalEtcd, Supervisor};
-use super::process::Process;
 use super::search::{self, SearchResult};
 use super::unit::Program;
 use super::{static_pod, unit};
@@ -48,8 +47,12 @@ impl Selector<'_> {
     }
 
     fn search(self, context: &Context) -> Result<Option<SearchResult>, Failure> {
-        search::search(&Host::local(), self.purpose, self.named_endpoints(context).as_deref())
+        search::search(&host_for(context), self.purpose, self.named_endpoints(context).as_deref())
     }
+}
+
+fn host_for(context: &Context) -> Host {
+    Host::during(context.part_of().clone())
 }
 
 impl ConnectOptions {
@@ -76,13 +79,13 @@ pub fn selected(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
     };
     for Selector { from_manifest: manifest, local_etcd, unit, .. } in [selector, configured] {
         if let Some(path) = manifest {
-            return Ok(Some(from_manifest(Manifest::read(path)?)));
+            return Ok(Some(from_manifest_on(&host_for(context), Manifest::read(path)?)));
         }
         if let Some(which) = local_etcd.filter(|which| *which != NO_SEARCH) {
             return read_named(context, which, selector).map(Some);
         }
         if let Some(unit) = unit {
-            return read_unit(unit).map(Some);
+            return read_unit_on(&host_for(context), unit).map(Some);
         }
     }
     let which = effective_value(context, selector).filter(|which| which != NO_SEARCH);
@@ -144,8 +147,11 @@ fn effective_value(context: &Context, selector: Selector<'_>) -> Option<String> 
 
 /// Reads the settings of the etcd that a systemd unit runs, whether it is running or not.
 pub fn read_unit(unit: &str) -> Result<LocalEtcd, Failure> {
-    let host = Host::local();
-    Ok(search::complete(&host, search::read_unit(&host, unit)?, ApiServer::find(&host)))
+    read_unit_on(&Host::local(), unit)
+}
+
+fn read_unit_on(host: &Host, unit: &str) -> Result<LocalEtcd, Failure> {
+    Ok(search::complete(host, search::read_unit(host, unit)?, ApiServer::find(host)))
 }
 
 /// The names of the units that may run etcd. `None` if systemd does not run.
@@ -167,8 +173,11 @@ pub fn member_unit(name: &str) -> Option<LocalEtcd> {
 
 /// The etcd of a manifest that is already read.
 pub(crate) fn from_manifest(manifest: Manifest) -> LocalEtcd {
-    let host = Host::local();
-    search::complete(&host, static_pod::read(&host, manifest), ApiServer::find(&host))
+    from_manifest_on(&Host::local(), manifest)
+}
+
+fn from_manifest_on(host: &Host, manifest: Manifest) -> LocalEtcd {
+    search::complete(host, static_pod::read(host, manifest), ApiServer::find(host))
 }
 
 /// Searches this host, and warns about the deployments that were not chosen.
@@ -197,7 +206,7 @@ pub(crate) fn read_named(
     selector: Selector<'_>,
 ) -> Result<LocalEtcd, Failure> {
     if which != "auto" {
-        return read_on(&Host::local(), which);
+        return read_on(&host_for(context), which);
     }
     if let Some(directory) = std::env::var_os(EXPORT_VAR) {
         return export::read(Path::new(&directory));
@@ -213,7 +222,7 @@ pub(crate) fn read_named(
 pub(super) fn read_on(host: &Host, which: &str) -> Result<LocalEtcd, Failure> {
     let has_file_suffix = [".yaml", ".yml", ".env", ".conf"].iter().any(|it| which.ends_with(it));
     let etcd = match which.parse() {
-        Ok(pid) => Process::read(host, pid).map(search::from_process).ok_or_else(|| {
+        Ok(pid) => search::read_process(host, pid).ok_or_else(|| {
             Failure::new(Code::NotFound, format!("process {pid} is not a running etcd member"))
         })?,
         Err(_) if which.contains('/') || has_file_suffix => {

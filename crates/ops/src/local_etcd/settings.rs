@@ -3,6 +3,7 @@
 use crate::runtime::error::Failure;
 use rekindle_config::etcd_flags::{Flags, flags_from_env};
 use rekindle_os::url::EtcdUrl;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -41,7 +42,7 @@ impl fmt::Display for SettingSource {
 pub(super) type Variables = BTreeMap<String, (String, SettingSource)>;
 
 /// A path as etcd sees it, translated to the host.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct HostPath {
     /// The best available path.
     pub path: PathBuf,
@@ -111,6 +112,16 @@ pub(super) struct Settings {
     pub files: Vec<PathBuf>,
     /// The differences from the running process.
     pub mismatches: Vec<Mismatch>,
+    /// What the sources said by themselves, if a process has confirmed them.
+    pub unconfirmed: Option<Unconfirmed>,
+}
+
+/// The settings without those of the process.
+#[derive(Clone, Debug)]
+pub(super) struct Unconfirmed {
+    pub flags: Flags,
+    /// Whether they leave one of [`MEMBER_FLAGS`] uncertain.
+    pub has_doubts: bool,
 }
 
 /// Whether a value has a part that is known only at run time. Such a part is kept as `$(…)`.
@@ -130,6 +141,10 @@ impl Setting {
             .then(|| format!("the value \"{value}\" is computed when etcd starts"));
         let on_host = map.map(|map| map(Path::new(value)));
         Self { value: value.to_owned(), source: source.clone(), doubt, on_host }
+    }
+
+    fn is_uncertain(&self) -> bool {
+        self.doubt.is_some() || self.on_host.as_ref().is_some_and(|path| path.doubt.is_some())
     }
 
     /// Whether two values differ only in their spelling.
@@ -277,6 +292,12 @@ impl Settings {
     /// Resolves what is uncertain with the settings of the running process. Exact values stay,
     /// because they apply to the next start, and differences are recorded.
     pub(super) fn confirm_with(&mut self, running: Self) {
+        let has_doubt = |name: &&str| match self.values.get(*name) {
+            Some(setting) => setting.is_uncertain(),
+            None => self.incomplete.is_some(),
+        };
+        let has_doubts = MEMBER_FLAGS.iter().any(has_doubt);
+        self.unconfirmed = Some(Unconfirmed { flags: self.flags(), has_doubts });
         self.mismatches =
             MEMBER_FLAGS.iter().filter_map(|flag| self.mismatch(&running, flag)).collect();
         let is_complete = running.incomplete.is_none();
@@ -286,9 +307,7 @@ impl Settings {
         }
         for (name, mut setting) in running.values {
             let own = self.values.get(&name);
-            let is_uncertain = own.map_or(self.incomplete.is_some(), |own| {
-                own.doubt.is_some() || own.on_host.as_ref().is_some_and(|it| it.doubt.is_some())
-            });
+            let is_uncertain = own.map_or(self.incomplete.is_some(), Setting::is_uncertain);
             if is_uncertain && (own.is_none() || setting.doubt.is_none()) {
                 if let Some(own) = own.filter(|own| own.value == setting.value) {
                     setting.source = own.source.clone();

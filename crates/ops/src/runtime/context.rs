@@ -45,6 +45,8 @@ pub struct Context {
     evidence: Arc<[MemberEvidence]>,
     /// The peer URLs of the members that the command restores.
     peer_urls: Arc<[String]>,
+    /// See [`Context::as_part_of`].
+    part_of: PartOf,
     /// The warnings so far, inside [`Context::collect_warnings`].
     warnings: Option<Arc<Mutex<Vec<Advice>>>>,
     /// The messages that were logged, if each is logged only once.
@@ -62,6 +64,18 @@ pub trait InheritedFlags: Send + Sync {
     fn shorten(&self, command: &ShellCommand) -> ShellCommand {
         command.clone()
     }
+}
+
+/// The recovery that a command is a part of.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum PartOf {
+    /// The command stands alone.
+    #[default]
+    Nothing,
+    /// The recovery with this ID.
+    Recovery(String),
+    /// The command is a later step of a recovery whose survey has found the member.
+    AnyRecovery,
 }
 
 /// How far a command got with an archive. It tells which failures missing objects can explain.
@@ -118,6 +132,7 @@ impl Context {
             sources: Arc::default(),
             evidence: Arc::default(),
             peer_urls: Arc::default(),
+            part_of: PartOf::Nothing,
             warnings: None,
             logged: None,
             work_files: None,
@@ -145,6 +160,17 @@ impl Context {
     /// continue.
     pub fn with_evidence(&self, evidence: impl IntoIterator<Item = MemberEvidence>) -> Self {
         Self { evidence: evidence.into_iter().collect(), ..self.clone() }
+    }
+
+    /// A context in which the local etcd has the settings that it had when this recovery stopped it.
+    #[must_use]
+    pub fn as_part_of(&self, part_of: PartOf) -> Self {
+        Self { part_of, ..self.clone() }
+    }
+
+    /// See [`Context::as_part_of`].
+    pub(crate) fn part_of(&self) -> &PartOf {
+        &self.part_of
     }
 
     /// See [`Context::with_evidence`].

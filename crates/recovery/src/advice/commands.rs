@@ -352,7 +352,10 @@ impl Advisor<'_> {
     fn member_flags(&self) -> Vec<Argument> {
         let mut known = self.member.clone();
         if let Some(local) = self.selected_process().and(self.local) {
-            local.pin_process_settings(&mut known, &mut ConnectOptions::default());
+            known.name = Some(local.name.clone());
+            known.initial_advertise_peer_urls = Some(local.peer_urls.join(","));
+            known.data_dir = Some(local.paths.data_dir.clone());
+            known.wal_dir = self.wal_dir().map(Path::to_owned);
         }
         let mut flags = Vec::new();
         if self.unknown.name {

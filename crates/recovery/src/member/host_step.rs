@@ -15,7 +15,7 @@ use rekindle_ops::restore::data_dir::{
     RestoreOptions, RevisionOptions, SafetyCheckOptions, check_source,
 };
 use rekindle_ops::restore::journal::Journals;
-use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::context::{Context, PartOf};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
@@ -198,6 +198,14 @@ impl HostStep {
     pub(crate) fn name(&self) -> String {
         let args = self.to_args(Audience::OtherHost);
         args.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+    }
+
+    /// A recovery sends other steps only to a host that has answered its `look`.
+    fn part_of(&self) -> PartOf {
+        match self {
+            Self::Look { id, .. } => PartOf::Recovery(id.clone()),
+            _ => PartOf::AnyRecovery,
+        }
     }
 }
 
@@ -397,6 +405,7 @@ pub fn run_step(
         // The host may have no member yet.
         return super::rebuild::answer(context, input);
     }
+    let context = &context.as_part_of(step.part_of());
     let local = member.resolve(context, connect, "recover")?;
     // A transfer changes no member, and blocks for good if its coordinator loses power.
     let is_transfer =

@@ -149,6 +149,8 @@ pub struct LocalMember {
     pub host: ServiceManager,
     /// etcd's own settings, if they were found.
     pub(crate) etcd: Option<LocalEtcd>,
+    /// Where the settings of etcd's process are stored, if the member is unknown without them.
+    record_directory: Option<PathBuf>,
 }
 
 impl LocalMember {
@@ -250,7 +252,7 @@ impl LocalMember {
         self.ensure_settings_match()?;
         Fence::check_possible(&RealDisk, &self.paths)?;
         let fence = Fence::locate(&RealDisk, &self.paths, id)?;
-        self.stop_then(|| fence.put(&RealDisk, why))?;
+        self.stop_then(id, || fence.put(&RealDisk, why))?;
         self.wait_for_peer_urls_closed();
         if let ServiceManager::Command { .. } = self.host {
             // The start command may start a unit that `restore-files` has held. The fence holds it now.
@@ -260,9 +262,29 @@ impl LocalMember {
         Ok(())
     }
 
+    /// Stores what is known only from etcd's process, before the operation `id` stops it.
+    fn remember(&self, id: &str) -> Result<(), Failure> {
+        match self.etcd.as_ref().map(|etcd| etcd.remember(id)) {
+            Some(Err(failure)) if self.record_directory.is_some() => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the use of what [`Self::remember`] has stored, except for a resume or a rollback.
+    fn release_record(&self) -> Result<(), Failure> {
+        self.etcd.as_ref().map_or(Ok(()), LocalEtcd::release_record)
+    }
+
+    /// Cleans up after the cluster is available. A member that has exited may still be replaced.
+    pub(crate) fn finish(&self) -> Result<(), Failure> {
+        self.host.finish()?;
+        if data_dir::is_running(&self.paths) == Ok(true) { self.release_record() } else { Ok(()) }
+    }
+
     /// Stops etcd, waits for it to exit, and runs `act` on the data directory. Retries if a
     /// supervisor restarts etcd first.
-    fn stop_then(&self, act: impl Fn() -> Result<(), Error>) -> Result<(), Failure> {
+    fn stop_then(&self, id: &str, act: impl Fn() -> Result<(), Error>) -> Result<(), Failure> {
+        self.remember(id)?;
         let deadline = Instant::now() + EXIT_TIMEOUT;
         loop {
             let target = self.etcd_pid();

@@ -89,7 +89,8 @@ impl LocalMember {
         let mut add = |message: String, remedy: Advice, is_blocking| {
             found.push(Obstacle::new(format!("{}: {message}", self.name), &remedy, is_blocking));
         };
-        for directory in self.host.written_directories(settings) {
+        let written = self.host.written_directories(settings);
+        for directory in written.into_iter().chain(self.record_directory.clone()) {
             let existing = directory.ancestors().find(|path| path.exists());
             if let Some(Err(error)) = existing.map(|path| access(path, Access::WRITE_OK)) {
                 let message = format!("cannot write to {}: {error}", directory.display());

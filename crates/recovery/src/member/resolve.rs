@@ -143,6 +143,8 @@ impl MemberOptions {
         host: Option<ServiceManager>,
     ) -> Result<LocalMember, Failure> {
         let etcd = etcd.filter(|etcd| !is_external(etcd));
+        let discovered = etcd.as_ref().filter(|_| !self.has_identity());
+        let record_directory = discovered.and_then(LocalEtcd::needed_record_directory);
         let text = |given: Option<String>, name: &str| match (given, &etcd) {
             (None, Some(etcd)) => Ok(etcd.setting(name)?.map(str::to_owned)),
             (given, _) => Ok::<_, Failure>(given),
@@ -180,7 +182,7 @@ impl MemberOptions {
         // etcd reports a member's URLs in this order.
         peer_urls.sort();
         let paths = resolve_directories(&data_dir, wal_dir.as_deref())?;
-        Ok(LocalMember { name, peer_urls, paths, host, etcd })
+        Ok(LocalMember { name, peer_urls, paths, host, etcd, record_directory })
     }
 }
 
@@ -193,7 +195,7 @@ impl LocalMember {
     }
 
     /// `given`, with this member's unit or manifest as the source of the connection settings that are
-    /// missing. A process ID is replaced too, because it ends when etcd is stopped.
+    /// missing. It takes the place of a process ID too.
     pub(crate) fn connect_options(
         &self,
         context: &Context,
@@ -224,32 +226,6 @@ impl LocalMember {
             _ => {}
         }
         options
-    }
-
-    /// Copies the settings of an etcd without a unit or manifest into the options. Its process is
-    /// gone when later steps need them.
-    pub(crate) fn pin_process_settings(
-        &self,
-        member: &mut MemberOptions,
-        connect: &mut ConnectOptions,
-    ) {
-        let etcd = self.etcd.as_ref().filter(|etcd| matches!(etcd.supervisor, Supervisor::Unknown));
-        let Some(etcd) = etcd else { return };
-        let client = etcd.client();
-        member.name = Some(self.name.clone());
-        member.initial_advertise_peer_urls = Some(self.peer_urls.join(","));
-        member.data_dir = Some(self.paths.data_dir.clone());
-        member.wal_dir = self.paths.wal.as_ref().map(|wal| wal.wal_dir.clone());
-        if connect.local_etcd.take_if(|which| which.parse::<u32>().is_ok()).is_some() {
-            connect.endpoints = Some(match connect.endpoints.take() {
-                Some(given) if connect.has_tls() => given,
-                Some(given) => etcd.with_plain_schemes(&given),
-                None => client.endpoints.join(","),
-            });
-            connect.cacert = connect.cacert.take().or_else(|| client.cacert.clone());
-            connect.cert = connect.cert.take().or_else(|| client.cert.clone());
-            connect.key = connect.key.take().or_else(|| client.key.clone());
-        }
     }
 }
 

@@ -451,7 +451,7 @@ pub fn restart(context: &Context, local: &LocalMember, timeout: Duration) -> Res
 pub fn finish(local: &LocalMember, id: &str) -> Result<(), Failure> {
     // Fails if another operation has fenced this member.
     Fence::locate(&RealDisk, &local.paths, id)?.state(&RealDisk)?;
-    Ok(local.host.finish()?)
+    local.finish()
 }
 
 /// Allows a later start of etcd, but not on an empty data directory, unless `rekindle reconfigure`
@@ -485,7 +485,7 @@ pub fn undo(
     }
     match fence.state(&RealDisk)? {
         // etcd is running on the restored data.
-        Fenced::Opened => local.stop_then(|| fence.undo(&RealDisk))?,
+        Fenced::Opened => local.stop_then(id, || fence.undo(&RealDisk))?,
         Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
     }
     let _ = std::fs::remove_file(received_db_path(&fence));
@@ -493,6 +493,7 @@ pub fn undo(
     let runs = match (then, ran) {
         (StateAfterUndo::Started, _) | (StateAfterUndo::AsBefore, Some(true)) => true,
         (StateAfterUndo::Stopped, _) => {
+            local.remember(id)?;
             local.host.stop()?;
             let path = excluded_marker_path(&local.paths);
             let why = "Rekindle left this member stopped, because its data has a different history from \
@@ -525,6 +526,7 @@ pub fn undo(
             // The original unit or manifest is back, so no identity check is needed.
             StateAfterUndo::AsBefore | StateAfterUndo::Stopped => {
                 local.host.start(&StartSettings::new())?;
+                local.release_record()?;
             }
         }
         local.host.finish()?;

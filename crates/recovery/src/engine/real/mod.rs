@@ -219,7 +219,7 @@ impl World for RealWorld {
         };
         match change {
             HostChange::Step(HostStep::Finish { .. }, _) if self.routes.is_none() => {
-                self.own_member()?.host.finish()?;
+                self.own_member()?.finish()?;
             }
             HostChange::Step(step, input) => return self.transport(host).run(&step, input),
             HostChange::Replace(client_urls) => self.replace_on(host, &client_urls)?,

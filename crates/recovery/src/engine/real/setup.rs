@@ -15,7 +15,7 @@ use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::single_cluster_client;
 use rekindle_ops::access::topology::without_proxies;
-use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::context::{Context, PartOf};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::LOCAL_HOST;
@@ -53,12 +53,12 @@ impl RealWorld {
 
     /// Runs a goal of `recover`, on all hosts that it concerns.
     pub(crate) fn recover(context: &Context, mut goal: Goal) -> Result<RecoveryReport, Failure> {
+        let context = &context.as_part_of(PartOf::Recovery(goal.id.clone()));
         let given = goal.options.clone();
         let local = local_member(context, &given)?;
         let options = &mut goal.options;
         if let Some(local) = &local {
             options.connect = local.connect_options(context, &given.connect);
-            local.pin_process_settings(&mut options.member, &mut options.connect);
         }
         let settings = LocalSettings {
             member: &options.member,

@@ -13,7 +13,7 @@ pub(super) const PKI: &str = "/etc/kubernetes/pki";
 pub(super) const LOCAL: &str = "127.0.0.1:2379";
 
 /// The flags of member `index` of a cluster with `size` members. Member 0 is on the host.
-fn member_flags(pki: &str, index: usize, size: usize) -> Vec<String> {
+pub(super) fn member_flags(pki: &str, index: usize, size: usize) -> Vec<String> {
     let (address, name) = (ADDRESSES[index], format!("node{}", index + 1));
     let (data_dir, client) = match index {
         0 => (DATA_DIR.to_owned(), format!("https://{LOCAL},https://{address}:2379")),

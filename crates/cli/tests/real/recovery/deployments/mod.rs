@@ -7,3 +7,4 @@ pub mod host;
 mod host_files;
 mod kubeadm;
 mod lost_host;
+mod stopped;

@@ -1,5 +1,7 @@
 //! Each layout, rebuilt in a temporary directory, with the replies of a real `systemctl`.
 
+mod stopped;
+
 use super::host::Host;
 use super::search::search;
 use super::select::read_on;
@@ -77,7 +79,7 @@ impl Layout {
                 Ok(lines.collect::<Vec<_>>().join("\n"))
             }
         };
-        Host { root: self.root.path().to_owned(), systemctl: Box::new(systemctl) }
+        Host { root: self.root.path().to_owned(), systemctl: Box::new(systemctl), ..Host::local() }
     }
 
     fn search(&self) -> Result<Option<(LocalEtcd, usize)>, Failure> {
