@@ -56,6 +56,9 @@ impl LocalMember {
                     cause.remedy
                 )
             }
+            None if exit.cause().is_none() => {
+                "a new member will exit too, unless the cause is in this member's data".to_owned()
+            }
             None => String::new(),
         };
         Some(Obstacle::new(format!("{}: {}", self.name, exit.describe()), &remedy.into(), false))

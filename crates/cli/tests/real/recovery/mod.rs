@@ -50,6 +50,7 @@ mod stalls;
 mod starts;
 mod topology;
 mod transports;
+mod unknown_exits;
 mod version_rules;
 mod wal;
 mod wal_corruption;

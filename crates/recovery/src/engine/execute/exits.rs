@@ -1,12 +1,16 @@
 //! Ends the waits for members whose etcd keeps exiting.
 
 use super::Executor;
+use crate::engine::goal::Intent;
 use crate::engine::plan::Expected;
+use crate::engine::survey::SurveyedHost;
 use crate::engine::world::for_each;
 use crate::host::{EtcdExit, ExitWatch, full_disk_failure};
 use crate::member::HostStep;
 use crate::plan::members::is_quorum;
+use crate::remedy::Action;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::advice;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -65,13 +69,39 @@ impl Executor<'_> {
         failed.into_values().reduce(|all, next| all.append(&next.message)).map_or(Ok(()), Err)
     }
 
-    /// Reports that the host's etcd has exited with its own data. Fails if a new member would exit too.
+    /// The failure for a member with intact data whose etcd has just logged a fatal line that is not known.
+    /// A new member may fail in the same way, so only the user's `replace` removes this one.
+    pub(super) fn unknown_exit(&self, at: usize, exit: Option<&EtcdExit>) -> Option<Failure> {
+        let exit = exit.filter(|it| it.cause().is_none() && self.goal.intent != Intent::Replace)?;
+        let SurveyedHost { host, report, .. } = &self.survey.hosts[at];
+        let failure = exit.failure(&report.name).append(&format!(
+            "{} was not replaced, because its data is intact, and a new member may fail for the same reason",
+            report.name
+        ));
+        Some(failure.remedy(advice!(
+            exit.remedy(),
+            ", and run ",
+            self.continuation(),
+            "\n  - Only if the cause is in the member's data, run ",
+            host.suggest("replace", Action::Replace),
+            " on its host"
+        )))
+    }
+
+    /// The exit with which the last start of the host's etcd has ended.
+    pub(super) fn exit_since_start(&self, at: usize) -> Option<EtcdExit> {
+        self.last_exit(at).filter(|exit| exit.is_within(self.since_start()))
+    }
+
+    /// Reports that the host's etcd has exited with its own data. Fails if a new member may exit too.
     pub(super) fn ensure_replacement_can_help(&self, at: usize) -> Result<(), Failure> {
         let name = &self.survey.hosts[at].name;
         let kept = format!(
             "{name} was not replaced, because a new member would fail for the same reason. Its data is kept"
         );
-        match self.last_exit(at).filter(|exit| exit.is_within(self.since_start())) {
+        let exit = self.exit_since_start(at);
+        self.unknown_exit(at, exit.as_ref()).map_or(Ok(()), Err)?;
+        match exit {
             Some(exit) if exit.cause_outside_data().is_some() => {
                 return Err(exit.failure(name).append(&kept));
             }

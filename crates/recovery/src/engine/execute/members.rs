@@ -10,6 +10,7 @@ use crate::member::{HostStep, MemberIdentity};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::suggestion::Suggestion;
 use std::time::Duration;
 
 /// Timeout for the cluster to accept a membership change. etcd rejects changes until its members have been
@@ -99,15 +100,20 @@ impl Executor<'_> {
         self.clear_alarms()
     }
 
-    /// The cluster no longer lists a removed member, so the next command must name its host.
+    /// The next command after a failure. It names the hosts, because the cluster may no longer list a member.
+    pub(super) fn continuation(&self) -> Suggestion {
+        let mut goal = self.survey.with_present_hosts(&self.goal);
+        goal.options.hosts.all_members = true;
+        goal.same_hosts().purpose("recover the remaining members")
+    }
+
     fn after_changes(&self, failure: Failure, taken: &[Step]) -> Failure {
         if self.goal.intent == Intent::Replace {
             return Failure { unchanged: failure.unchanged && taken.is_empty(), ..failure };
         }
-        let mut goal = self.survey.with_present_hosts(&self.goal);
-        goal.options.hosts.all_members = true;
-        let again = goal.same_hosts().purpose("recover the remaining members");
+        let again = self.continuation();
         let remedy = match failure.remedy.clone().filter(|_| failure.code != Code::Transient) {
+            Some(remedy) if remedy.suggestions().any(|it| *it == again) => remedy,
             Some(remedy) => advice!(remedy.without_run_again(), ". Then continue with ", again),
             None => advice!("continue with ", again),
         };
@@ -176,6 +182,10 @@ impl Executor<'_> {
                             && !self.survey.hosts[at].features.relays =>
                     {
                         self.ui.info(&failure.message);
+                    }
+                    Err(failure) if failure.code == Code::Failed => {
+                        let exit = self.exit_since_start(at);
+                        return Err(self.unknown_exit(at, exit.as_ref()).unwrap_or(failure));
                     }
                     started => _ = started?,
                 }

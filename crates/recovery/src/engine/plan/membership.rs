@@ -129,6 +129,11 @@ impl Planner<'_> {
         if host.is_activated {
             return Ok(self.has_restored_data(host) && self.survey.member_of(at).is_some());
         }
+        // An etcd that restarts in a loop may lock its data during the survey. The start verifies that data.
+        if !host.is_running && host.fault_kind() == Some(FailureKind::DataDirInUse) {
+            let listed = self.survey.member_of(at).map(|it| DataDirState::Member(it.identity.id));
+            return Ok(listed.is_some() && host.contents == listed);
+        }
         let serving = self.serving_data();
         let is_usable = host.facts().is_some_and(|data| {
             data.is_intact

@@ -17,7 +17,7 @@ use std::ops::Add;
 
 /// A restore point of less than this age may be that of a quorum which still runs.
 const RECENT_MS: i64 = 10 * 60_000;
-const IF_REJECTED: &str = ". If etcd exits during startup, the member will be replaced";
+const IF_REJECTED: &str = ". If etcd rejects that data, the member will be replaced";
 const OWN_WRITES: &str = "Writes that only this member has will be missing from the cluster. They \
      stay in the member's old data directory";
 

@@ -83,6 +83,9 @@ pub(super) struct HostFacts {
     /// etcd is stopped, and has no data.
     #[arg(long)]
     pub empty: bool,
+    /// etcd restarts in a loop, and locks its data while that is read.
+    #[arg(long)]
+    pub restarting: bool,
     /// etcd is stopped, and its disk cannot be read.
     #[arg(long)]
     pub unreadable: bool,

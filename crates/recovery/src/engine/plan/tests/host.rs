@@ -51,7 +51,12 @@ impl HostFacts {
     pub(super) fn is_running(&self) -> bool {
         let is_damaged =
             self.empty || self.unreadable || self.corrupt || self.corrupt_wal.is_some();
-        !(self.stopped || self.off || self.left_out || is_damaged || self.is_fenced())
+        !(self.stopped
+            || self.restarting
+            || self.off
+            || self.left_out
+            || is_damaged
+            || self.is_fenced())
     }
 
     /// The data that is in place.
@@ -119,7 +124,8 @@ impl Facts {
     /// The reply to `on-host look` for the operation `id`. With `reads_running`, it has the data of a
     /// running etcd too.
     pub(super) fn report(&self, host: &HostFacts, id: &str, reads_running: bool) -> HostReport {
-        let is_read = reads_running || !host.is_running() || host.is_activated();
+        let is_read =
+            (reads_running || !host.is_running() || host.is_activated()) && !host.restarting;
         let fault = host.fault(is_read);
         let mut report = HostReport::default();
         report.name.clone_from(&host.name);
