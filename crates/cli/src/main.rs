@@ -41,6 +41,7 @@ use command_line::{AccessFlags, ParseError, RejectedFlags};
 use commands::{Args, Command};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::overrides::with_safe_command_first;
 use rekindle_ops::source::completion::complete_failure;
 use rekindle_os::text::escape_controls_in_lines;
 use rekindle_protocol::diagnostics::ERROR_PREFIX;
@@ -141,12 +142,18 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
         (_, None) => context,
     };
     let rejected = RejectedFlags::of(&command);
+    // A diagnosis is itself the safe command, and the coordinator completes the error of a step.
+    let may_refuse =
+        !matches!(command, Command::Check(_) | Command::Doctor(_) | Command::OnHost(_));
+    let given = Vec::from_iter(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
     dispatch(&context, command, config, cluster).map_err(|failure| {
         let failure = complete_failure(&context, failure);
         let failure = match rejected {
             Some(rejected) => rejected.remove_from(failure),
             None => failure,
         };
+        let failure =
+            if may_refuse { with_safe_command_first(&context, failure, &given) } else { failure };
         let failure = default_config.into_iter().fold(failure, command_line::keep_in_advice);
         let remedy = failure.remedy.map(|it| it.display_as(|command| context.shorten(command)));
         Failure { remedy, ..failure }

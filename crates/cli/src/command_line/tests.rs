@@ -173,3 +173,18 @@ fn the_arguments_of_a_command_have_distinct_ids() {
         commands.extend(command.get_subcommands());
     }
 }
+
+/// A new flag of this kind must be known to the rule that no advice begins with it.
+#[test]
+fn every_flag_that_allows_accepts_or_skips_is_an_override() {
+    let mut commands = vec![definition()];
+    while let Some(command) = commands.pop() {
+        for name in command.get_arguments().filter_map(clap::Arg::get_long) {
+            let is_named_so = ["allow-", "accept-", "skip-"].iter().any(|it| name.starts_with(it));
+            let is_known =
+                rekindle_ops::runtime::error::overrides::is_override(&format!("--{name}"));
+            assert!(is_known || !is_named_so, "{} --{name}", command.get_name());
+        }
+        commands.extend(command.get_subcommands().cloned());
+    }
+}

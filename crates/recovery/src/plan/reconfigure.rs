@@ -235,8 +235,9 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
              existed before"
                 .to_owned(),
             remedy![
-                "add --allow-new-cluster once if this is a new cluster. Otherwise, run ",
-                Action::Recover
+                "run ",
+                Action::Recover,
+                ". If this is a new cluster, add --allow-new-cluster once instead"
             ],
         ),
         ArchiveState::Unreachable(why) => StartDecision::Wait(format!(

@@ -50,6 +50,7 @@ fn members_whose_writes_reach_the_archive_cannot_be_excluded() {
         refusal = failed(4, command.args(["--exclude-member=m1", "--exclude-member=m2"]));
     });
     assert!(refusal.contains("is still committing writes"), "{refusal}");
+    assert!(refusal.split('`').nth(1).unwrap().starts_with("rekindle check"), "{refusal}");
     done(printed(&scene, &refusal, "--allow-live-peers"));
 }
 

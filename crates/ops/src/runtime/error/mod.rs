@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+pub mod overrides;
 pub mod suggest;
 
 pub(crate) use archive::{host_files_failure, split_name_file};

@@ -243,6 +243,12 @@ impl<'a> Administrator<'a> {
         failed: &[String],
     ) -> Option<Step> {
         let world = self.episode.world;
+        // `check` precedes an override, and shows what this administrator already knows.
+        let is_check = |it: &Suggestion| it.argv.get(1).is_some_and(|word| word.text() == "check");
+        let suggestions = match suggestions {
+            [first, rest @ ..] if is_check(first) && !rest.is_empty() => rest,
+            all => all,
+        };
         // If there is other advice, listing the hosts helps only if some have a new address.
         let has_moved = self.episode.disaster.hosts.iter().any(|faults| faults.has_new_address);
         let names_hosts =

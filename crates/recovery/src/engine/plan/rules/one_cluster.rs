@@ -7,6 +7,7 @@ use crate::engine::survey::{Question, SurveyedHost};
 use crate::member::{MemberDataReport, StateAfterUndo, VoterSets, VotersAt};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
+use crate::remedy::Action;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use std::collections::BTreeSet;
@@ -238,14 +239,17 @@ fn excluded_quorum_commits_nothing(planner: Planner<'_>, voters: &[Voter]) -> Re
         names.join(", ")
     ));
     let anyway = goal.same_command().arg("--allow-live-peers");
-    let remedy = advice!(
-        format!(
-            "choose one:\n  - Repair the network\n  - Stop etcd on {}\n  - To create a second cluster anyway, run ",
-            names.join(", ")
-        ),
-        anyway.purpose("recover although the excluded members are running")
-    );
-    Err(Objection::new(Reason::ExcludedQuorumCommits, failure.remedy(remedy)).into())
+    let remedy = remedy![
+        "run ",
+        Action::Check,
+        " to see which members this host cannot reach. Then choose one:\n  - Repair the network",
+        advice!(
+            format!("\n  - Stop etcd on {}", names.join(", ")),
+            "\n  - To create a second cluster anyway, run ",
+            anyway.purpose("recover although the excluded members are running")
+        )
+    ];
+    Err(Objection::advising(Reason::ExcludedQuorumCommits, failure, remedy).into())
 }
 
 impl Planner<'_> {

@@ -31,6 +31,7 @@ enum Command {
 pub(super) struct Output {
     pub text: String,
     pub reasons: Vec<Reason>,
+    pub failure: Option<Failure>,
 }
 
 fn goal(facts: &Facts, line: &str) -> Result<Goal, clap::Error> {
@@ -72,6 +73,7 @@ pub(super) fn run(facts: &Facts, line: &str) -> Result<Output, String> {
     let world = ScenarioWorld { facts, goal: &goal, ui: &ui, clock: &Default::default() };
     if let Err(failure) = plan(world, &mut output) {
         output.text += &format!("{failure}[exit code {}]", failure.code as u8);
+        output.failure = Some(failure);
     }
     if !world.elapsed().is_zero() {
         output.text += &format!("\n[the command has waited {} s]", world.elapsed().as_secs());
