@@ -102,6 +102,12 @@ impl Client {
         Self { config, tls: self.tls.clone(), members, preferred: AtomicUsize::new(0) }
     }
 
+    /// The same endpoints without the user and the password, for servers that are not trusted with them.
+    pub fn without_login(&self) -> Self {
+        let config = Config { credentials: None, ..self.config.clone() };
+        Self { config, ..self.disconnected() }.disconnected()
+    }
+
     /// The same endpoints without their connections, which work only in the runtime that opened them.
     pub fn disconnected(&self) -> Self {
         let member = |member: &Member| {

@@ -61,7 +61,7 @@ pub use member::Member;
 pub use member_cache::{Membership, RememberedMember};
 pub use membership::{MemberInfo, MemberList, Role};
 pub use peer::{AtPeerUrl, at_peer_url, members_at_peer_url};
-pub use ports::{is_listening, is_starting};
+pub use ports::{is_listening, is_starting, leaves_clients_waiting};
 pub use proto::mvccpb::event::EventType;
 pub use proto::mvccpb::{Event, KeyValue};
 pub use rekindle_net::tls::{is_issued_by, unsupported_algorithm};

@@ -68,6 +68,18 @@ pub async fn is_listening(urls: &[String]) -> Option<bool> {
     answer
 }
 
+/// Whether a server at one of `client_urls` accepts a connection and leaves it waiting, as etcd does
+/// until it has reached a quorum. A proxy without a backend closes the connection instead.
+pub async fn leaves_clients_waiting(client_urls: &[String], identity: &TlsFiles) -> bool {
+    for url in client_urls {
+        let Ok(port) = Port::open(url).await else { continue };
+        if timeout(PROBE_TIMEOUT, port.greet(identity.clone())).await.is_err() {
+            return true;
+        }
+    }
+    false
+}
+
 /// Whether the etcd with these URLs runs, and has not reached a quorum since it started. `false` proves
 /// nothing. `identity` may have a client certificate, without which a healthy member logs a warning.
 pub async fn is_starting(

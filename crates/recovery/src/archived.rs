@@ -1,8 +1,8 @@
 //! Reads the newest base backups of the configured archives, and the members that they list.
 
 use rekindle_archive::points::Catalog;
-use rekindle_archive::{Archive, BaseEntry, read_base};
-use rekindle_etcd::Backend;
+use rekindle_archive::{Archive, BaseEntry, HistoryRecord, read_base};
+use rekindle_etcd::{Backend, Member};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::runtime::context::Context;
@@ -33,11 +33,24 @@ impl Histories {
 
     /// The peer URLs of the members in each base backup.
     pub(crate) fn peer_urls(&self) -> Vec<Vec<String>> {
-        let read = |(archive, entry): &(Archive, BaseEntry)| {
+        let urls = |members: Vec<Member>| members.into_iter().flat_map(|it| it.peer_urls).collect();
+        self.members().map(|(_, members)| urls(members)).collect()
+    }
+
+    /// The cluster ID and the members of each base backup.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (u64, Vec<Member>)> {
+        self.0.iter().filter_map(|(archive, entry)| {
             let frame = read_base(archive, entry).ok()?.frame;
-            let members = Backend::open(&frame).ok()?.facts().ok()?.members;
-            Some(members.into_iter().flat_map(|member| member.peer_urls).collect())
-        };
-        self.0.iter().filter_map(read).collect()
+            Some((entry.cluster().0, Backend::open(&frame).ok()?.facts().ok()?.members))
+        })
+    }
+
+    /// The history markers of all archives, oldest first.
+    pub(crate) fn markers(&self) -> Vec<HistoryRecord> {
+        let archives = self.0.chunk_by(|(one, _), (next, _)| one.id() == next.id());
+        let read = archives.filter_map(|bases| bases.first()?.0.history_records().ok());
+        let mut markers: Vec<_> = read.flat_map(|records| records.valid).collect();
+        markers.sort_by_key(|marker| marker.time);
+        markers
     }
 }

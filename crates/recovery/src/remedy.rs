@@ -108,6 +108,7 @@ actions! {
     MemberRemove: "remove the member from the cluster",
     MemberUpdate: "change the member's listed peer URLs",
     SaveMember: "save a snapshot of this one member",
+    SaveRunning: "save a snapshot of the running cluster",
     SaveSplit: "save a snapshot of one of the separate clusters",
     DiffSplit: "compare the snapshots of two of the separate clusters",
 
@@ -117,6 +118,12 @@ actions! {
     ReplaceOther: "replace the host's member",
     ReplaceRollback: "roll back the unfinished replacement",
     ReplaceSeparated: "return the separated member to the original cluster",
+    JoinNewer: "make the host a member of the cluster that has replaced its own",
+    JoinOlder: "make the host a member of the earlier cluster again",
+    KeepNewer: "form one cluster again from the data of the newer one",
+    KeepOlder: "form one cluster again from the data of the earlier one",
+    Rebuild: "rebuild this host and its cluster from the archive",
+    RebuildPlan: "list the saved hosts, and what a rebuild needs",
     Recover: "recover the cluster from the source that loses the least data",
     RecoverDryRun: "show what a recovery of the cluster would lose",
     RecoverNewest: "replace the running cluster's data with the newest data on any host or in the backup",
@@ -201,6 +208,10 @@ impl Action {
                 | Self::ReplaceOther
                 | Self::ReplaceRollback
                 | Self::ReplaceSeparated
+                | Self::JoinNewer
+                | Self::JoinOlder
+                | Self::KeepNewer
+                | Self::KeepOlder
                 | Self::Recover
                 | Self::RecoverDryRun
                 | Self::RecoverNewest
@@ -273,6 +284,8 @@ pub(crate) enum Host {
     OfMember,
     /// The host of every member.
     Each,
+    /// The host of every running member on the side of a split with this index.
+    OfSide(usize),
 }
 
 /// Text with the commands that it suggests.

@@ -304,7 +304,11 @@ impl Alarm {
     /// The title of a message for people.
     pub fn title(&self) -> &'static str {
         match self.finding() {
-            Some(FindingKind::Split) => "Cluster is split",
+            Some(
+                kind @ (FindingKind::Split
+                | FindingKind::PeerBlocked
+                | FindingKind::DataNotPersistent),
+            ) => kind.title(),
             Some(FindingKind::Unreached) => "Agent cannot connect to etcd",
             Some(FindingKind::Unasked) => "Agent is rejected by etcd",
             Some(FindingKind::NoSpace) => "Database is full and rejects writes",

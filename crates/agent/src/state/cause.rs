@@ -27,8 +27,10 @@ const QUOTA: &str = "quota";
 const DEFRAGMENT_JOB: &str = "defragment";
 
 /// The findings that one failure of the cluster brings with it. Each explains those after it.
-static AVAILABILITY_FINDINGS: [FindingKind; 18] = [
+static AVAILABILITY_FINDINGS: [FindingKind; 20] = [
+    FindingKind::PeerBlocked,
     FindingKind::NoQuorum,
+    FindingKind::DataNotPersistent,
     FindingKind::Split,
     FindingKind::WentBack,
     FindingKind::Diverged,
@@ -58,7 +60,8 @@ pub(crate) fn finding_rank(kind: &FindingKind) -> Option<usize> {
 /// Whether a finding is a failure of the whole cluster. Its remedy replaces those of its effects.
 pub(crate) fn is_cluster_failure(kind: &FindingKind) -> bool {
     use FindingKind as K;
-    matches!(kind, K::NoQuorum | K::Split | K::WentBack | K::Diverged | K::Unreached | K::NoSpace)
+    matches!(kind, K::NoQuorum | K::Diverged | K::Unreached | K::NoSpace)
+        || (kind.is_contradiction() && finding_rank(kind).is_some())
 }
 
 /// The part of a backup system that has failed.

@@ -11,7 +11,8 @@ use std::io::Write;
 /// Check the health of every cluster member, and suggest fixes
 ///
 /// Queries all members in parallel for their status, certificate and clock, and sends each a
-/// linearizable read, which needs a quorum.
+/// linearizable read, which needs a quorum. Also compares the cluster with the settings of this
+/// host's etcd, and with the archives of --config.
 ///
 /// The first line names the members that could not be queried, if there are any.
 ///

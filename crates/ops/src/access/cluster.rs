@@ -65,12 +65,12 @@ pub(crate) fn connect_without_tls(
 }
 
 /// Checks a configured cluster's connection settings offline: the TLS files must exist and match
-/// each other.
-pub fn check(context: &Context, cluster: &Cluster) -> Result<Client, Failure> {
+/// each other. Also returns the local etcd that the configuration names.
+pub fn check(context: &Context, cluster: &Cluster) -> Result<(Client, Option<LocalEtcd>), Failure> {
     let options = ConnectOptions::default();
     let local = load_local_etcd(context, &options, Some(cluster))?;
     let (config, _) = build_config(context, &options, &env_var, local.as_ref(), Some(cluster))?;
-    Client::new(config).map_err(explain)
+    Ok((Client::new(config).map_err(explain)?, local))
 }
 
 /// Connection settings from flags, environment and the local etcd, without a configuration file.

@@ -18,6 +18,7 @@ mod host;
 pub mod manifest;
 mod model;
 mod mounts;
+mod persistence;
 pub mod procedure;
 pub mod process;
 pub mod programs;

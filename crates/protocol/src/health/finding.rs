@@ -92,6 +92,8 @@ findings! {
     Corrupt: Urgent, "CORRUPT alarm is active";
     /// The member's data directory is corrupt or unreadable.
     Damaged: Urgent, "Member data is corrupt";
+    /// etcd's data is on storage that ends with its container or unit.
+    DataNotPersistent: Urgent, "Data is not on a volume";
     /// Other users may be able to read the data directory.
     DataReadable: Warning, "Other users can read the data";
     /// The data directory's file system is almost full.
@@ -128,6 +130,8 @@ findings! {
     HostFilesIncomplete: Warning, "Saved host files are incomplete";
     /// A member's certificate is not valid for its URLs.
     HostName: Urgent, "Certificate lacks an address";
+    /// etcd's settings are gone from this host, and an archive has its files.
+    HostReset: Urgent, "etcd was removed from this host";
     /// A recovery from this host could not use a member's host.
     HostUnreachable: Warning, "Recovery cannot use a host";
     /// All private keys of an archive are on a member's host.
@@ -146,6 +150,8 @@ findings! {
     Learner: Warning, "Member does not vote";
     /// A member of several would start a new cluster if its data were lost.
     ListsOnlyItself: Warning, "Member could start a new cluster";
+    /// The member list contradicts itself.
+    MemberListConflict: Urgent, "Member list contradicts itself";
     /// The running cluster has no backup in an archive yet.
     NewCluster: Warning, "Cluster has no backup yet";
     /// A newer etcd version has written the member's data.
@@ -178,6 +184,8 @@ findings! {
     OtherCluster: Urgent, "Data belongs to another cluster";
     /// A file in the data directory has another owner than the directory.
     Owner: Urgent, "File has the wrong owner";
+    /// Running members lack a leader, and their peer ports accept no connections.
+    PeerBlocked: Urgent, "Members cannot reach each other";
     /// The endpoint is a gRPC proxy that hides the members.
     Proxy: Warning, "Endpoint is a proxy";
     /// A member's database is close to its quota.
@@ -225,10 +233,17 @@ findings! {
 }
 
 impl FindingKind {
-    /// Whether the endpoints lead to other data than before, so that their member list is not
-    /// trusted.
-    pub fn is_replaced_cluster(&self) -> bool {
-        matches!(self, Self::Split | Self::WentBack)
+    /// Whether the cluster contradicts its backups, its settings or itself. No automatic repair
+    /// runs while such a finding lasts.
+    pub fn is_contradiction(&self) -> bool {
+        matches!(
+            self,
+            Self::Split
+                | Self::WentBack
+                | Self::DataNotPersistent
+                | Self::MemberListConflict
+                | Self::PeerBlocked
+        )
     }
 }
 

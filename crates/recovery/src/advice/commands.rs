@@ -7,10 +7,11 @@ use super::flags::{
 use super::pods::is_in_pod;
 use super::{Advisor, Topic};
 use crate::deployment::named_endpoints;
-use crate::health::ObservedMember;
+use crate::health::{ObservedMember, Side};
 use crate::member::data_dir::wal_metadata;
 use crate::remedy::{Action, input};
 use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::backup::host_files::local_hostname;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::source::SALVAGED_FILE;
@@ -32,6 +33,12 @@ impl Advisor<'_> {
         let recover = || self.recover().inputs(self.key_flags(topic));
         let resume = || self.connected("recover").input(value_flag("resume", recovery_id.clone()));
         let reading = |subcommand| self.on_archive(subcommand, topic).inputs(self.key_flags(topic));
+        let keep_side = |side: Option<&Side>| {
+            let name = side.map(|side| &*side.name).filter(|name| !name.is_empty());
+            (self.connected("recover").inputs(self.member_flags()).inputs(self.side_flags()))
+                .input(value_flag("from", known_or(name, input::MEMBER)))
+                .arg("--allow-healthy-cluster")
+        };
         match action {
             Action::Check => self.connected("check"),
             Action::DeepCheck => self.connected("check").args(["--deep", "--force-hash-scan"]),
@@ -53,9 +60,13 @@ impl Advisor<'_> {
             Action::MemberRemove => self.etcdctl().args(["member", "remove"]).input(id),
             Action::MemberUpdate => {
                 let update = self.etcdctl().args(["member", "update"]).input(id);
-                update.input(value_flag("peer-urls", self.peer_urls()))
+                // The settings of the local member are right only if the list is merely outdated.
+                let urls =
+                    topic.member.map_or_else(|| self.peer_urls(), |_| input::PEER_URL.into());
+                update.input(value_flag("peer-urls", urls))
             }
             Action::SaveMember => self.save_member(member).arg(snapshot),
+            Action::SaveRunning => self.connected("save").arg("running.db"),
             Action::SaveSplit => self.save_side(0),
             Action::DiffSplit => Self::diff_sides(),
 
@@ -71,6 +82,17 @@ impl Advisor<'_> {
                 let endpoints = value_flag("endpoints", known_or(peers, input::MEMBER_URL));
                 self.rekindle("replace", Some(endpoints)).inputs(self.member_flags())
             }
+            Action::JoinNewer => self.join_side(0),
+            Action::JoinOlder => self.join_side(1),
+            Action::Rebuild => {
+                let archives = self.context.cluster().into_iter().flat_map(|it| &it.archives);
+                let mut own = archives.filter(|archive| Some(&*archive.place) == topic.subject);
+                let files = own.find_map(|archive| archive.host_files.as_ref());
+                let name = files.map(|files| files.host.clone().unwrap_or_else(local_hostname));
+                let name = known_or(name, input::SAVED_HOST);
+                reading("rebuild").input(name.between("--host=", "=here"))
+            }
+            Action::RebuildPlan => reading("rebuild"),
             Action::Recover => self.recover_from_backup(topic),
             Action::RecoverDryRun => self.recover_from_backup(topic).arg("--dry-run"),
             Action::RecoverNewest => recover().arg("--allow-healthy-cluster"),
@@ -78,12 +100,9 @@ impl Advisor<'_> {
             Action::RecoverDiverged => recover()
                 .input(value_flag("from", known_or(topic.subject, input::MEMBER)))
                 .arg("--allow-healthy-cluster"),
-            Action::RecoverSplit => self
-                .connected("recover")
-                .inputs(self.member_flags())
-                .inputs(self.side_flags())
-                .input(value_flag("from", input::MEMBER))
-                .arg("--allow-healthy-cluster"),
+            Action::RecoverSplit => keep_side(None),
+            Action::KeepNewer => keep_side(self.sides().first()),
+            Action::KeepOlder => keep_side(self.sides().get(1)),
             Action::RecoverPoint => recover()
                 .input(at_chosen_point(archive))
                 .args(["--from=backup", "--allow-healthy-cluster"]),

@@ -192,18 +192,25 @@ impl Advisor<'_> {
 
     /// The values of [`Suggestion::host`] for `host`. There is at least one.
     fn hosts(&self, host: Host, topic: Topic<'_>) -> Vec<Option<Argument>> {
-        let is_meant = |member: &ObservedMember| match host {
-            Host::Here => false,
-            Host::OfMember => topic.member == Some(&*member.label()),
-            Host::Each => true,
+        let peers = match host {
+            Host::OfSide(_) => self.sides().iter().flat_map(|side| side.running.clone()).collect(),
+            Host::Here | Host::OfMember | Host::Each => self.peers(),
         };
-        let members = self.observed.members.iter().filter(|member| !member.peer_urls.is_empty());
-        let destinations = member_hosts(self.context, &self.peers());
+        let subject = self.observed.members.iter().filter(|it| topic.member == Some(&*it.label()));
+        let is_meant = |urls: &[String]| match host {
+            Host::Here => false,
+            Host::OfMember => subject.clone().any(|member| member.peer_urls == urls),
+            Host::Each => true,
+            Host::OfSide(index) => {
+                self.sides().get(index).is_some_and(|it| it.running.iter().any(|own| own.1 == urls))
+            }
+        };
+        let own_urls = self.local.map_or(&[][..], |local| &local.peer_urls);
         let mut hosts = Vec::new();
-        for (member, destination) in members.zip(destinations) {
-            let is_local = destination == Argument::from(LOCAL_HOST) || self.is_local(member);
+        for ((_, urls), destination) in peers.iter().zip(member_hosts(self.context, &peers)) {
+            let is_local = destination == Argument::from(LOCAL_HOST) || share_url(urls, own_urls);
             let destination = (!is_local).then_some(destination);
-            if is_meant(member) && !hosts.contains(&destination) {
+            if is_meant(urls) && !hosts.contains(&destination) {
                 hosts.push(destination);
             }
         }
@@ -217,10 +224,5 @@ impl Advisor<'_> {
     fn peers(&self) -> PeerList {
         let members = self.observed.members.iter().filter(|member| !member.peer_urls.is_empty());
         members.map(|member| (member.name.clone(), member.peer_urls.clone())).collect()
-    }
-
-    fn is_local(&self, member: &ObservedMember) -> bool {
-        let own_urls = self.local.map_or(&[][..], |local| &local.peer_urls);
-        share_url(&member.peer_urls, own_urls)
     }
 }

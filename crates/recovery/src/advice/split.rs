@@ -11,7 +11,7 @@ use rekindle_protocol::suggestion::Argument;
 use std::collections::BTreeSet;
 
 impl Advisor<'_> {
-    fn sides(&self) -> &[Side] {
+    pub(super) fn sides(&self) -> &[Side] {
         self.observed.split.as_ref().map_or(&[], |split| &split.sides)
     }
 
@@ -20,9 +20,18 @@ impl Advisor<'_> {
     }
 
     pub(super) fn save_side(&self, index: usize) -> ShellCommand {
+        self.on_side("save", index).arg("--allow-no-quorum").arg(snapshot_name(index))
+    }
+
+    /// The command with which a host of another side joins this one.
+    pub(super) fn join_side(&self, index: usize) -> ShellCommand {
+        self.on_side("replace", index)
+    }
+
+    fn on_side(&self, subcommand: &'static str, index: usize) -> ShellCommand {
         let endpoint = self.sides().get(index).map(|side| &*side.endpoint);
-        let endpoint = value_flag("endpoints", known_or(endpoint, input::MEMBER_URL));
-        self.rekindle("save", Some(endpoint)).arg("--allow-no-quorum").arg(snapshot_name(index))
+        let endpoint = known_or(endpoint.filter(|url| !url.is_empty()), input::MEMBER_URL);
+        self.rekindle(subcommand, Some(value_flag("endpoints", endpoint)))
     }
 
     pub(super) fn diff_sides() -> ShellCommand {
@@ -35,10 +44,12 @@ impl Advisor<'_> {
         let configured = self.context.cluster().and_then(|cluster| cluster.member.as_ref());
         let own = self.local.map(|local| &*local.name).or(configured.map(|member| &*member.name));
         let own = own.or_else(|| self.etcd?.flag("name"));
-        let members = split.sides.iter().map(|side| MemberHost {
-            name: &side.name,
-            urls: std::slice::from_ref(&side.endpoint),
-            is_local: Some(&*side.name) == own && !split.shares_name(side),
+        let members = split.sides.iter().flat_map(|side| {
+            side.running.iter().map(move |(name, urls)| MemberHost {
+                name,
+                urls,
+                is_local: Some(&**name) == own && !split.shares_name(side),
+            })
         });
         let hosts = destinations(&members.collect::<Vec<_>>());
         let is_unique =

@@ -1,17 +1,18 @@
 //! Checks a cluster's health, once or repeatedly.
 
+mod contradictions;
 mod next_step;
 mod recorded_hashes;
 
 use crate::advice::{Advisor, UnknownIdentity, finding_failure, is_available_snapshot};
 use crate::health::{
-    Finding, FindingKind, Health, HealthHistory, Membership, ObservedCluster, Rollback, ScanPolicy,
-    Thresholds, Verdict, evaluate, observe_with,
+    Finding, FindingKind, Health, HealthHistory, LastComparison, Membership, ObservedCluster,
+    Rollback, ScanPolicy, Subject, Thresholds, Verdict, defer_to, evaluate, observe_with,
 };
 use crate::health_report::{health_highlights, health_json, health_text, member_prefix};
 use crate::member::MemberOptions;
 use crate::remedy::{Action, Host};
-use crate::{auto_recovery, deployment};
+use crate::{auto_recovery, deployment, doctor};
 use clap::Args;
 use recorded_hashes::RecordedHashes;
 use rekindle_client::Client;
@@ -139,7 +140,13 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, F
             write_state(path, history)?;
             checked
         }
-        None => check_once(context, options, &calls, &client, &discovery::cached_members(context))?,
+        None => {
+            let members = discovery::cached_members(context);
+            let (observed, mut health) = check_once(context, options, &calls, &client, &members)?;
+            let found = contradictions::find(context, options, &calls, &client, &observed)?;
+            contradictions::add(&found, &mut health);
+            (observed, health)
+        }
     };
     let recorded =
         options.witnesses.then(|| RecordedHashes::read(context, observed.cluster)).transpose()?;
@@ -231,7 +238,15 @@ fn check_once(
     let observation = observe_with(client, membership, options.timeout, options.scan_policy());
     let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
     observed.add_local_quota(context, &options.connect);
-    let health = evaluate(&observed);
+    let mut health = evaluate(&observed);
+    if health.verdict != Verdict::Healthy {
+        let local = doctor::related_member(context, &options.connect, &observed).1;
+        let probes = doctor::check_peer_ports(client, local.as_ref(), &observed);
+        if let Some(finding) = calls.wait(async { Ok::<_, Failure>(probes.await) })? {
+            defer_to(&mut health.findings, &finding.kind);
+            health.findings.insert(0, finding);
+        }
+    }
     Ok((observed, health))
 }
 
@@ -250,18 +265,24 @@ fn check_again(
         history.forget_revision();
     }
     let (observed, mut health) = check_once(context, options, calls, client, &history.membership)?;
-    // The member list of a cluster that has replaced the real one is not remembered.
-    if !observed.is_split() {
-        match history.record_revision(&observed) {
-            Some(rollback) => health.findings.insert(0, rollback_finding(rollback, path)),
-            None => observed.remember(client, &mut history.membership),
-        }
+    let rollback = if observed.is_split() { None } else { history.record_revision(&observed) };
+    let subject = Subject::of(&observed, observed.is_split() || rollback.is_some());
+    let compare = || contradictions::find(context, options, calls, client, &observed);
+    let last = LastComparison::refresh(history.comparison.take(), subject, observed.at, compare)?;
+    match rollback {
+        Some(rollback) if last.result.kept_at >= Some(rollback.since) => history.forget_revision(),
+        Some(rollback) => health.findings.insert(0, rollback_finding(rollback, path)),
+        // The member list of a cluster that has replaced the real one is not remembered.
+        None if observed.is_split() => {}
+        None => observed.remember(client, &mut history.membership),
     }
+    contradictions::add(&last.result, &mut health);
+    history.comparison = Some(last);
     history.record(&observed, &mut health, options.thresholds());
     Ok((observed, health))
 }
 
-fn rollback_finding(Rollback { from, to }: Rollback, state: Option<&Path>) -> Finding {
+fn rollback_finding(Rollback { from, to, .. }: Rollback, state: Option<&Path>) -> Finding {
     let kind = FindingKind::WentBack;
     let message = format!(
         "the cluster's revision went backwards from {from} to {to}: etcd was started on an empty \

@@ -58,9 +58,13 @@ pub(crate) fn recommend(
             ..Recommendation::new(RepairDecision::Wait(why))
         };
     }
-    if health.findings.iter().any(|finding| finding.kind.is_replaced_cluster()) {
-        let decision = RepairDecision::Wait("an administrator must decide which data to keep");
-        return Recommendation::new(decision);
+    if let Some(finding) = health.findings.iter().find(|finding| finding.kind.is_contradiction()) {
+        return Recommendation::new(RepairDecision::Wait(match finding.kind {
+            FindingKind::Split | FindingKind::WentBack => {
+                "an administrator must decide which data to keep"
+            }
+            _ => "a repair would fail until an administrator has corrected the cause",
+        }));
     }
     if observed.is_behind_proxy() || observed.has_only_learners() {
         let decision = match health.serving {

@@ -1,9 +1,11 @@
 //! Collects and checks the facts about the configured archives.
 
 use super::LastVerified;
-use super::checks::{ArchiveFacts, check_archive};
+use super::checks::{ArchiveFacts, check_archive, check_history};
 use super::histories::RunningCluster;
+use crate::etcd_calls::ClusterView;
 use crate::health::{Finding, FindingKind, ObservedCluster};
+use crate::member::{LocalMember, data_dir, evidence};
 use crate::remedy::Action;
 use jiff::Timestamp;
 use rekindle_archive::format::ObjectFacts;
@@ -134,12 +136,7 @@ pub(super) fn check_backups(
             ..ArchiveFacts::default()
         });
         facts.old_versions = lacks_objects.then(|| old_versions_note(context, archive)).flatten();
-        // A member without a quorum may only be cut off, so its revision does not count.
-        let mut revision = observed.revision();
-        if revision.is_some() && revision < facts.expected.map(|end| end.revision.get()) {
-            // The archive was read after the members, and may have writes that they accepted since.
-            revision = revision.max(running.and_then(RunningCluster::revision));
-        }
+        let revision = settled_revision(&facts, observed, running);
         let evidence = evidence_of(context, cluster, &facts, now);
         let mut found = check_archive(&facts, &evidence.assess(point, now), revision, now);
         locked.extend(
@@ -182,6 +179,46 @@ pub(super) fn check_backups(
     BackupReport { findings, locked, notes, protection }
 }
 
+/// `context` with what the members and this host's disk show about their history.
+pub(super) fn with_evidence(
+    context: &Context,
+    local: Option<&LocalMember>,
+    observed: &ObservedCluster,
+) -> Context {
+    let disk = local.and_then(|LocalMember { paths, .. }| {
+        evidence::of_data_dir(&paths.data_dir, Some(&data_dir::wal_directory(paths)))
+    });
+    context.with_evidence(evidence::with_running(disk, &ClusterView::of(observed)))
+}
+
+/// Reports the writes in `archive` that the running cluster lacks. Checks nothing else.
+pub(super) fn find_lost_writes(
+    context: &Context,
+    archive: &rekindle_config::Archive,
+    local: Option<&LocalMember>,
+    observed: &ObservedCluster,
+    running: RunningCluster<'_>,
+) -> Result<Option<Finding>, Failure> {
+    let context = &with_evidence(context, local, observed);
+    let (opened, mut facts) = open_archive(context, archive, &ReadKeyOptions::default())?;
+    let catalog = Catalog::read(&opened)?.with_evidence(context.evidence());
+    let live = live_cluster(observed, observed.at);
+    compare_history(&mut facts, &catalog, observed, live, Some(running))?;
+    Ok(settled_revision(&facts, observed, Some(running)).and_then(|it| check_history(&facts, it)))
+}
+
+/// The cluster's revision. A member without a quorum may only be cut off, so its revision does not count.
+fn settled_revision(
+    facts: &ArchiveFacts,
+    observed: &ObservedCluster,
+    running: Option<RunningCluster<'_>>,
+) -> Option<i64> {
+    let revision = observed.revision()?;
+    let is_behind = facts.expected.is_some_and(|end| revision < end.revision.get());
+    // The archive was read after the members, and may have writes that they accepted since.
+    Some(revision).max(running.filter(|_| is_behind).and_then(RunningCluster::revision))
+}
+
 fn risk_finding(risk: SetupRisk) -> Finding {
     let (kind, remedy) = match risk.kind {
         RiskKind::OneDestination => (FindingKind::OneDestination, risk.remedy.into()),
@@ -210,15 +247,12 @@ fn old_versions_note(context: &Context, archive: &rekindle_config::Archive) -> O
     rekindle_ops::access::old_versions::note(context, &store)
 }
 
-fn inspect_archive(
+/// Opens an archive, with a private key if this host has one that fits.
+fn open_archive(
     context: &Context,
     archive: &rekindle_config::Archive,
-    observed: &ObservedCluster,
-    live: Option<LiveCluster>,
-    running: Option<RunningCluster<'_>>,
     keys: &ReadKeyOptions,
-    last_verified: LastVerified<'_>,
-) -> Result<ArchiveFacts, Failure> {
+) -> Result<(Archive, ArchiveFacts), Failure> {
     let mut facts = ArchiveFacts { location: archive.place.clone(), ..ArchiveFacts::default() };
     let opened = open_configured(archive)?;
     let opened = match opened.is_encrypted().then(|| unlock(context, opened.clone(), keys)) {
@@ -231,13 +265,21 @@ fn inspect_archive(
         Some(Ok(unlocked)) => unlocked,
         None => opened,
     };
-    let catalog = Catalog::read(&opened)?.with_evidence(context.evidence());
-    let Some(current) = CurrentBackups::of(&catalog, live, rekindle_ops::runtime::time::now())?
+    Ok((opened, facts))
+}
+
+/// Adds to `facts` how the running cluster relates to the archive's histories. `None` if the archive
+/// has no backup.
+fn compare_history(
+    facts: &mut ArchiveFacts,
+    catalog: &Catalog<'_>,
+    observed: &ObservedCluster,
+    live: Option<LiveCluster>,
+    running: Option<RunningCluster<'_>>,
+) -> Result<Option<CurrentBackups>, Failure> {
+    let Some(current) = CurrentBackups::of(catalog, live, rekindle_ops::runtime::time::now())?
     else {
-        return Ok(facts);
-    };
-    let dated = |revision: Revision, time: Moment| {
-        Some((revision.get(), Timestamp::from_millisecond(time.0).unwrap_or_default()))
+        return Ok(None);
     };
     facts.newest = dated(current.newest.0, current.newest.1);
     facts.expected = current.expected;
@@ -246,11 +288,32 @@ fn inspect_archive(
     let is_comparable =
         observed.revision().is_some() && observed.divergence.is_none() && !observed.is_split();
     if let Some((running, end)) = running.zip(current.continued).filter(|_| is_comparable) {
-        match running.has_left(&opened, end) {
+        match running.has_left(catalog.archive(), end) {
             Ok(has_left) => facts.left_history = current.left.or(has_left.then_some(end)),
             Err(failure) => facts.comparison_error = Some(failure.message),
         }
     }
+    Ok(Some(current))
+}
+
+fn dated(revision: Revision, time: Moment) -> Option<(i64, Timestamp)> {
+    Some((revision.get(), Timestamp::from_millisecond(time.0).ok()?))
+}
+
+fn inspect_archive(
+    context: &Context,
+    archive: &rekindle_config::Archive,
+    observed: &ObservedCluster,
+    live: Option<LiveCluster>,
+    running: Option<RunningCluster<'_>>,
+    keys: &ReadKeyOptions,
+    last_verified: LastVerified<'_>,
+) -> Result<ArchiveFacts, Failure> {
+    let (opened, mut facts) = open_archive(context, archive, keys)?;
+    let catalog = Catalog::read(&opened)?.with_evidence(context.evidence());
+    let Some(current) = compare_history(&mut facts, &catalog, observed, live, running)? else {
+        return Ok(facts);
+    };
     let location = opened.store().location();
     facts.ambiguity =
         current.ambiguity.map(|why| ambiguity_failure(context, location, &why).message);

@@ -3,13 +3,59 @@
 use super::Examination;
 use super::checks::check_host_files;
 use super::report::note;
-use crate::health::FindingKind;
-use rekindle_ops::backup::host_files::{check_configured, gap_advice};
+use crate::archived::Histories;
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, defer_to};
+use crate::remedy::{Action, Host};
+use rekindle_config::static_pod::current_manifest_path;
+use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::backup::host_files::{check_configured, gap_advice, local_hostname};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::options::ReadKeyOptions;
 use rekindle_protocol::protection::CheckResult;
+use std::path::PathBuf;
 
 impl Examination {
+    /// Reports a host that has lost etcd's settings, as after `kubeadm reset`, if an archive has its files.
+    pub(super) fn check_reset(
+        &mut self,
+        context: &Context,
+        keys: &ReadKeyOptions,
+        observed: &ObservedCluster,
+    ) {
+        let Some(cluster) = context.cluster().filter(|it| it.names_local_etcd()) else { return };
+        let is_gone = |path: &PathBuf| current_manifest_path(path).try_exists().is_ok_and(|it| !it);
+        if self.etcd.is_some()
+            || !cluster.manifest.as_ref().is_none_or(is_gone)
+            || observed.members.iter().any(ObservedMember::has_responded)
+        {
+            return;
+        }
+        let saved = cluster.archives.iter().find_map(|archive| {
+            let name = archive.host_files.as_ref()?.host.clone().unwrap_or_else(local_hostname);
+            let hosts = open_configured(archive).ok()?.newest_host_files().ok()?;
+            hosts.contains_key(&name).then_some((&archive.place, name, hosts.len()))
+        });
+        let Some((place, name, hosts)) = saved else { return };
+        let members = Histories::read(context, keys).members().next().map(|(_, all)| all.len());
+        let remedy = if members.unwrap_or(hosts) == 1 {
+            remedy!["to restore this host's files and the cluster's data, run ", Action::Rebuild]
+        } else {
+            remedy![
+                "if another member is left, run ",
+                Action::Doctor.on(Host::OfMember),
+                " on its host. If all hosts are lost, run ",
+                Action::RebuildPlan
+            ]
+        };
+        let message = format!(
+            "etcd's settings are gone from this host, for example after `kubeadm reset`. Archive \
+             {place} has the files of {name}"
+        );
+        let finding = Finding::new(FindingKind::HostReset, message, remedy).about(place);
+        defer_to(&mut self.findings, &finding.kind);
+        self.findings.push(finding);
+    }
+
     /// Adds a finding for each gap, and a note for each part that could not be checked.
     pub(super) fn check_host_files(&mut self, context: &Context, keys: &ReadKeyOptions) {
         let archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);

@@ -1,33 +1,39 @@
 //! Diagnoses the cluster, this host's member and the backups.
 
 mod agent_alerts;
+mod answering;
 mod backups;
 pub(crate) mod checks;
+mod contradictions;
 mod full_database;
 mod histories;
 mod host_files;
 mod local_member;
 mod other_hosts;
+mod peer_ports;
 mod report;
 mod second_cluster;
 mod stopped_member;
+mod succession;
 
 use crate::advice::{Advisor, Topic, UnknownIdentity, is_available_snapshot};
 use crate::archived::Histories;
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::engine::{RealWorld, Replacement, with_other_members};
-use crate::etcd_calls::ClusterView;
 use crate::health::{
-    Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe_with,
+    Finding, FindingKind, ObservedCluster, ObservedMember, Severity, defer_to, evaluate,
+    observe_with,
 };
-use crate::member::{LocalMember, MemberOptions, data_dir, evidence, recorded_peers};
+use crate::member::{LocalMember, MemberOptions, data_dir, recorded_peers};
 use crate::remedy::Action;
 use crate::runbook::default_procedure_values;
 pub use agent_alerts::{AgentAlert, AgentAnswer};
 use checks::{Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude};
 use clap::Args;
+pub(crate) use contradictions::{find_contradictions, related_member};
 use histories::RunningCluster;
 use jiff::Timestamp;
+pub(crate) use peer_ports::check_peer_ports;
 use rekindle_archive::Store;
 use rekindle_client::Client;
 use rekindle_config::parse_duration;
@@ -45,6 +51,8 @@ use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::protection::Protection;
 pub use report::Diagnosis;
+use second_cluster::SecondCluster;
+use std::cell::LazyCell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -142,19 +150,18 @@ pub fn diagnose(
             client = Ok(found);
         }
     }
+    let mut second = None;
     if let Ok(client) = &client {
-        examination.check_histories(context, &calls, client, &options.keys, &mut observed)?;
+        second =
+            examination.compare_members(context, &calls, client, &options.keys, &mut observed)?;
         examination.explain_nospace(context, client, &observed);
     }
     let timeout = options.timeout;
     let running =
         client.as_ref().ok().map(|client| RunningCluster { calls: &calls, client, timeout });
     let findings = &mut examination.findings;
-    let disk = examination.local.as_ref().and_then(|LocalMember { paths, .. }| {
-        evidence::of_data_dir(&paths.data_dir, Some(&data_dir::wal_directory(paths)))
-    });
     let backups = backups::check_backups(
-        &context.with_evidence(evidence::with_running(disk, &ClusterView::of(&observed))),
+        &backups::with_evidence(context, examination.local.as_ref(), &observed),
         &observed,
         now,
         &options.keys,
@@ -172,16 +179,13 @@ pub fn diagnose(
     if options.last_snapshot.is_none() {
         findings.extend(checks::check_without_snapshot(context.cluster()));
     }
-    // No member must join a cluster that has itself lost data, so the restore comes first.
-    if !observed.is_split() && findings.iter().any(|finding| finding.kind == FindingKind::WentBack)
-    {
-        findings.retain(|finding| finding.kind != FindingKind::Split);
-    }
+    contradictions::add_second_cluster(findings, second, &mut observed);
     let procedure = owner(context, &options.connect, examination.etcd.as_ref());
     if procedure.is_none() {
         findings.extend(other_hosts::check_other_hosts(context, options, &observed));
     }
     examination.check_host_files(context, &options.keys);
+    examination.check_reset(context, &options.keys, &observed);
     let findings = &mut examination.findings;
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
@@ -295,6 +299,11 @@ impl Examination {
             ));
             return Ok(());
         }
+        if let Some(finding) = etcd.and_then(|it| contradictions::check_persistence(it, observed)) {
+            // The directories on the host say nothing about that data.
+            self.findings.push(finding);
+            return Ok(());
+        }
         if let Some(Supervisor::StaticPod { manifest }) = etcd.map(|etcd| &etcd.supervisor)
             && self.moved_manifest.is_none()
         {
@@ -339,36 +348,39 @@ impl Examination {
         Ok(())
     }
 
-    /// Looks for a second cluster, and asks the archives which of the diverged members are right.
-    fn check_histories(
+    /// Probes the peer ports, asks the archives which of the diverged members are right, and looks
+    /// for a second cluster.
+    fn compare_members(
         &mut self,
         context: &Context,
         calls: &CallRunner,
         client: &Client,
         keys: &ReadKeyOptions,
         observed: &mut ObservedCluster,
-    ) -> Result<(), Failure> {
-        if observed.revision().is_none() {
-            return Ok(());
+    ) -> Result<Option<SecondCluster>, Failure> {
+        let local = self.local.as_ref();
+        let probes = check_peer_ports(client, local, observed);
+        if let Some(finding) = calls.wait(async { Ok::<_, Failure>(probes.await) })? {
+            defer_to(&mut self.findings, &finding.kind);
+            self.findings.insert(0, finding);
         }
-        let histories = Histories::read(context, keys);
-        if let Some(finding) = self.findings.iter_mut().find(|it| it.kind == FindingKind::Diverged)
-        {
+        let histories = LazyCell::new(|| Histories::read(context, keys));
+        let diverged = self.findings.iter_mut().find(|it| it.kind == FindingKind::Diverged);
+        if let Some(finding) = diverged.filter(|_| observed.revision().is_some()) {
             let sample = histories.sample_keys(context, keys);
             calls.wait(async {
                 sample.settle(client, observed, finding).await;
                 Ok::<_, Failure>(())
             })?;
         }
-        let (local, archived) = (self.local.as_ref(), histories.peer_urls());
-        let split =
-            second_cluster::check_second_cluster(context, client, local, archived, observed);
-        if let Some(finding) = calls.wait(async { Ok::<_, Failure>(split.await) })? {
-            // This finding also knows which member has left the others.
-            self.findings.retain(|other| other.kind != FindingKind::Split);
-            self.findings.push(finding);
-        }
-        Ok(())
+        second_cluster::check_second_cluster(
+            context,
+            calls,
+            client,
+            local,
+            || &*histories,
+            observed,
+        )
     }
 
     /// Whether the member's data proves that its cluster has no other member.

@@ -1,58 +1,166 @@
-//! Finds a member that has founded a cluster of its own, from either side of that split.
-//!
-//! After a removal or a restore, neither side may list the other, and their cluster IDs may be
-//! equal. So every address at which a member is known to have been is asked for its member list.
+//! Reports a second cluster on the hosts of present or former members, from either side of that split.
 
-use crate::health::{
-    Finding, FindingKind, ObservedCluster, ObservedMember, Split, inconsistency_remedy,
-    observe_with,
-};
+use super::answering::{Answering, at_endpoints, at_peer_urls, client_for, merge};
+use super::succession::{Succession, decision};
+use crate::archived::Histories;
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Split, observe_with};
 use crate::member::{LocalMember, known_peers};
 use crate::plan::members::share_url;
 use crate::remedy::{Action, Host};
-use rekindle_client::{Client, MemberList, Membership, Timeouts, members_at_peer_url};
+use rekindle_archive::{HistoryEvent, HistoryRecord};
+use rekindle_client::{Client, MemberList, Membership};
+use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-/// Timeout of one request to a possible member.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the status of all members on the other side of a split.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Reports a second cluster. `archived` has the peer URLs of the members in some base backups.
-/// If the observed cluster is the separated member, also records the other side in it.
-pub(super) async fn check_second_cluster(
+/// A split, and the evidence for it.
+pub(super) enum SecondCluster {
+    /// One side was meant to replace the other. That explains all other symptoms.
+    Succession(Finding),
+    /// One member has left the others by accident.
+    Separation(Finding),
+    /// No side is more likely to be the original.
+    Equals(Split),
+}
+
+/// Looks for a second cluster, and records its sides in `observed`. `histories` reads the archives.
+pub(super) fn check_second_cluster<'a>(
+    context: &Context,
+    calls: &CallRunner,
+    client: &Client,
+    local: Option<&LocalMember>,
+    histories: impl Fn() -> &'a Histories,
+    observed: &mut ObservedCluster,
+) -> Result<Option<SecondCluster>, Failure> {
+    let is_serving = observed.members.iter().any(ObservedMember::is_serving);
+    let mut clusters = Vec::from_iter(Answering::of_observed(observed));
+    let present: Vec<_> = observed.members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+    // During an outage, the archives are read only if several clusters answer.
+    let mut markers = if is_serving { histories().markers() } else { Vec::new() };
+    let mut urls = known_urls(context, client, local, observed, &present);
+    for (id, members) in is_serving.then(|| histories().members()).into_iter().flatten() {
+        let listed: Vec<_> = members.into_iter().flat_map(|member| member.peer_urls).collect();
+        let is_successor =
+            observed.cluster.is_some_and(|own| decision(&markers, id, own).is_some());
+        if is_successor || share_url(&listed, &present) {
+            urls.extend(listed);
+        }
+    }
+    let answered = clusters.iter().flat_map(|own| &own.running);
+    urls.retain(|url| {
+        !answered.clone().any(|it| share_url(&it.peer_urls, std::slice::from_ref(url)))
+    });
+    let servers = local.map(|local| known_peers::apiserver_endpoints(context, local));
+    let servers = servers.filter(|_| is_serving).and_then(|urls| client_for(client, urls));
+    calls.wait(async {
+        let found =
+            tokio::join!(at_peer_urls(urls, local, &present), at_endpoints(servers, &present));
+        let first_other = clusters.len();
+        found.0.into_iter().chain(found.1).for_each(|found| merge(&mut clusters, found));
+        let disk = local.filter(|_| observed.cluster.is_none()).and_then(Answering::of_disk);
+        let disk = disk.filter(|disk| clusters.iter().all(|it| it.id() != disk.id()));
+        clusters.extend(disk);
+        if clusters.len() > 1 {
+            for cluster in clusters.iter_mut().skip(first_other) {
+                cluster.ask_status(client).await;
+            }
+        }
+        Ok::<_, Failure>(())
+    })?;
+    if clusters.len() < 2 {
+        return Ok(None);
+    }
+    if !is_serving {
+        markers = histories().markers();
+    }
+    if let Some(succession) = Succession::find(&clusters, &markers) {
+        let sides = vec![succession.newer.side(), succession.stale.side()];
+        observed.split = Some(Split { sides, evidence: String::new() });
+        observed.separated_peers.clear();
+        return Ok(Some(SecondCluster::Succession(succession.finding())));
+    }
+    let is_explained = !observed.separated_peers.is_empty()
+        || observed.split.as_ref().is_some_and(Split::has_only_lone_members);
+    let Some((own, others)) = clusters.split_first() else { return Ok(None) };
+    if !is_serving || observed.cluster.is_none() || is_explained {
+        return Ok(None);
+    }
+    let finding = separation(client, own, others, &markers, observed);
+    calls.wait(async { Ok::<_, Failure>(finding.await) })
+}
+
+/// The peer URLs of the observed cluster, and those that this host has recorded for it.
+fn known_urls(
     context: &Context,
     client: &Client,
     local: Option<&LocalMember>,
-    archived: Vec<Vec<String>>,
-    observed: &mut ObservedCluster,
-) -> Option<Finding> {
-    let is_explained = !observed.separated_peers.is_empty()
-        || observed.split.as_ref().is_some_and(Split::has_only_lone_members);
-    if serving(observed).next().is_none() || is_explained {
+    observed: &ObservedCluster,
+    present: &[String],
+) -> BTreeSet<String> {
+    let mut known = known_peers::earlier_lists(context, client, local);
+    known.extend(local.into_iter().flat_map(known_peers::present_lists));
+    // etcd ignores the peer URL in its settings if it has data, so only the name may be listed.
+    let is_member = |local: &&LocalMember| {
+        observed.cluster.is_none() || observed.members.iter().any(|it| it.name == local.name)
+    };
+    let own = [present, local.filter(is_member).map_or(&[], |local| &local.peer_urls)].concat();
+    // A list without a present member may be that of another cluster.
+    known.retain(|urls| share_url(urls, &own));
+    known.into_iter().flatten().chain(present.iter().cloned()).collect()
+}
+
+/// Which cluster has left the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Separated {
+    Observed,
+    Other,
+    /// Neither is more likely to be the original.
+    Both,
+}
+
+/// Compares the observed cluster with one that answers for a present or former member. Pure.
+fn separated(own: &Answering, other: &Answering, markers: &[HistoryRecord]) -> Option<Separated> {
+    let is_listed = other.lists_member_of(own);
+    let is_copy = |cluster: &Answering| {
+        markers.iter().any(|it| it.event == HistoryEvent::Copy && it.cluster.0 == cluster.id())
+    };
+    if !is_listed && !own.lists_member_of(other) && (is_copy(own) || is_copy(other)) {
         return None;
     }
-    let mut known = archived;
-    known.extend(known_peers::earlier_lists(context, client, local));
-    known.extend(local.into_iter().flat_map(known_peers::present_lists));
-    // A list without a present member may be that of another cluster.
-    let own_urls = own_peer_urls(observed);
-    known.retain(|urls| share_url(urls, &own_urls));
-    let urls = known.into_iter().flatten().chain(own_urls.clone()).collect();
-    let mut lists = lists_at_peer_urls(urls, local, observed).await;
-    let servers = local.map(|local| known_peers::apiserver_endpoints(context, local));
-    lists.extend(lists_of_apiserver(client, servers.unwrap_or_default(), observed).await);
-    let (side, list) =
-        lists.iter().find_map(|list| Some((separated_side(observed, list)?, list)))?;
+    match (own.list.members.len(), other.list.members.len()) {
+        (1, 1) => (!is_listed).then_some(Separated::Both),
+        (_, 1) => (!is_listed).then_some(Separated::Other),
+        // A copy that was restored on purpose has left the others.
+        (1, _) => (is_listed || !own.shows_restore()).then_some(Separated::Observed),
+        // A member that has missed its removal still has the cluster's ID.
+        _ => {
+            (other.is_in_settings && own.id() != other.id() && (is_listed || !own.shows_restore()))
+                .then_some(Separated::Both)
+        }
+    }
+}
+
+/// The finding about members that have formed a cluster of their own.
+async fn separation(
+    client: &Client,
+    own: &Answering,
+    others: &[Answering],
+    markers: &[HistoryRecord],
+    observed: &mut ObservedCluster,
+) -> Option<SecondCluster> {
+    let apart = others.iter().filter_map(|other| Some((separated(own, other, markers)?, other)));
+    let (which, other) = apart.clone().min_by_key(|(which, _)| *which == Separated::Both)?;
+    let list = &other.list;
     let members = list.members.iter().map(|it| format!("{} ({})", it.name, it.peer_urls.join(",")));
     let members = members.collect::<Vec<_>>().join(", ");
     let cause = "formed a separate cluster, for example after starting on an empty data directory";
-    let (message, remedy) = match side {
-        Side::Other => (
+    let (message, remedy) = match which {
+        Separated::Other => (
             format!("the cluster is split: {members} {cause}"),
             remedy![
                 &*format!(
@@ -64,21 +172,24 @@ pub(super) async fn check_second_cluster(
                 Action::ReplaceOther.on(Host::OfMember)
             ],
         ),
-        Side::Both => {
-            let own = listed(observed).next()?.label();
-            let message =
-                format!("the cluster is split: {own} and {members} each run as a cluster of one");
-            (message, inconsistency_remedy())
+        Separated::Both => {
+            let sides = std::iter::once(own).chain(apart.map(|(_, it)| it)).map(Answering::side);
+            let evidence =
+                format!("{} and {} are not members of one cluster", own.label(), other.label());
+            return Some(SecondCluster::Equals(Split { sides: sides.collect(), evidence }));
         }
-        Side::Observed => {
-            let own = listed(observed).next()?.label();
-            let others = list.members.iter().filter(|it| !share_url(&it.peer_urls, &own_urls));
+        Separated::Observed => {
+            let own_urls: Vec<_> =
+                own.list.members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+            let own = own.label();
+            let others = list.members.iter();
+            let others = others.filter(|it| !share_url(&it.peer_urls, &own_urls) && it.name != own);
             observed.separated_peers =
                 others.clone().flat_map(|it| list.own_urls(it)).cloned().collect();
             let message = format!(
                 "the cluster is split: {own} {cause}. The other side of the split has {members}"
             );
-            let remedy = if lacks_quorum(client, list, observed).await {
+            let remedy = if lacks_quorum(client, list, &observed.separated_peers, &own_urls).await {
                 observed.separated_members =
                     others.map(|it| (it.name.clone(), it.peer_urls.clone())).collect();
                 remedy![
@@ -104,108 +215,20 @@ pub(super) async fn check_second_cluster(
             (message, remedy)
         }
     };
-    Some(Finding::new(FindingKind::Split, message, remedy))
+    Some(SecondCluster::Separation(Finding::new(FindingKind::Split, message, remedy)))
 }
 
-/// The side of a split that consists of one member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Side {
-    Observed,
-    Other,
-    Both,
-}
-
-/// Compares the observed cluster with the `list` of a present or former member. Pure.
-fn separated_side(observed: &ObservedCluster, list: &MemberList) -> Option<Side> {
-    let theirs = peer_urls(list);
-    let lists_serving = serving(observed).any(|member| share_url(&member.peer_urls, &theirs));
-    match (listed(observed).count(), list.members.len()) {
-        (1, 1) => (!lists_serving).then_some(Side::Both),
-        (_, 1) => (!lists_serving).then_some(Side::Other),
-        (1, 2..) => {
-            // A copy that was restored on purpose has left the others.
-            let status = listed(observed).find_map(ObservedMember::status)?;
-            (lists_serving || !observed.shows_restore(status)).then_some(Side::Observed)
-        }
-        _ => None,
-    }
-}
-
-/// Whether the members of `list` are proven to have no quorum without the `separated` cluster.
-async fn lacks_quorum(client: &Client, list: &MemberList, separated: &ObservedCluster) -> bool {
-    let Some(others) = client_for(client, separated.separated_peers.clone()) else { return false };
-    let membership = Membership::of_list(&others, list);
-    let observed = observe_with(&others, &membership, OBSERVE_TIMEOUT, None).await;
-    observed.lacks_quorum_without(&own_peer_urls(separated))
-}
-
-/// A client for `endpoints`, with the settings of `client`. `None` if no endpoint can be used.
-fn client_for(client: &Client, mut endpoints: Vec<String>) -> Option<Client> {
-    // Credentials that are meant for TLS must not reach a plain connection.
-    if client.given().any(|member| member.endpoint().is_tls()) {
-        endpoints.retain(|url| url.starts_with("https://"));
-    }
-    let all = client.with_more(&endpoints).ok()?;
-    all.only(|endpoint| share_url(&[endpoint.to_string()], &endpoints)).ok()
-}
-
-/// The member lists at the peer `urls` that do not serve the observed cluster.
-async fn lists_at_peer_urls(
-    urls: BTreeSet<String>,
-    local: Option<&LocalMember>,
-    observed: &ObservedCluster,
-) -> Vec<MemberList> {
-    let mut requests = JoinSet::new();
-    for url in urls {
-        let url = [url];
-        if serving(observed).any(|member| share_url(&member.peer_urls, &url)) {
-            continue;
-        }
-        let identity = local.map(LocalMember::peer_identity).unwrap_or_default();
-        requests.spawn(async move {
-            let timeouts =
-                Timeouts { dial: PROBE_TIMEOUT, command: PROBE_TIMEOUT, ..Timeouts::default() };
-            let list = members_at_peer_url(&url[0], identity, &timeouts).await?;
-            share_url(&peer_urls(&list), &url).then_some(list)
-        });
-    }
-    requests.join_all().await.into_iter().flatten().collect()
-}
-
-/// The member lists at kube-apiserver's `endpoints`, if one of them has a present member.
-async fn lists_of_apiserver(
+/// Whether the members of `list`, which answer at `endpoints`, are proven to have no quorum without
+/// the one at the peer URLs `departed`. That proof needs no login.
+async fn lacks_quorum(
     client: &Client,
-    endpoints: Vec<String>,
-    observed: &ObservedCluster,
-) -> Vec<MemberList> {
-    let mut requests = JoinSet::new();
-    for member in client_for(client, endpoints).iter().flat_map(Client::members) {
-        let member = member.clone();
-        requests.spawn(timeout(PROBE_TIMEOUT, async move { member.known_members().await }));
-    }
-    let lists = requests.join_all().await.into_iter().flatten().flatten();
-    let lists: Vec<_> = lists.filter(|list| !list.is_from_proxy()).collect();
-    let own = own_peer_urls(observed);
-    let is_related = lists.iter().any(|list| share_url(&peer_urls(list), &own));
-    if is_related { lists } else { Vec::new() }
-}
-
-fn listed(observed: &ObservedCluster) -> impl Iterator<Item = &ObservedMember> {
-    observed.members.iter().filter(|member| member.is_listed())
-}
-
-/// The listed members that answer for the observed cluster.
-fn serving(observed: &ObservedCluster) -> impl Iterator<Item = &ObservedMember> {
-    listed(observed).filter(|member| {
-        let identity = member.best_probe().and_then(|probe| probe.identity);
-        member.is_serving() && identity.map(|identity| identity.cluster) == observed.cluster
-    })
-}
-
-fn own_peer_urls(observed: &ObservedCluster) -> Vec<String> {
-    observed.members.iter().flat_map(|member| member.peer_urls.clone()).collect()
-}
-
-fn peer_urls(list: &MemberList) -> Vec<String> {
-    list.members.iter().flat_map(|member| member.peer_urls.clone()).collect()
+    list: &MemberList,
+    endpoints: &[String],
+    departed: &[String],
+) -> bool {
+    let Some(others) = client_for(&client.without_login(), endpoints.to_vec()) else {
+        return false;
+    };
+    let membership = Membership::of_list(&others, list);
+    observe_with(&others, &membership, OBSERVE_TIMEOUT, None).await.lacks_quorum_without(departed)
 }

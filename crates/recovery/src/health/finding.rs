@@ -42,3 +42,28 @@ impl Finding {
         Self { subject: Some(subject.to_owned()), ..self }
     }
 }
+
+/// Replaces the advice for an outage that `cause` explains, because a repair of the members would
+/// make it worse.
+pub(crate) fn defer_to(findings: &mut [Finding], cause: &FindingKind) {
+    use FindingKind as K;
+    for finding in findings {
+        if matches!(
+            finding.kind,
+            K::NoQuorum
+                | K::NoLeader
+                | K::Down
+                | K::NotServing
+                | K::Complains
+                | K::Unreached
+                | K::Unlisted
+                | K::Connection
+                | K::Leaders
+                | K::Foreign
+                | K::OtherCluster
+        ) {
+            finding.remedy =
+                remedy![&*format!("first follow the advice for \"{}\"", cause.title())];
+        }
+    }
+}

@@ -3,6 +3,7 @@
 
 use super::finding::Finding;
 use super::judge::{Health, Verdict};
+use super::last_comparison::LastComparison;
 use super::observe::ObservedCluster;
 use crate::remedy::{check_silent_members, regain_quorum};
 use jiff::{SignedDuration, Timestamp};
@@ -77,6 +78,9 @@ pub(crate) struct HealthHistory {
     /// The cluster's ID, if it showed a restore at `revision`. That restore explains no later loss.
     #[serde(default, rename = "restoredCluster", skip_serializing_if = "Option::is_none")]
     restored_cluster: Option<u64>,
+    /// The last comparison with the archives and the settings. Earlier versions ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<LastComparison>,
 }
 
 /// A cluster that has lost revisions, and that was not restored from a backup.
@@ -86,6 +90,8 @@ pub(crate) struct Rollback {
     pub from: i64,
     /// The current revision.
     pub to: i64,
+    /// When the loss was first seen.
+    pub since: Timestamp,
 }
 
 impl Default for HealthHistory {
@@ -100,6 +106,7 @@ impl Default for HealthHistory {
             revision: None,
             rolled_back_since: None,
             restored_cluster: None,
+            comparison: None,
         }
     }
 }
@@ -148,7 +155,7 @@ impl HealthHistory {
         if let Some(from) = self.revision.filter(|from| to < *from && !is_new_restore) {
             let since = *self.rolled_back_since.get_or_insert(observed.at);
             if observed.at.duration_since(since).abs() < ROLLBACK_REPORT_DURATION {
-                return Some(Rollback { from, to });
+                return Some(Rollback { from, to, since });
             }
         }
         self.revision = Some(to);

@@ -2,6 +2,7 @@
 
 use super::alarms::Alarm;
 use super::finding::Finding;
+use super::member_list::find_conflicts;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
 use super::split::Split;
 use crate::remedy::{
@@ -83,6 +84,7 @@ pub(crate) fn evaluate(observed: &ObservedCluster) -> Health {
     judge.check_alarms(observed);
     judge.compare_members(observed);
     let mut findings = judge.findings;
+    findings.extend(find_conflicts(observed));
     findings.sort_by_key(|finding| finding.severity);
     let verdict = match (serving, findings.first().map(|finding| finding.severity)) {
         _ if observed.is_unreachable() => Verdict::Unreached,
@@ -113,14 +115,15 @@ pub(crate) fn inconsistency_remedy() -> Remedy {
 }
 
 /// The finding about `split`. Each side may have writes that the others lack, so the user chooses.
-fn split_finding(split: &Split) -> Finding {
+pub(crate) fn split_finding(split: &Split) -> Finding {
     let sides = split.sides.iter().map(|side| {
-        let name = if side.name.is_empty() { String::new() } else { format!("{}, ", side.name) };
-        format!("{} ({name}revision {})", side.endpoint, side.revision)
+        let name = Some(side.name.clone()).filter(|name| !name.is_empty());
+        let facts = name.into_iter().chain(side.revision.map(|it| format!("revision {it}")));
+        format!("{} ({})", side.endpoint, facts.collect::<Vec<_>>().join(", "))
     });
     let message = format!(
         "the cluster is split: separate clusters answer at {}. They may have been started from \
-         copies of one data directory. Details: {}",
+         copies of one data directory, or before they had their settings. Details: {}",
         sides.collect::<Vec<_>>().join(", "),
         split.evidence
     );

@@ -114,7 +114,7 @@ impl ObservedMember {
 }
 
 /// Whether `url` can lead to the member with `peer_urls`. The loopback URL of another host does not.
-fn may_lead_to(peer_urls: &[String], url: &str) -> bool {
+pub(crate) fn may_lead_to(peer_urls: &[String], url: &str) -> bool {
     !is_host_local(url) || peer_urls.is_empty() || peer_urls.iter().any(|it| is_host_local(it))
 }
 

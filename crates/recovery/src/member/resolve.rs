@@ -38,6 +38,7 @@ impl MemberOptions {
             return Err(external_etcd_failure(context));
         }
         etcd.as_ref().map_or(Ok(()), LocalEtcd::ensure_matches_process)?;
+        etcd.as_ref().map_or(Ok(()), LocalEtcd::ensure_persistent)?;
         let host = given.service_manager(etcd.as_ref());
         given.into_member(etcd, host)
     }

@@ -6,6 +6,7 @@ mod check;
 mod compaction;
 mod completion;
 mod containers;
+mod contradictions;
 mod deployments;
 mod diverged;
 mod doctor;

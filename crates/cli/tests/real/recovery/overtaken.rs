@@ -20,7 +20,7 @@ fn on_first_host(scene: &Scene, words: &[&str]) -> Command {
 }
 
 /// Runs the command that doctor prints, and then the one in its refusal that restores the backup.
-fn restore_lost_writes(scene: &Scene) {
+pub(super) fn restore_lost_writes(scene: &Scene) {
     let run = |line: &str| pasted(&format!("{line} --yes"), scene.path("").as_ref());
     let refusal = failed(4, run(&advice(&finding(scene, "WentBack").unwrap(), "rekindle recover")));
     let restore = refusal.split('`').find(|part| part.contains("--from=backup"));

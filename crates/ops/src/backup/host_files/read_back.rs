@@ -125,7 +125,7 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     pub(super) fn new(context: &'a Context, archive: &'a Archive) -> Self {
         let settings = context.cluster().filter(|_| context.archive(archive.store()).is_some());
-        let client = settings.and_then(|settings| cluster::check(context, settings).ok());
+        let client = settings.and_then(|settings| Some(cluster::check(context, settings).ok()?.0));
         let mut connection = CallRunner::new(Arc::default()).ok().zip(client);
         let listed =
             connection.as_ref().and_then(|(calls, client)| ask(calls, client.known_members()));

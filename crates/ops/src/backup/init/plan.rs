@@ -55,6 +55,8 @@ pub(super) struct SetupPlan {
     pub service_commands: Vec<String>,
     /// The storage's announcement that it will delete objects at this location.
     pub expiry: Option<Expiry>,
+    /// Why etcd's data would not outlive a restart.
+    pub unsafe_data: Option<Failure>,
 }
 
 impl SetupPlan {
@@ -105,6 +107,7 @@ impl SetupPlan {
             retention: config.clusters.iter().flat_map(Cluster::retention).collect(),
             service_commands: Vec::new(),
             expiry: None,
+            unsafe_data: etcd.local.as_ref().and_then(|local| local.ensure_persistent().err()),
             paths,
             location,
             host_files: archives(&config).any(|archive| archive.host_files.is_some()),
@@ -118,7 +121,8 @@ impl SetupPlan {
             let needed = if plan.host_files { needed_files() } else { Vec::new() };
             plan.plan_service(context, &[etcd.inputs, storage.inputs, needed].concat())?;
         }
-        for warning in &storage.warnings {
+        let unsafe_data = plan.unsafe_data.iter().map(|failure| &failure.message);
+        for warning in storage.warnings.iter().chain(unsafe_data) {
             context.warn(warning);
         }
         plan.expiry = store.and_then(|store| warn_of_expiry(context, &store));

@@ -4,7 +4,7 @@ use super::execute::SetupOutcome;
 use super::files::{PRIVATE_MODE, PlannedFile};
 use super::plan::SetupPlan;
 use crate::runtime::report::{Field, Output, Report};
-use crate::runtime::text::key_value_lines;
+use crate::runtime::text::{count, key_value_lines};
 use rekindle_archive::Expiry;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
@@ -156,16 +156,23 @@ fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
     if plan.host_files {
         backup += ", and saved this host's files";
     }
-    let checks = if outcome.expiry.is_some() { "1 warning" } else { "all checks passed" };
+    let location = plan.location.to_string();
+    let expiry = outcome.expiry.iter().map(|it| (it.describe(&location), Expiry::REMEDY.into()));
+    let unsafe_data = plan.unsafe_data.iter().cloned();
+    let unsafe_data = unsafe_data.map(|it| (it.message, it.remedy.unwrap_or_default()));
+    let warnings: Vec<_> = unsafe_data.chain(expiry).collect();
+    let checks = match warnings.len() {
+        0 => "all checks passed".to_owned(),
+        found => count(found, "warning"),
+    };
     let mut rows = vec![
         ("archive", plan.location.to_string()),
         ("fingerprint", outcome.fingerprint.to_string()),
         ("backup", backup),
         ("configuration", format!("{} ({checks})", plan.paths.config.display())),
     ];
-    if let Some(expiry) = &outcome.expiry {
-        let problem = expiry.describe(&plan.location.to_string());
-        rows.push(("warning", format!("{problem}\nwhat to do: {}", Expiry::REMEDY)));
+    for (problem, remedy) in warnings {
+        rows.push(("warning", format!("{problem}\nwhat to do: {remedy}")));
     }
     let key = match has_recovery_key(plan) {
         true => format!(

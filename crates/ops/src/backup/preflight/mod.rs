@@ -16,6 +16,7 @@ pub use storage::validate_destination;
 
 use crate::access::agent::AgentWriter;
 use crate::access::cluster;
+use crate::local_etcd::LocalEtcd;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text;
@@ -173,7 +174,11 @@ fn start_cluster_checks(
     cluster: &Cluster,
 ) -> Vec<RunningCheck> {
     let (own, own_context) = (cluster.clone(), context.clone());
-    let etcd = move || check_etcd(&cluster::check(&own_context, &own)?).map(CheckSuccess::from);
+    let etcd = move || {
+        let (client, local) = cluster::check(&own_context, &own)?;
+        local.as_ref().map_or(Ok(()), LocalEtcd::ensure_persistent)?;
+        check_etcd(&client).map(CheckSuccess::from)
+    };
     let mut checks = vec![RunningCheck::start("etcd".to_owned(), etcd)];
     for archive in cluster.archives.iter().cloned() {
         let subject = format!("archive \"{}\"", archive.name);

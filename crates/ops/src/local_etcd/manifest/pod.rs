@@ -249,6 +249,16 @@ impl EtcdContainer {
         self.mounts.iter().any(|(mount, _)| mount.ends_with("member/wal"))
     }
 
+    /// Whether the container has volumes, and an absolute path is certainly on none of them.
+    pub(in crate::local_etcd) fn is_outside_volumes(&self, path: &Path) -> bool {
+        let is_related = |mount: &PathBuf| path.starts_with(mount) || mount.starts_with(path);
+        // In many images, /var/run is a link to /run.
+        let is_plain = path.is_absolute()
+            && !path.starts_with("/var/run")
+            && path.components().all(|part| part != Component::ParentDir);
+        is_plain && !self.mounts.is_empty() && !self.mounts.iter().any(|(it, _)| is_related(it))
+    }
+
     /// Maps a container path to the host. The error explains why the host path is unknown.
     pub(crate) fn host_path(&self, path: &Path) -> Result<PathBuf, String> {
         let shown = path.display();

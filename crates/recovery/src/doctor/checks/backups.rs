@@ -177,7 +177,7 @@ fn check_loss(archive: &ArchiveFacts, protection: &Protection) -> Option<Finding
 }
 
 /// Reports a cluster at `revision` that lacks writes which it had according to the archive.
-fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
+pub(crate) fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
     let place = &archive.location;
     let higher = archive.expected.filter(|end| revision < end.revision.get());
     let end = higher.or(archive.left_history)?;

@@ -8,7 +8,9 @@ mod host_files;
 mod start_settings;
 mod verdict;
 
-pub(crate) use backups::{ArchiveFacts, check_archive, check_snapshot, check_without_snapshot};
+pub(crate) use backups::{
+    ArchiveFacts, check_archive, check_history, check_snapshot, check_without_snapshot,
+};
 pub(crate) use certificates::{KeyPair, check_key_pair};
 pub(crate) use host::{
     DataDirFacts, check_data_dir, check_disk_latency, check_fragmentation, check_stray_manifests,

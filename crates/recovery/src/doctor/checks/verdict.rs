@@ -6,8 +6,9 @@ use crate::share::{IS, share_with_verb};
 
 /// Findings that come before a repair of the members, most important first. The repair would fail,
 /// or an administrator must decide which data to keep.
-const PREREQUISITES: [FindingKind; 18] = [
+const PREREQUISITES: [FindingKind; 21] = [
     FindingKind::FilesGone,
+    FindingKind::DataNotPersistent,
     FindingKind::Fenced,
     FindingKind::Unfinished,
     FindingKind::KnowsMore,
@@ -24,6 +25,8 @@ const PREREQUISITES: [FindingKind; 18] = [
     FindingKind::Expired,
     FindingKind::NotYetValid,
     FindingKind::FailsToStart,
+    FindingKind::PeerBlocked,
+    FindingKind::HostReset,
     FindingKind::Connection,
 ];
 

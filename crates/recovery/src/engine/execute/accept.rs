@@ -105,8 +105,15 @@ impl Executor<'_> {
             },
         );
         let cluster = &self.survey.cluster;
+        let remote =
+            self.survey.hosts.iter().filter(|it| !it.host.is_local() && !cluster.is_serving);
+        let closed = remote.filter(|host| !self.world.is_listening(&host.peer_urls)).map(|host| {
+            let urls = host.peer_urls.join(",");
+            format!("\n{}: this host cannot connect to the peer URL {urls}", host.name)
+        });
+        let closed: String = closed.collect();
         let message = format!(
-            "timed out waiting for the cluster: {} healthy after {} s: {why}{units}",
+            "timed out waiting for the cluster: {} healthy after {} s: {why}{closed}{units}",
             share_with_verb(
                 cluster.voters().filter(|member| member.is_serving()).count(),
                 cluster.voters().count().max(self.survey.hosts.len()),

@@ -153,6 +153,8 @@ reasons! {
     ForcesNewCluster,
 
     // Feasible to the end.
+    /// Running members lack a leader, and their peer ports are closed.
+    PeerPortsBlocked,
     /// A host's release does not support `--compact`.
     CannotCompact,
     /// `--compact` is given, but nothing would be restored.

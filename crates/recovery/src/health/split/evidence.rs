@@ -47,9 +47,12 @@ pub(crate) struct Side {
     /// The name of the member at the endpoint. Empty if it is unknown.
     pub name: String,
     pub peer_urls: Vec<String>,
-    pub revision: i64,
+    /// `None` if the cluster tells it only after a login.
+    pub revision: Option<i64>,
     /// Whether the cluster has only this member.
     pub is_alone: bool,
+    /// The name of each member that is known to run, and the URLs that lead to its host.
+    pub running: Vec<(String, Vec<String>)>,
 }
 
 impl Split {
@@ -92,11 +95,13 @@ impl Series {
     fn side(&self) -> Option<Side> {
         let answer = self.answers.last()?;
         let own = answer.listed(answer.after.header.member_id);
+        let name = own.map(|member| member.name.clone()).unwrap_or_default();
         Some(Side {
             endpoint: self.endpoint.clone(),
-            name: own.map(|member| member.name.clone()).unwrap_or_default(),
+            running: vec![(name.clone(), vec![self.endpoint.clone()])],
+            name,
             peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
-            revision: answer.after.header.revision,
+            revision: Some(answer.after.header.revision),
             is_alone: answer.members.as_ref().is_some_and(|members| members.len() == 1),
         })
     }

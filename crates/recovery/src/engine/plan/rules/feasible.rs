@@ -17,6 +17,9 @@ use rekindle_protocol::suggestion::Suggestion;
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     super::versions::check(planner, draft)?;
+    if matches!(draft.kind, Kind::Inspect | Kind::Repair | Kind::Replace) {
+        super::peer_ports::check(planner)?;
+    }
     match &draft.kind {
         Kind::Inspect => {
             let is_running = survey.reports().any(|host| host.is_running);

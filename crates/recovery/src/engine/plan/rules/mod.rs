@@ -6,6 +6,7 @@ pub(super) mod half_replaced;
 mod identity;
 mod newest_copy;
 mod one_cluster;
+mod peer_ports;
 mod serving;
 mod versions;
 mod way_out;

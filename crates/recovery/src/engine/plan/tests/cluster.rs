@@ -24,7 +24,10 @@ impl Facts {
             let data = peer.present_data();
             (data.cluster, data.fork, &data.members) == (own.cluster, own.fork, &own.members)
         };
-        self.members_of(&own).filter(|it| it.is_running() && !it.learner).filter(is_peer).collect()
+        let is_reached =
+            |peer: &&HostFacts| !(host.blocked && peer.blocked) || peer.name == host.name;
+        let running = self.members_of(&own).filter(|it| it.is_running() && !it.learner);
+        running.filter(is_peer).filter(is_reached).collect()
     }
 
     pub(super) fn serves(&self, host: &HostFacts) -> bool {

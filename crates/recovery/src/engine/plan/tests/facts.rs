@@ -61,6 +61,9 @@ pub(super) struct HostFacts {
     /// The host is switched off, or cut off from the others. It does not even refuse connections.
     #[arg(long)]
     pub off: bool,
+    /// A firewall blocks the peer port.
+    #[arg(long)]
+    pub blocked: bool,
     /// The host rejects ssh.
     #[arg(long)]
     pub no_ssh: bool,

@@ -120,7 +120,8 @@ impl World for ScenarioWorld<'_> {
 
     fn is_listening(&self, peer_urls: &[String]) -> bool {
         let mut hosts = self.facts.hosts.values();
-        hosts.any(|host| host.is_running() && peer_urls.contains(&host.peer_url()))
+        let url = |host: &HostFacts| if host.blocked { host.client_url() } else { host.peer_url() };
+        hosts.any(|host| host.is_running() && peer_urls.contains(&url(host)))
     }
 
     fn recorded_peers(&self) -> Vec<String> {
