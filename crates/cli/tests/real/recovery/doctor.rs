@@ -332,6 +332,14 @@ fn reports_fragmented_database() {
     }
     let revision = hosts.etcdctl_json(&["get", "/a"])["header"]["revision"].to_string();
     hosts.etcdctl(&["compact", "--physical", &revision]);
+    // etcd counts the freed pages only after later commits.
+    let deadline = std::time::Instant::now() + crate::harness::DEADLINE;
+    let in_use =
+        || hosts.etcdctl_json(&["endpoint", "status"])[0]["Status"]["dbSizeInUse"].as_u64();
+    while in_use().unwrap() > 5_000_000 {
+        hosts.put("/b", "v");
+        assert!(rekindle_testkit::poll_again(deadline));
+    }
     advice_clears(&own, "Fragmented", "--yes");
 }
 
