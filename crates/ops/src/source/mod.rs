@@ -784,7 +784,7 @@ fn lock_shared(file: &File, path: &Path) -> Result<(), Failure> {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
             let message = format!("{}: etcd is running on this data directory", path.display());
-            Err(Failure::refused(message).of_kind(FailureKind::DataDirInUse).remedy(advice!(
+            Err(Failure::refused(message).remedy(advice!(
                 "take a snapshot of the running member with ",
                 suggest::save_snapshot(),
                 ", or stop the member first"

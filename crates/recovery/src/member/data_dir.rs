@@ -265,7 +265,12 @@ pub(crate) fn inspect_stopped(
     wal: Option<&Path>,
     since: Option<Revision>,
 ) -> Result<(MemberDataReport, Option<Failure>), Failure> {
-    let found = Source::open(data, wal).and_then(|source| inspect_source(source, since));
+    // Opening a data directory is refused only while etcd has locked it.
+    let source = Source::open(data, wal).map_err(|failure| match failure.code {
+        Code::Refused => failure.of_kind(FailureKind::DataDirInUse),
+        _ => failure,
+    });
+    let found = source.and_then(|source| inspect_source(source, since));
     check_raft_log(found, data, wal)
 }
 
