@@ -253,8 +253,12 @@ impl<'a> Administrator<'a> {
         let has_moved = self.episode.disaster.hosts.iter().any(|faults| faults.has_new_address);
         let names_hosts =
             |suggestion: &&Suggestion| suggestion.argv.iter().any(|it| it.text() == "HOSTS");
-        let mut useful =
+        // The administrator has decided to keep the recovered side of a split, and compares nothing.
+        let compares =
+            |it: &&Suggestion| it.argv.iter().any(|word| word.text().starts_with("split-"));
+        let useful =
             suggestions.iter().filter(|it| has_moved || suggestions.len() == 1 || !names_hosts(it));
+        let mut useful = useful.filter(|it| !compares(it));
         useful.find_map(|suggestion| {
             let host = match &suggestion.host {
                 Some(host) => self.host_named(&host.text())?,

@@ -1,6 +1,7 @@
 //! The choices that a seed determines. Each choice is derived from the seed and the choice's name.
 //! The choices are therefore independent, and adding one does not change the others.
 
+use crate::comeback::Comeback;
 use rekindle_testkit::Version;
 use std::fmt;
 
@@ -48,6 +49,7 @@ pub struct Choices {
     pub life: Vec<Event>,
     pub disaster: Disaster,
     pub second: Option<SecondIncident>,
+    pub comeback: Option<Comeback>,
 }
 
 /// The events and the disaster that follow the recovery from the first disaster.
@@ -147,6 +149,8 @@ pub struct Disaster {
     /// Selects the host on which the administrator works, and the victim of an interference.
     pub selector: usize,
     pub mistake: Option<Mistake>,
+    /// Where the disks that are set back come from, if not from just before this disaster.
+    pub comeback: Option<Comeback>,
 }
 
 /// A command that the administrator runs before asking for advice.
@@ -241,7 +245,9 @@ impl Choices {
             .any(|event| matches!(event, Event::EarlierRecovery | Event::EarlierRollback));
         disaster.mistake = Mistake::draw(dice, &disaster, has_recovered);
         let second = SecondIncident::draw(dice.part("next incident"), &deployment, &disaster);
-        Self { deployment, life, disaster, second }
+        let earlier: Vec<_> = second.iter().map(|it| &it.disaster).chain([&disaster]).collect();
+        let comeback = Comeback::draw(dice, &deployment, &earlier);
+        Self { deployment, life, disaster, second, comeback }
     }
 }
 
@@ -418,6 +424,7 @@ impl Disaster {
             has_dry_runs: dice.one_in("dry runs", 2),
             selector: dice.below("spot", 3600),
             mistake: None,
+            comeback: None,
         };
         // With fewer than three voters, only a person can decide which data is correct.
         disaster.alarm.take_if(|alarm| *alarm == Alarm::Corrupt && deployment.voters < 3);
@@ -535,7 +542,7 @@ fn describe(events: &[Event], disaster: &Disaster) -> String {
 /// lower case, so that a filter can distinguish the incidents.
 impl fmt::Display for Choices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { deployment: it, life, disaster, second } = self;
+        let Self { deployment: it, life, disaster, second, comeback } = self;
         let mut words = vec![format!(
             "voters={} {} {:?} {:?} backup={:?} agents={:?}",
             it.voters, it.version, it.supervisor, it.bootstrap, it.backup, it.agents
@@ -553,6 +560,7 @@ impl fmt::Display for Choices {
         words.extend(second.iter().map(|SecondIncident { administration, disaster }| {
             format!("| SecondIncident {}", describe(administration, disaster).to_lowercase())
         }));
+        words.extend(comeback.map(|comeback| format!("| Comeback={comeback:?}")));
         f.write_str(&words.join(" "))
     }
 }

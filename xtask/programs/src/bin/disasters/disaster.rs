@@ -2,6 +2,7 @@
 
 use crate::administrator::{Administrator, Outcome};
 use crate::choices::{Alarm, Disaster, Disk, HostFaults, Interference, Power, Supervisor};
+use crate::comeback::Comeback;
 use crate::damage::{copy_disk, damage, move_host};
 use crate::history::Tip;
 use crate::invariants::{Invariant, Violation};
@@ -80,9 +81,8 @@ impl<'a> Episode<'a> {
     /// Makes the last writes before the disaster, and determines which of them will survive.
     fn prepare(world: &'a World, disaster: &'a Disaster) -> Result<Self, Violation> {
         let host_faults = || disaster.hosts.iter().enumerate();
-        let set_back: Vec<_> =
-            host_faults().filter(|(_, faults)| faults.disk == Disk::SetBack).collect();
-        set_back.iter().for_each(|(host, _)| copy_disk(world, *host));
+        let set_back = host_faults().filter(|(_, faults)| faults.disk == Disk::SetBack);
+        set_back.filter(|_| disaster.comeback.is_none()).for_each(|it| copy_disk(world, it.0));
         let pitr_target = if disaster.is_pitr { back_up(world, 5)? } else { None };
         let archived = back_up(world, 20)?;
         wait_for_agents(world)?;
@@ -147,7 +147,9 @@ impl<'a> Episode<'a> {
             }
             world.hosts[host].is_cut_off.store(faults.is_cut_off, Ordering::SeqCst);
         }
-        for (host, faults) in host_faults() {
+        // Excluded hosts still have their old disks.
+        let keeps_disks = matches!(disaster.comeback, Some(Comeback::ExcludedHosts(_)));
+        for (host, faults) in host_faults().filter(|_| !keeps_disks) {
             damage(world, host, faults.disk);
         }
         for (host, _) in host_faults().filter(|(_, faults)| faults.has_new_address) {

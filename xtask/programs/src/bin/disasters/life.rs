@@ -29,15 +29,17 @@ pub fn live(setup: &Setup<'_>, choices: &Choices, dice: Dice) -> Result<(), Viol
     (founders..deployment.hosts()).for_each(|host| setup.join(host));
     start_agents(founders..deployment.hosts());
     pass_time(setup, &choices.life, dice)?;
-    let aftermath = Episode::play(world, &choices.disaster)?;
-    let Some(second) = &choices.second else { return Ok(()) };
+    let mut aftermath = Episode::play(world, &choices.disaster)?;
+    if let Some(second) = choices.second.as_ref().filter(|_| aftermath == Aftermath::Recovered) {
+        log("the second incident");
+        pass_time(setup, &second.administration, dice)?;
+        aftermath = Episode::play(world, &second.disaster)?;
+    }
     if aftermath == Aftermath::DataLost {
-        log("no second incident, because the history does not show which keys are left");
+        log("no further incident, because the history does not show which keys are left");
         return Ok(());
     }
-    log("the second incident");
-    pass_time(setup, &second.administration, dice)?;
-    Episode::play(world, &second.disaster).map(drop)
+    choices.comeback.map_or(Ok(()), |comeback| comeback.play(world))
 }
 
 fn pass_time(setup: &Setup<'_>, events: &[Event], dice: Dice) -> Result<(), Violation> {

@@ -5,6 +5,7 @@
 
 mod administrator;
 mod choices;
+mod comeback;
 mod damage;
 mod disaster;
 mod gigabyte;
