@@ -174,11 +174,14 @@ fn remembered_members_are_used_while_the_only_endpoint_is_down() {
     assert_eq!((code, &checked["next"]["decision"]), (12, &json!("wait")));
     assert_eq!(run(&["save", &place.path("other.db"), "--config", &config]).0, 5);
 
-    // At the configured endpoint, a new cluster ID is a restored cluster.
+    // At the configured endpoint, another cluster takes the place of the remembered one.
     let restored = Cluster::with(Version::LATEST).also_listen(&urls[0]).start();
     restored.etcdctl(["put", "/owner", "restored"]);
     let (_, checked) = check();
-    assert_eq!((&checked["voters"], &checked["findings"]), (&json!(1), &json!([])));
+    assert_eq!(
+        (&checked["voters"], column(&checked["findings"], "name")),
+        (&json!(1), json!(["WentBack"]))
+    );
     assert_eq!(saved_owner(&place, &config), "restored");
 }
 

@@ -235,20 +235,23 @@ fn a_member_that_was_restored_alone_is_not_taken_for_an_empty_start() {
     }
 }
 
-/// Writes etcd's settings for a host of the three-member cluster, and returns the flag that names them.
-fn settings(scene: &Scene, host: &Host) -> String {
-    let path = scene.path(&format!("{}.env", host.name));
-    let text = format!(
-        "ETCD_NAME={}\nETCD_DATA_DIR={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
-         ETCD_LISTEN_CLIENT_URLS={url}\nETCD_ADVERTISE_CLIENT_URLS={url}\nETCD_INITIAL_CLUSTER={}\n",
-        host.name,
-        host.data_dir.display(),
-        host.peer_url,
-        scene.hosts.initial_cluster(),
-        url = host.client_url
-    );
-    fs::write(&path, text).unwrap();
-    format!("--local-etcd={path}")
+/// Gives each host the settings of the three-member cluster, and names them in its configuration.
+fn add_settings(scene: &Scene) {
+    for host in scene.hosts.iter() {
+        let [path, config] = ["env", "yaml"].map(|it| scene.path(&format!("{}.{it}", host.name)));
+        let text = format!(
+            "ETCD_NAME={}\nETCD_DATA_DIR={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
+             ETCD_LISTEN_CLIENT_URLS={url}\nETCD_ADVERTISE_CLIENT_URLS={url}\nETCD_INITIAL_CLUSTER={}\n",
+            host.name,
+            host.data_dir.display(),
+            host.peer_url,
+            scene.hosts.initial_cluster(),
+            url = host.client_url
+        );
+        fs::write(&path, text).unwrap();
+        let settings = fs::read_to_string(&config).unwrap();
+        fs::write(config, format!("{settings}  localEtcd: {path}\n")).unwrap();
+    }
 }
 
 /// Whether the member's metrics count a request to log in.
@@ -279,14 +282,14 @@ fn hosts_that_started_before_they_had_their_settings_are_a_split() {
         }
         scene.hosts.wait_until_they_serve();
         (0..3).for_each(|host| put(&scene, host, &format!("/m{host}")));
-        let settings = settings(&scene, scene.hosts.host(0));
-        assert_eq!(critical(&scene, 0, &["check", &settings])[0]["name"], "Split");
-        let findings = critical(&scene, 0, &["doctor", &settings, "--user=root:secret"]);
+        add_settings(&scene);
+        assert_eq!(critical(&scene, 0, &["check"])[0]["name"], "Split");
+        let findings = critical(&scene, 0, &["doctor", "--user=root:secret"]);
         assert!(
             findings.iter().any(|it| it["name"] == "Split") && has_seen_login(scene.hosts.host(0))
         );
         assert!(!scene.hosts.iter().skip(1).any(has_seen_login));
-        let findings = critical(&scene, 0, &["doctor", &settings]);
+        let findings = critical(&scene, 0, &["doctor"]);
         let mut finding = findings.into_iter().find(|it| it["name"] == "Split").unwrap();
         for word in ["split-1.db", "split-2.db", "split-3.db", "diff"] {
             follow(&scene, &finding, word);
@@ -311,8 +314,8 @@ fn outdated_settings_and_a_reused_address_are_normal() {
     former.edit_start("--name m2", "--name other");
     former.begin_as(&format!("other={}", former.peer_url), "new");
     scene.hosts.wait_until_they_serve();
-    let settings = settings(&scene, scene.hosts.host(0));
-    assert_eq!(critical(&scene, 0, &["doctor", &settings]), [Value::Null; 0]);
+    add_settings(&scene);
+    assert_eq!(critical(&scene, 0, &["doctor"]), [Value::Null; 0]);
 }
 
 #[test]
@@ -353,10 +356,7 @@ fn closed_peer_ports_are_named_and_stop_a_recovery() {
             finding["what"].as_str().unwrap().contains(authority(&scene.hosts.host(1).peer_url))
         );
 
-        for host in scene.hosts.iter() {
-            let file = settings(&scene, host).replace("--local-etcd=", "");
-            scene.configure(host, &host.stop, &format!("  localEtcd: {file}\n"));
-        }
+        add_settings(&scene);
         exits(4, scene.recover(&["--config", &scene.path("m0.yaml")]));
         assert!(scene.hosts.iter().all(Host::runs));
     }
