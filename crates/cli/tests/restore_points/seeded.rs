@@ -19,7 +19,7 @@ use rekindle_testkit::content::noise;
 use std::collections::BTreeMap;
 
 const SEEDS: u64 = 120;
-const RARE_SEEDS: [u64; 12] = [
+const RARE_SEEDS: [u64; 13] = [
     343,  // A slow clock dates a recovery at the last backup of its predecessor.
     445,  // An empty start continues the first timeline, with dates in the future.
     1255, // The same, with dates in the past.
@@ -30,6 +30,7 @@ const RARE_SEEDS: [u64; 12] = [
     977,  // A recovery is dated before its source, and an empty start follows.
     229,  // An offline restore is dated before its source.
     640,  // A rollback returns to an empty start that has outgrown the real history.
+    1079, // The second of two recoveries without backups loses its record.
     1923, // An empty start continues the source of an offline restore.
     1989, // An empty start continues a history that was replaced three times.
 ];
@@ -378,10 +379,28 @@ impl<'a> World<'a> {
         if is_right { Answer::Right } else { Answer::Wrong }
     }
 
+    /// The last state of the real history that has left a trace. If a recovery's record is lost before
+    /// its first backup, the archive has exactly the objects that it had before that recovery.
+    fn latest_with_a_trace(&self) -> &State {
+        let store = self.archive.store();
+        let records = store.list(RECORDS).unwrap().into_iter();
+        let records = records.flat_map(|it| store.read(&it.name, 1 << 20).unwrap().to_vec());
+        let records = String::from_utf8(records.collect()).unwrap();
+        let has_trace = |life: Life| match life {
+            Life::Real(id) if self.lives.values().all(|it| *it != life) => {
+                records.contains(&format!("recover-{id:x}"))
+            }
+            _ => true,
+        };
+        let earlier = self.undo.iter().rev().map(|it| (it.life, &it.latest));
+        let mut lives = [(self.life, self.latest.as_ref().unwrap())].into_iter().chain(earlier);
+        lives.find(|(life, _)| has_trace(*life)).unwrap().1
+    }
+
     /// Checks `latest` and every retained time. Returns the number of answers that the records
     /// have improved.
     fn check(&self, seed: u64) -> usize {
-        let latest = self.latest.as_ref().unwrap();
+        let latest = self.latest_with_a_trace();
         let times = self.states.iter().map(|state| (Position::Time(state.time), state));
         let exact = Position::Revision(revision(latest.keyspace.revision));
         let questions = times.filter(|(at, state)| self.is_retained(state, *at));
@@ -405,8 +424,12 @@ impl<'a> World<'a> {
             improved += usize::from(answer > inferred);
             let surveyed = self.answer(&at.into(), want, &[self.generator.evidence()]);
             // The members tell their history, but not whether its backups are dated correctly.
+            let is_excused = match at {
+                Position::Latest => !std::ptr::eq(latest, self.latest.as_ref().unwrap()),
+                _ => self.had_wrong_clock,
+            };
             assert!(
-                surveyed >= answer || self.had_wrong_clock && at != Position::Latest,
+                surveyed >= answer || is_excused,
                 "{surveyed:?} with evidence, {answer:?} without: {story}"
             );
             if self.is_reliable && self.life != Life::Empty {
