@@ -19,10 +19,11 @@ pub(super) fn find_conflicts(observed: &ObservedCluster) -> Vec<Finding> {
     listed.clone().filter_map(conflict).collect()
 }
 
-fn conflict(member: &ObservedMember, other: &ObservedMember) -> Option<Finding> {
+fn conflict<'a>(member: &'a ObservedMember, other: &'a ObservedMember) -> Option<Finding> {
     let [id, other_id] = [member.id?, other.id?];
     let urls = member.peer_urls.join(",");
-    let (why, remedy) = if is_only_local(member, other) {
+    let urls_of = |it: &'a ObservedMember| [&it.peer_urls[..], &it.client_urls[..]];
+    let (why, remedy) = if is_only_local(urls_of(member), urls_of(other)) {
         (
             format!(
                 "the member's peer URL is {urls}, which {} cannot reach from another host",
@@ -62,15 +63,15 @@ fn conflict(member: &ObservedMember, other: &ObservedMember) -> Option<Finding> 
 }
 
 /// Whether `member` has only loopback peer URLs, although its client URLs show that `other` is on
-/// another host.
-fn is_only_local(member: &ObservedMember, other: &ObservedMember) -> bool {
+/// another host. Each is given as its peer URLs and its client URLs.
+pub(crate) fn is_only_local(member: [&[String]; 2], other: [&[String]; 2]) -> bool {
     let hosts = |urls: &[String]| {
         let remote = urls.iter().filter(|url| !is_host_local(url));
         remote.map(|url| host_of(url).to_owned()).collect::<Vec<_>>()
     };
-    let (own, theirs) = (hosts(&member.client_urls), hosts(&other.client_urls));
-    hosts(&member.peer_urls).is_empty()
-        && !hosts(&other.peer_urls).is_empty()
+    let ([own_peers, own], [their_peers, theirs]) = (member.map(hosts), other.map(hosts));
+    own_peers.is_empty()
+        && !their_peers.is_empty()
         && !own.is_empty()
         && !theirs.is_empty()
         && !own.iter().any(|host| theirs.contains(host))

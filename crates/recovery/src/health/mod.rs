@@ -27,6 +27,7 @@ pub(crate) use history::{DebouncedState, HealthHistory, Rollback};
 pub use judge::{Health, Verdict};
 pub(crate) use judge::{evaluate, inconsistency_remedy, split_finding};
 pub(crate) use last_comparison::{Contradictions, LastComparison, Subject};
+pub(crate) use member_list::is_only_local;
 #[cfg(test)]
 pub(crate) use observe::EndpointProbe;
 pub(crate) use observe::{ObservedCluster, ObservedMember, observe, observe_with};

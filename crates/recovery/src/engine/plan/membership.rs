@@ -15,6 +15,7 @@ use crate::remedy::Action;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::EmptyStart;
+use std::collections::BTreeSet;
 
 impl Planner<'_> {
     /// The repair of an available cluster that lacks members, unless the user wants other data.
@@ -320,10 +321,11 @@ impl Planner<'_> {
         if listed.len() == 0 {
             return self.survey.initial_cluster();
         }
+        let mut names = BTreeSet::from(["", &host.name]);
         let others =
             listed.filter(|member| !member.has_any_url(&host.peer_urls)).flat_map(|member| {
-                // etcd ignores the other members' names, and a member that has never started has none.
-                let is_usable = !member.name.is_empty() && is_plain_value(&member.name);
+                // etcd ignores the other members' names, but takes equal names for one member.
+                let is_usable = names.insert(&member.name) && is_plain_value(&member.name);
                 let name =
                     if is_usable { member.name.clone() } else { format!("m{:x}", member.id) };
                 member.peer_urls.iter().map(move |url| format!("{name}={url}"))

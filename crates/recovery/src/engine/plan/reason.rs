@@ -171,6 +171,8 @@ reasons! {
     OtherLearner,
     /// A serving member cannot be reached at its peer URL, so etcd adds no member.
     PeerUnreachable,
+    /// The voters' peer URLs are loopback addresses, so no member on another host can join.
+    OnlyLoopbackPeers,
     /// Another member is down, so etcd adds no member.
     OtherMemberDown,
     /// Fewer members than a quorum still have the restored data.

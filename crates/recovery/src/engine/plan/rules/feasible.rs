@@ -214,6 +214,7 @@ fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(),
         ];
         return Err(Objection::advising(Reason::OtherLearner, failure, remedy).into());
     }
+    super::peer_ports::can_be_joined(cluster, host)?;
     // A member at a new address keeps serving, but etcd counts it as down.
     let is_elsewhere = |it: &&MemberView| {
         it.is_serving() && !planner.survey.hosts.iter().any(|host| host.has(&it.identity))

@@ -2,8 +2,8 @@
 
 use super::super::{Objection, Planner, Reason, Stop};
 use crate::engine::survey::{Question, SurveyedHost};
-use crate::etcd_calls::Proof;
-use crate::health::RunningPeer;
+use crate::etcd_calls::{ClusterView, MemberView, Proof};
+use crate::health::{RunningPeer, is_only_local};
 use crate::member::Availability;
 use crate::remedy::Action;
 use rekindle_ops::runtime::error::Failure;
@@ -50,4 +50,33 @@ pub(super) fn check(planner: Planner<'_>) -> Result<(), Stop> {
     ];
     Err(Objection::advising(Reason::PeerPortsBlocked, Failure::refused(finding.what), remedy)
         .into())
+}
+
+/// Refuses if a new member on `host` could dial none of the voters, because their peer URLs are loopback addresses.
+pub(super) fn can_be_joined(cluster: &ClusterView, host: &SurveyedHost) -> Result<(), Stop> {
+    let is_hidden = |it: &MemberView| {
+        is_only_local(
+            [&it.identity.peer_urls, &it.client_urls],
+            [&host.peer_urls, &host.client_urls],
+        )
+    };
+    let Some(first) = cluster.voters().next().filter(|_| cluster.voters().all(is_hidden)) else {
+        return Ok(());
+    };
+    let failure = Failure::refused(format!(
+        "{} cannot join the cluster: the peer URL of {} is {}, which another host cannot reach",
+        host.name,
+        first.identity.label(),
+        first.identity.peer_urls.join(",")
+    ));
+    let remedy = remedy![
+        &*format!(
+            "on the host of {}, set --initial-advertise-peer-urls and --listen-peer-urls to that \
+             host's address, and restart etcd. Then run ",
+            first.identity.label()
+        ),
+        Action::Doctor,
+        " there, which prints the command that corrects the member list"
+    ];
+    Err(Objection::advising(Reason::OnlyLoopbackPeers, failure, remedy).into())
 }

@@ -79,6 +79,9 @@ pub(super) struct HostFacts {
     /// The member lists have an earlier address of this host.
     #[arg(long)]
     pub moved: bool,
+    /// The member lists have a loopback address as this member's peer URL.
+    #[arg(long)]
+    pub loopback: bool,
     /// The host has Rekindle 0.1.
     #[arg(long)]
     pub released: bool,

@@ -37,6 +37,7 @@ impl HostFacts {
     pub(super) fn voter(&self) -> Voter {
         let id = u64::from_str_radix(&self.name.replace('m', "a"), 16).unwrap();
         let url = self.peer_url().replace("//", if self.moved { "//old-" } else { "//" });
+        let url = if self.loopback { "http://localhost:2380".to_owned() } else { url };
         Voter { id, name: self.name.clone(), peer_urls: vec![url] }
     }
 
