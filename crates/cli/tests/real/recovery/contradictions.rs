@@ -1,5 +1,6 @@
 //! A cluster that answers is healthy only if it agrees with its archive, its settings and itself.
 
+use crate::agent::harness::Guarding;
 use crate::harness::DEADLINE;
 use crate::harness::{done, exits, rekindle, told};
 use crate::recovery::harness::pasted;
@@ -10,6 +11,7 @@ use rekindle_testkit::etcd::{Host, Hosts, Members, etcdutl};
 use rekindle_testkit::poll_again;
 use rekindle_testkit::{HeldPort, Version};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
@@ -331,6 +333,64 @@ fn a_grown_cluster_and_a_rolled_back_recovery_are_healthy() {
     assert_healthy(&scene, [0, 2]);
     scene.save();
     assert_healthy(&scene, [0, 2]);
+}
+
+#[test]
+fn a_shrunk_cluster_and_a_copy_of_it_are_healthy() {
+    let (production, staging) = (scene(Version::LATEST, 3), scene(Version::LATEST, 1));
+    put(&production, 0, "/a");
+    save(&production, 0);
+    let removed = production.hosts.member_id(2);
+    production.hosts.take_down(2, Host::end_cleanly);
+    production.hosts.etcdctl(&["member", "remove", &removed]);
+    assert_healthy(&production, [0, 1]);
+
+    let archive = production.path("archive");
+    done(staging.recover(&[&archive, "--copy", "--allow-healthy-cluster"]));
+    // The copy is compared with its source's archive, and gets ahead of the source.
+    let config = staging.path("m0.yaml");
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, text.replace(&staging.path("archive"), &archive)).unwrap();
+    assert_healthy(&staging, [0]);
+    staging.fill(0, 8);
+    done(["save", &archive, "--config", &config]);
+    assert_healthy(&staging, [0]);
+    assert_healthy(&production, [0, 1]);
+}
+
+#[test]
+fn the_agent_of_a_returned_member_raises_one_alert_and_repairs_nothing() {
+    let scene = recovered_alone(Version::LATEST);
+    scene.hosts.iter().take(2).for_each(Host::begin);
+    scene.hosts.wait_until_serving(&["m0", "m1"]);
+    let config = scene.path("m0.yaml");
+    let text = fs::read_to_string(&config).unwrap();
+    let check = "  check: {every: 1s, failsAfter: 2, repair: true}\n";
+    fs::write(&config, format!("listen: 127.0.0.1:0\n{text}{check}")).unwrap();
+    let mut agent = Guarding::start(config.as_ref());
+    let address = agent.address();
+    let alert =
+        r#"rekindle_alarm{name="ClusterUnwell",severity="critical",cluster="prod",subject="Split""#;
+    Guarding::wait_for_metric(&address, alert);
+    let samples = |name: &str| -> Vec<_> {
+        let page = Guarding::metrics(&address);
+        page.lines().filter(|line| line.starts_with(name)).map(str::to_owned).collect()
+    };
+    // A repair would start after two checks.
+    let (mut checks, deadline) = (BTreeSet::new(), Instant::now() + DEADLINE);
+    while checks.len() < 5 {
+        checks.insert(samples("rekindle_check_time_seconds"));
+        assert_eq!(samples(alert).len(), 1);
+        assert!(poll_again(deadline));
+    }
+    let records = done(["records", &scene.path("archive"), "-w=json"]);
+    let records: Value = serde_json::from_str(&records).unwrap();
+    assert!(records["records"].as_array().unwrap().iter().all(|it| it["job"] != "repair"));
+    assert!(scene.hosts.iter().all(Host::runs));
+    // The agent's backups of the stale side do not replace the recovered history.
+    Guarding::wait_for_metric(&address, "rekindle_archive_revision{");
+    let latest = done(["keys", &scene.path("archive@latest")]);
+    assert!(latest.contains("/recovered"), "{latest}");
 }
 
 #[test]
