@@ -9,7 +9,7 @@ use crate::conflict::{Junction, TimelineChecker};
 use crate::error::Error;
 use crate::format::{ObjectFacts, TimelineId};
 use crate::read::log_tail::LogRange;
-use rekindle_etcd::{RaftTerm, Revision};
+use rekindle_etcd::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The relation of a timeline to the one that it continues.
@@ -179,8 +179,7 @@ impl Archive {
 /// revision or raft term, although it was written after the earlier one had ended. A `capture` may
 /// still extend the earlier timeline after a `save` has started the later one.
 fn went_back(earlier: &ObjectFacts, later: &ObjectFacts) -> bool {
-    // An etcd 3.4 snapshot has no term.
-    let has_lower_term = later.term != RaftTerm::default() && later.term < earlier.term;
+    let has_lower_term = later.term.is_known() && later.term < earlier.term;
     let is_concurrent = earlier.last > later.last && earlier.state_at > later.state_at;
     !is_concurrent && (later.last < earlier.last || has_lower_term && later.last > earlier.last)
 }

@@ -18,6 +18,14 @@ pub struct RaftIndex(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftTerm(pub u64);
 
+impl RaftTerm {
+    /// Whether a database with this term records elections. etcd 3.4 saves no term, so its database
+    /// has none, or keeps the term 1 from a restore. The first election starts term 2.
+    pub fn is_known(self) -> bool {
+        self.0 > 1
+    }
+}
+
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.0)

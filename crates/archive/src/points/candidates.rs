@@ -133,7 +133,7 @@ impl<'a> Candidates<'a> {
         let Some(previous) = earlier.last().filter(|other| other.is_restored) else { return false };
         let first = |history| self.bases_of(history).first().map(|base| &base.header.facts);
         let is_repeated = first(candidate).zip(first(previous)).is_some_and(|(own, other)| {
-            (1..=other.term.0).contains(&own.term.0) && own.last <= previous.span.last_revision
+            own.term.is_known() && own.term <= other.term && own.last <= previous.span.last_revision
         });
         !(is_repeated && previous.span.last_seen < candidate.span.first_seen)
     }

@@ -180,10 +180,11 @@ impl Candidates<'_> {
         let term = |base: &BaseEntry| base.header.facts.term.0;
         let last = self.bases_of(before).iter().rfind(|base| base.time() <= began);
         let next = self.first_base_after(history, began);
-        // A restart causes an election. The base backups of etcd 3.4 have no term.
+        // A restart causes an election.
         let has_restarted = before != history
-            || last
-                .is_none_or(|last| term(last) == 0 || term(last) < next.map_or(history.term, term))
+            || last.is_none_or(|last| {
+                !last.header.facts.term.is_known() || term(last) < next.map_or(history.term, term)
+            })
             || other.is_restored && self.is_spliced(history);
         let has_data = || {
             let is_new = self.of_cluster(other.span.cluster).next() == Some(other);

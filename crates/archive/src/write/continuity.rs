@@ -118,7 +118,7 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         let after = self.table_revision.unwrap_or(base.last.min(recent));
         let first = first.max(after.later(1).unwrap_or(after));
         let (verdict, first) = self.compare_log(&log, (first, last))?;
-        let has_no_election = snapshot.term == Some(base.term);
+        let has_no_election = base.term.is_known() && snapshot.term == Some(base.term);
         let is_confirmed = match verdict {
             LogComparison::Differs(contradiction) => {
                 let agreed = Some(contradiction.last_agreed());

@@ -158,7 +158,8 @@ pub(super) fn may_have_restarted_before(
 /// database has no term, and between writes each member saves its index at different times
 /// (`mvcc/kvstore.go`, `Commit`).
 fn raft_position_decreased(base: &ObjectFacts, snapshot: &rekindle_etcd::Facts) -> bool {
-    let is_telling = snapshot.term.is_some() || snapshot.revision() != base.last;
+    let is_telling = snapshot.term.is_some_and(rekindle_etcd::RaftTerm::is_known)
+        || snapshot.revision() != base.last;
     snapshot.consistent_index.is_some_and(|index| is_telling && index < base.index)
         || snapshot.term.is_some_and(|term| term < base.term)
 }
