@@ -7,6 +7,7 @@ use super::resolution::{Ambiguity, AmbiguityCause, Outcome};
 use super::resolve::{RETIRED_AFTER_MS, resolve};
 use super::selector::{Position, Selector};
 use super::standing::Standing;
+use crate::catalog::history_record::HistoryEvent;
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
@@ -184,6 +185,15 @@ impl CurrentBackups {
             Some(recommended)
                 .filter(|it| live.is_some_and(|live| has_displaced(&candidates, live, it)))
         });
+        // Members that were rolled back may resemble a history that the administrator has given up.
+        let kept = live.zip(running).and_then(|(live, running)| {
+            let last = records.last().filter(|it| it.event == HistoryEvent::Start)?;
+            let kept = standing?.history_with(last.continues_from?.timeline)?;
+            let is_later =
+                kept.span.cluster == live.id && kept.span.last_seen > running.span.last_seen;
+            (is_later && !live.is_restored && !running.is_restored).then_some(kept)
+        });
+        let displaced = displaced.or(kept);
         let expected = live.and_then(|live| expected(&candidates, displaced, live, now));
         // A restore may reuse the ID of the original cluster.
         let own = running.filter(|it| it.is_restored || live.is_some_and(|live| !live.is_restored));

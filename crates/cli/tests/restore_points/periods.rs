@@ -229,6 +229,17 @@ fn an_old_data_directory_is_not_recommended_after_a_restore_without_a_record() {
 }
 
 #[test]
+fn a_kept_history_is_still_expected_after_a_rollback() {
+    let archive = empty_archive();
+    let mut site = Site::new(&archive, &[Write(3), Image, Capture, Write(8)]);
+    site.run(&[Restore(OLD), Capture, Write(5), Switch, Restart, Capture, Write(2)]);
+    site.keep();
+    site.run(&[Image, Restart, Write(5), Revert, Restart]);
+    let (current, present) = (site.current(), site.generator.evidence().revision);
+    assert_eq!(current.expected.map(|end| end.revision.get()), Some(present + 5), "{current:?}");
+}
+
+#[test]
 fn the_hosts_tell_the_periods_of_two_data_directories() {
     let archive = empty_archive();
     let mut site = Site::new(&archive, &[Host(1), Write(5), Image, Save, Restore(NEW), Save]);
