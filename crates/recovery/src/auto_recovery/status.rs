@@ -139,7 +139,10 @@ impl StatusPublisher {
             Step::Join => self.publish(
                 Phase::Asks,
                 "the cluster was recovered without this host's member",
-                Some(remedy!["run ", Action::Replace, " on this host"]),
+                Some(match own.is_stuck {
+                    true => crate::remedy::recover_cluster(),
+                    false => remedy!["run ", Action::Replace, " on this host"],
+                }),
             ),
             Step::Wait if own.fenced_epoch.is_none() && !own.is_stuck => match blocker {
                 Some(why) => self.publish(Phase::NotReady, why, None),

@@ -177,6 +177,21 @@ impl AutoRecoveryHost<'_> {
         Ok((data, wal_dir))
     }
 
+    /// Records whether the fenced data can never return to the cluster. `recover` may then take over.
+    fn mark_left_out(&self, is_left_out: bool) -> Result<(), Failure> {
+        let paths = &self.local.paths;
+        if is_left_out == steps::excluded_marker_path(paths).exists()
+            || !matches!(self.current_fence()?, Some((_, Some(_))))
+        {
+            return Ok(());
+        }
+        if is_left_out {
+            steps::write_excluded_marker(paths)
+        } else {
+            steps::clear_excluded_marker(paths)
+        }
+    }
+
     /// Executes a step. Returns a log message, or `None` if the step requires no action.
     pub(super) fn run_step(
         &mut self,
@@ -184,6 +199,7 @@ impl AutoRecoveryHost<'_> {
         contents: &LedgerContents,
     ) -> Result<Option<String>, Failure> {
         let own = self.local.name.clone();
+        self.mark_left_out(*step == Step::Join)?;
         let done = match step {
             Step::Wait | Step::Join | Step::Escalate(_) => return Ok(None),
             Step::Suspect(epoch) | Step::Withdraw(epoch) => {

@@ -249,7 +249,7 @@ fn local_state(local: &LocalMember) -> Option<MemberState> {
         return None;
     }
     let state = data_dir::classify(&local.paths).ok()?;
-    if excluded_marker_path(&local.paths).exists() {
+    if state != DataDirState::Fenced && excluded_marker_path(&local.paths).exists() {
         return Some(MemberState::DataLost);
     }
     // A manual stop or an unmounted disk is deliberate, so it must not trigger a repair.

@@ -2,11 +2,14 @@
 //!
 //! Such an etcd may found a cluster of its own, which the replacement fences. That fence holds no data of
 //! the real cluster, so a recovery sees a host without data, and removes the fence with its first change.
+//! The same holds for the stale data that an agent has fenced because the cluster was recovered without it.
 
 use super::data_dir::DataDirState;
 use super::fault::DataFault;
+use super::steps::excluded_marker_path;
 use super::{HostReport, LocalMember, REPLACE_FENCE_PREFIX};
 use crate::host::{ServiceManager, StartCommand};
+use crate::plan::auto_recovery;
 use crate::remedy::{Action, input};
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::runtime::error::{Failure, FailureKind};
@@ -53,6 +56,9 @@ impl LocalMember {
     }
 
     fn is_failed_join(&self, fence: &str) -> bool {
+        if fence.starts_with(auto_recovery::FENCE_PREFIX) {
+            return excluded_marker_path(&self.paths).exists();
+        }
         matches!(self.host, ServiceManager::Command { .. })
             && fence.starts_with(REPLACE_FENCE_PREFIX)
             && fence.ends_with(FENCE_SUFFIX)
@@ -74,7 +80,8 @@ impl LocalMember {
         report.deletions.clear();
         report.is_founded_alone = false;
         report.fault = Some(DataFault {
-            message: "the member has no data, because its replacement failed".to_owned(),
+            message: "the member has no data of the present cluster, because it could not join"
+                .to_owned(),
             kind: FailureKind::NotFound,
             is_unreadable: false,
             corrupt_wal_index: None,

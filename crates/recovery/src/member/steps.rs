@@ -188,6 +188,13 @@ pub(crate) fn excluded_marker_path(paths: &Place) -> PathBuf {
     paths.exchanged().with_added_extension("left-out")
 }
 
+pub(crate) fn write_excluded_marker(paths: &Place) -> Result<(), Failure> {
+    let why = "Rekindle left this member stopped, because its data has a different history from \
+         the cluster's.\nRun `rekindle replace` on this host to add the member to the cluster \
+         again.\n";
+    write_marker(&excluded_marker_path(paths), why)
+}
+
 pub(crate) fn clear_excluded_marker(paths: &Place) -> Result<(), Failure> {
     remove_marker(&excluded_marker_path(paths))
 }
@@ -495,11 +502,7 @@ pub fn undo(
         (StateAfterUndo::Stopped, _) => {
             local.remember(id)?;
             local.host.stop()?;
-            let path = excluded_marker_path(&local.paths);
-            let why = "Rekindle left this member stopped, because its data has a different history from \
-                 the cluster's.\nRun `rekindle replace` on this host to add the member to the \
-                 cluster again.\n";
-            write_marker(&path, why)?;
+            write_excluded_marker(&local.paths)?;
             false
         }
         (StateAfterUndo::AsBefore, Some(false)) => {

@@ -395,6 +395,40 @@ fn unrestorable_backup_lifts_the_fences() {
     guards.have(10);
 }
 
+#[test]
+fn recover_takes_over_if_all_hosts_return_to_the_data_from_before_a_recovery() {
+    let scene = Scene::new(3);
+    let image = |host: &Host| scene.path(&format!("{}.image", host.name));
+    scene.fill(0, 5);
+    scene.save();
+    shut_down(&scene);
+    for host in scene.hosts.iter() {
+        done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(image(host)));
+        host.begin();
+    }
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    scene.hosts.iter().for_each(Host::lose);
+    guards.have(5);
+    guards.ready();
+    scene.fill(5, 10);
+    scene.save();
+    let point =
+        format!("{}@{:x}:latest", scene.path("archive"), cluster_id(&scene).as_u64().unwrap());
+
+    (0..3).for_each(|number| guards.end(number));
+    for host in scene.hosts.iter() {
+        host.lose();
+        fs::rename(image(host), &host.data_dir).unwrap();
+    }
+    (0..3).for_each(|number| guards.begin(number));
+    (0..3).for_each(|number| _ = guards.wait(number, "rekindle recover"));
+    let mut recover = guards.command(0, &["recover", "--yes", &point, "--unless-newer"]);
+    done(recover.args(scene.hosts_reached_by()).args(["--host=m0", "--host=m1", "--host=m2"]));
+    guards.ready();
+    guards.have(10);
+}
+
 /// Recovery waits for a silent host, which may still be serving, until an administrator declares it
 /// dead.
 #[test]
