@@ -16,6 +16,8 @@ use rekindle_archive::position::Relation;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
 
 const FORKED: &str = "has committed writes that the other members do not have. Those members may \
      have been started empty or from older data";
@@ -58,7 +60,10 @@ impl Planner<'_> {
         }
         // A restored cluster may lack the writes of its predecessor on purpose, but not those that the
         // excluded members have accepted since.
-        let restored = cluster.id.filter(|id| cluster.is_restored && *id != own.cluster);
+        let other = cluster.id.filter(|id| *id != own.cluster);
+        let is_given_up = other.is_some_and(|id| !host.may_succeed(id))
+            && self.is_true(Question::Succeeded(own.cluster))?;
+        let restored = other.filter(|_| cluster.is_restored || is_given_up);
         let excluded = own.voters.saturating_sub(cluster.voters().count());
         if restored.is_some_and(|id| !host.may_succeed(id))
             && !(may_serve && is_quorum(excluded, own.voters))
@@ -82,17 +87,21 @@ impl Planner<'_> {
         if revision <= 1 || host.has_corrupt_data() || has_left {
             return Ok(None);
         }
+        let forked = || match is_given_up && !host.is_being_replaced() {
+            true => given_up(host),
+            false => self.other_history(host, FORKED),
+        };
         // A released host does not report its writes.
         let is_unknown = !host.features.relays && Some(own.cluster) != cluster.id;
         if is_unknown || self.has_forked(at)? {
-            return Ok(Some(self.other_history(host, FORKED)));
+            return Ok(Some(forked()));
         }
         if host.writes.is_empty() {
             return Ok(None);
         }
         let lacks = Query::Lacks(host.writes.clone());
         match self.answer(Question::Etcd(self.survey.healthy_endpoints(), lacks))? {
-            Ok(Answer::Flag(true)) => Ok(Some(self.other_history(host, FORKED))),
+            Ok(Answer::Flag(true)) => Ok(Some(forked())),
             Ok(_) => Ok(None),
             Err(failure) if failure.kind == FailureKind::EtcdDenied => Ok(Some(denied(host))),
             Err(failure) => Err(Objection::passed_on(failure.clone()).into()),
@@ -169,6 +178,26 @@ impl Planner<'_> {
         let data = self.survey.hosts.iter().filter(is_healthy).filter_map(SurveyedHost::facts);
         data.filter(|data| Some(data.cluster) == cluster.id).collect()
     }
+}
+
+/// The objection to discarding writes of a cluster that was given up. It does not offer to restore them,
+/// because that would lose the writes of the present cluster.
+fn given_up(host: &SurveyedHost) -> Objection {
+    let failure = Failure::refused(format!(
+        "{} belongs to a cluster that a restore has replaced. It has writes that the present \
+         cluster does not have",
+        member_source_label(&host.name)
+    ));
+    let discard = ShellCommand::again().arg("--accept-loss");
+    let remedy = remedy![
+        "choose one:\n  - To see what each side would lose, run ",
+        Action::Doctor,
+        Advice::from("\n  - To keep the present cluster, and lose those writes, add --accept-loss")
+            .describing([discard.purpose("continue without those writes")])
+    ];
+    Objection::advising(Reason::GivenUpClusterHasWrites, failure, remedy)
+        .naming([&host.name])
+        .unless(Statement::AcceptLoss)
 }
 
 fn denied(host: &SurveyedHost) -> Objection {

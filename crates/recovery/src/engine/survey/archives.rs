@@ -101,7 +101,9 @@ impl Survey {
         let view = ClusterView { id: Some(cluster), is_restored: true, ..ClusterView::default() };
         let archives =
             self.readable(world.read_archives(&view, &[], self.backup()), Doubt::NotCompared);
-        archives.iter().filter_map(|archive| archive.expected).any(|end| end.cluster.0 != cluster)
+        let mut ends =
+            archives.iter().flat_map(|archive| [archive.expected, archive.left]).flatten();
+        ends.any(|end| end.cluster.0 != cluster)
     }
 
     /// Whether the archives have later revisions of the restored cluster than all disks that could be read.

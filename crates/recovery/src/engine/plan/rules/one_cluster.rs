@@ -19,10 +19,12 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         return Ok(());
     }
     let unreached = survey.unreached(goal).len();
+    let restores =
+        planner.restores(draft) || goal.chosen_source().is_some_and(|source| source != "start");
     match &draft.kind {
         // A restore would drop the member of such a host. A start needs a quorum without it.
         Kind::Inspect | Kind::Start | Kind::Restore(_)
-            if unreached > 0 && (planner.restores(draft) || unreached >= survey.hosts.len()) =>
+            if unreached > 0 && (restores || unreached >= survey.hosts.len()) =>
         {
             return Err(planner.unreached_objection().into());
         }
