@@ -144,7 +144,8 @@ impl Answering {
         let has_tls = client.given().any(|member| member.endpoint().is_tls());
         let urls: Vec<_> = urls.filter(|it| !has_tls || it.starts_with("https://")).collect();
         let (mut endpoint, mut status) = (urls.first().copied(), None);
-        for url in urls.into_iter().filter(|_| self.may_serve()) {
+        // Without a quorum, each request may run into its timeout.
+        for url in urls.into_iter().take(if self.may_serve() { usize::MAX } else { 1 }) {
             let own = client_for(&client.without_login(), vec![url.clone()]);
             let Some(member) = own.iter().flat_map(Client::members).next() else { continue };
             let answer = timeout(PROBE_TIMEOUT, member.status()).await.ok().and_then(Result::ok);

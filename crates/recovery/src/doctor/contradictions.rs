@@ -31,7 +31,15 @@ pub(crate) fn related_member(
     let etcd = related_etcd(context, connect, None, peer_urls).ok().flatten();
     let is_member = etcd.is_some() || context.cluster().is_some_and(|it| it.member.is_some());
     let local = is_member.then(|| MemberOptions::default().resolve_paths(context, connect).ok());
-    (etcd, local.flatten())
+    let local = local.flatten().map(|local| with_settings(local, etcd.as_ref()));
+    (etcd, local)
+}
+
+/// Adds the settings of `etcd` to a member that flags or the configuration describe completely.
+pub(super) fn with_settings(mut local: LocalMember, etcd: Option<&LocalEtcd>) -> LocalMember {
+    let own = etcd.filter(|etcd| etcd.flag("name") == Some(&local.name));
+    local.etcd = local.etcd.or_else(|| own.cloned());
+    local
 }
 
 /// Runs the comparisons.

@@ -358,7 +358,9 @@ impl Examination {
         keys: &ReadKeyOptions,
         observed: &mut ObservedCluster,
     ) -> Result<Option<SecondCluster>, Failure> {
-        let local = self.local.as_ref();
+        let local =
+            self.local.clone().map(|it| contradictions::with_settings(it, self.etcd.as_ref()));
+        let local = local.as_ref();
         let probes = check_peer_ports(client, local, observed);
         if let Some(finding) = calls.wait(async { Ok::<_, Failure>(probes.await) })? {
             defer_to(&mut self.findings, &finding.kind);

@@ -80,9 +80,14 @@ impl<'a> Succession<'a> {
             let text = format!("stop etcd on {other}, and run this on each such host in turn: ");
             remedy![&*text, action.on(Host::OfSide(side))]
         };
-        if !self.stale.may_serve() || self.has_no_own_writes(self.stale) {
-            return Finding::new(FindingKind::Split, message, join(&stale, Action::JoinNewer, 1));
+        let join_newer = join(&stale, Action::JoinNewer, 1);
+        // Without a quorum, it may still have accepted writes earlier.
+        if !self.has_own_writes(self.stale).unwrap_or(self.stale.may_serve()) {
+            return Finding::new(FindingKind::Split, message, join_newer);
         }
+        // A restore of all members needs the hosts that are down.
+        let keep_newer =
+            if self.stale.may_serve() { remedy!["run ", Action::KeepNewer] } else { join_newer };
         let keep_stale = match self.marker {
             // Only a recovery takes back the earlier decision in the archive.
             Some(_) => remedy!["run ", Action::KeepOlder],
@@ -94,22 +99,23 @@ impl<'a> Succession<'a> {
             Action::SaveSplit,
             "\n  2. Compare the snapshots with ",
             Action::DiffSplit,
-            &*format!("\n  3. Choose one:\n     - To keep the data of {newer}, run "),
-            Action::KeepNewer,
+            &*format!("\n  3. Choose one:\n     - To keep the data of {newer}, "),
+            keep_newer,
             &*format!("\n     - To keep the data of {stale}, "),
             keep_stale
         ];
         Finding::new(FindingKind::Split, message, remedy)
     }
 
-    fn has_no_own_writes(&self, cluster: &Answering) -> bool {
+    /// `None` if that is unknown.
+    fn has_own_writes(&self, cluster: &Answering) -> Option<bool> {
         let revision = cluster.status.as_ref().map(|status| status.header.revision);
-        revision.zip(self.shared).is_some_and(|(revision, shared)| revision <= shared)
+        revision.zip(self.shared).map(|(revision, shared)| revision > shared)
     }
 
     /// The writes that only `cluster` has.
     fn own_writes(&self, cluster: &Answering) -> String {
-        if self.has_no_own_writes(cluster) {
+        if self.has_own_writes(cluster) == Some(false) {
             return "no writes".to_owned();
         }
         let label = cluster.label();

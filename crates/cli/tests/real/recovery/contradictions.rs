@@ -166,6 +166,57 @@ fn a_single_returned_member_joins_the_recovered_cluster() {
     assert_healthy(&scene, [0, 2]);
 }
 
+#[test]
+fn the_user_chooses_if_the_stale_side_has_lost_its_quorum_after_writes() {
+    let scene = recovered_alone(Version::LATEST);
+    scene.hosts.iter().take(2).for_each(Host::begin);
+    scene.hosts.wait_until_serving(&["m0", "m1"]);
+    (0..4).for_each(|number| put(&scene, 0, &format!("/stale/{number}")));
+    scene.hosts.host(1).end();
+    scene.hosts.wait_until_leaderless(0);
+    let finding = contradiction(&scene, 2, "Split");
+    let commands = suggestions(&finding);
+    assert_eq!(
+        Vec::from_iter(commands.iter().map(|argv| &*argv[1])),
+        ["save", "save", "diff", "replace", "recover"]
+    );
+    for word in ["split-1.db", "split-2.db", "diff"] {
+        follow(&scene, &finding, word);
+    }
+    scene.hosts.host(0).end();
+    let finding = contradiction(&scene, 0, "Split");
+    let replace = suggestions(&finding).into_iter().find(|argv| argv[1] == "replace").unwrap();
+    done(rekindle(&replace[1..]).arg("--yes"));
+    scene.hosts.wait_until_serving(&["m0", "m2"]);
+    let keys = ["get", "--prefix", "/", "--keys-only"];
+    let keys = scene.hosts.try_etcdctl_at(&scene.hosts.host(0).client_url, &keys).unwrap();
+    assert_eq!(Vec::from_iter(keys.split_whitespace()), ["/before", "/recovered"]);
+}
+
+/// The database of a restored etcd 3.4 keeps the raft term 1, so it looks like a repeated restore.
+#[test]
+fn an_old_data_directory_of_a_restored_cluster_has_lost_writes() {
+    let scene = scene(Version::V3_4, 1).with_later_writes();
+    let (host, old) = (scene.hosts.host(0), scene.path("m0.old"));
+    done(scene.go_back("r1"));
+    scene.save();
+    host.end_cleanly();
+    let mut copy = std::process::Command::new("cp");
+    assert!(copy.arg("-a").arg(&host.data_dir).arg(&old).status().unwrap().success());
+    host.begin();
+    scene.hosts.wait_until_they_serve();
+    scene.fill(100, 110);
+    scene.save();
+
+    host.lose();
+    fs::rename(old, &host.data_dir).unwrap();
+    host.begin();
+    scene.hosts.wait_until_they_serve();
+    put(&scene, 0, "/stale");
+    crate::recovery::forked_archive::save_conflicting(&scene);
+    contradiction(&scene, 0, "WentBack");
+}
+
 /// Restores a snapshot with etcdutl as a cluster of one, and keeps the old directory as `NAME.old`.
 fn restore_by_hand(scene: &Scene, host: &Host, token: &str) {
     host.end_cleanly();
@@ -389,8 +440,7 @@ fn the_agent_of_a_returned_member_raises_one_alert_and_repairs_nothing() {
     assert!(scene.hosts.iter().all(Host::runs));
     // The agent's backups of the stale side do not replace the recovered history.
     Guarding::wait_for_metric(&address, "rekindle_archive_revision{");
-    let latest = done(["keys", &scene.path("archive@latest")]);
-    assert!(latest.contains("/recovered"), "{latest}");
+    exits(4, ["keys", &scene.path("archive@latest")]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Hosts whose etcd is not what their settings and backups say.
 
-use super::host::{ARCHIVE, Host, NAME};
-use super::kubeadm::{DATA_DIR, LOCAL, MANIFEST, PKI, stacked};
+use super::host::{ADDRESSES, ARCHIVE, Host, NAME};
+use super::kubeadm::{DATA_DIR, LOCAL, MANIFEST, PKI, member_flags, stacked, write_manifest};
 use rekindle_testkit::Version;
 use serde_json::{Value, json};
 use std::fs;
@@ -55,4 +55,23 @@ fn doctor_names_rebuild_after_a_reset_of_the_only_node() {
     // This host cannot run a rebuild, but the command finds the archive, its key and the saved host.
     let words: Vec<_> = words[1..words.len() - 1].iter().map(|it| it.as_str().unwrap()).collect();
     host.rekindle(0, &words);
+}
+
+#[test]
+fn a_described_member_is_compared_with_its_settings_too() {
+    let mut host = stacked(Version::V3_6, PKI, 1);
+    let mut alone = member_flags(PKI, 1, 2);
+    *alone.last_mut().unwrap() = format!("--initial-cluster=node2=https://{}:2380", ADDRESSES[1]);
+    host.start_remote_etcd(&alone);
+    host.etcdctl(&format!("{}:2379", ADDRESSES[1]), &["put", "/key", "other"]);
+    host.etcdctl(LOCAL, &["put", "/key", "own"]);
+    fs::remove_file(host.path(MANIFEST)).unwrap();
+    host.wait_until_etcd_has_exited();
+    write_manifest(&host, PKI, 2);
+    host.etcdctl(LOCAL, &["put", "/key", "later"]);
+
+    let peer_url = format!("--initial-advertise-peer-urls=https://{}:2380", ADDRESSES[0]);
+    let doctor = ["doctor", "-w=json", "--name=node1", "--data-dir", DATA_DIR, &peer_url];
+    let report: Value = serde_json::from_slice(&host.rekindle(10, &doctor).stdout).unwrap();
+    assert_eq!(report["findings"][0]["name"], "Split", "{report:#}");
 }
