@@ -221,9 +221,14 @@ impl<'a> Administrator<'a> {
                 return move_on()
                     .map_or(Ok(None), |why| Err(format!("doctor finds no problem, but {why}")));
             }
-            let suggestions: Vec<Suggestion> =
-                serde_json::from_value(report["suggestions"].clone()).unwrap();
-            let step = self.first_usable(checked_host, &suggestions, &[]);
+            // The report's own suggestions end before the choice between the sides of a split.
+            let findings = report["findings"].as_array().into_iter().flatten();
+            let splits = findings.filter(|finding| finding["name"] == "Split");
+            let step = std::iter::once(&report).chain(splits).find_map(|part| {
+                let suggestions: Vec<Suggestion> =
+                    serde_json::from_value(part["suggestions"].clone()).unwrap();
+                self.first_usable(checked_host, &suggestions, &[])
+            });
             if step.is_some() && (step != self.last_step || began.elapsed() > ADVICE_TIMEOUT) {
                 return Ok(step);
             }
@@ -243,8 +248,12 @@ impl<'a> Administrator<'a> {
         failed: &[String],
     ) -> Option<Step> {
         let world = self.episode.world;
-        // `check` precedes an override, and shows what this administrator already knows.
-        let is_check = |it: &Suggestion| it.argv.get(1).is_some_and(|word| word.text() == "check");
+        // A read-only command precedes an override, and shows what this administrator already knows.
+        let is_check = |it: &Suggestion| {
+            it.argv
+                .get(1)
+                .is_some_and(|word| ["check", "status", "archive"].contains(&&*word.text()))
+        };
         let suggestions = match suggestions {
             [first, rest @ ..] if is_check(first) && !rest.is_empty() => rest,
             all => all,
