@@ -127,7 +127,7 @@ impl Planner<'_> {
             };
             let is_archived = current.and_then(|it| it.cluster).is_none_or(|it| it == cluster);
             side.is_given_up = others.any(has_succeeded)
-                || (!is_archived && self.is_true(Question::Succeeded(cluster))?);
+                || (!is_archived && self.is_true(Question::Succeeded { cluster, by: None })?);
         }
         sides.sort_by_key(|side| (side.is_given_up, Reverse(side.revision)));
         Ok(sides)
@@ -271,7 +271,8 @@ impl Planner<'_> {
         if let Some((archived, evidence)) = backup.cluster.zip(host.evidence())
             && archived != evidence.cluster
         {
-            let is_succeeded = self.is_true(Question::Succeeded(evidence.cluster))?;
+            let is_succeeded =
+                self.is_true(Question::Succeeded { cluster: evidence.cluster, by: None })?;
             // A restored cluster may lack the writes of its predecessor on purpose.
             if !is_succeeded
                 && host.facts().map_or(survey.cluster.is_restored, |data| !data.has_started_empty())

@@ -62,7 +62,7 @@ impl Planner<'_> {
         // excluded members have accepted since.
         let other = cluster.id.filter(|id| *id != own.cluster);
         let is_given_up = other.is_some_and(|id| !host.may_succeed(id))
-            && self.is_true(Question::Succeeded(own.cluster))?;
+            && self.is_true(Question::Succeeded { cluster: own.cluster, by: other })?;
         let restored = other.filter(|_| cluster.is_restored || is_given_up);
         let excluded = own.voters.saturating_sub(cluster.voters().count());
         if restored.is_some_and(|id| !host.may_succeed(id))

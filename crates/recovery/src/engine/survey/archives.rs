@@ -96,14 +96,19 @@ impl Survey {
         Ok(matches!(reply, Reply::Relation(Relation::Forked { .. })).then_some(end))
     }
 
-    /// Whether an archive expects the writes of another cluster of the restored `cluster`.
-    pub(super) fn has_successor(&mut self, world: &dyn World, cluster: u64) -> bool {
+    /// Whether an archive expects the writes of another cluster, such as `by`, of the restored `cluster`.
+    pub(super) fn has_successor(
+        &mut self,
+        world: &dyn World,
+        cluster: u64,
+        by: Option<u64>,
+    ) -> bool {
         let view = ClusterView { id: Some(cluster), is_restored: true, ..ClusterView::default() };
         let archives =
             self.readable(world.read_archives(&view, &[], self.backup()), Doubt::NotCompared);
         let mut ends =
             archives.iter().flat_map(|archive| [archive.expected, archive.left]).flatten();
-        ends.any(|end| end.cluster.0 != cluster)
+        ends.any(|end| end.cluster.0 != cluster && by.is_none_or(|by| by == end.cluster.0))
     }
 
     /// Whether the archives have later revisions of the restored cluster than all disks that could be read.

@@ -39,8 +39,8 @@ pub(crate) enum Question {
     Commits,
     /// How the available cluster relates to the readable archives: `Archived`.
     Archived,
-    /// Whether the archives show that another cluster has succeeded this restored one: `Flag`.
-    Succeeded(u64),
+    /// Whether the archives show that the cluster `by`, or any other, has succeeded `cluster`: `Flag`.
+    Succeeded { cluster: u64, by: Option<u64> },
     /// Whether the archives have later revisions of the restored cluster than its disks: `Flag`.
     RestoredWasSetBack,
     /// A query to these endpoints: `Flag`, `Revision` or `Relation`.
@@ -82,7 +82,7 @@ impl Question {
                 | Self::Compare(_)
                 | Self::Commits
                 | Self::Archived
-                | Self::Succeeded(_)
+                | Self::Succeeded { .. }
         )
     }
 }
@@ -151,7 +151,9 @@ impl Survey {
             Question::Listening(peer_urls) => Answer::Flag(world.is_listening(peer_urls)),
             Question::Superseded(cluster) => Answer::Flag(world.is_superseded(*cluster)),
             Question::Archived => Answer::Archived(self.compare_with_archives(world)?),
-            Question::Succeeded(cluster) => Answer::Flag(self.has_successor(world, *cluster)),
+            Question::Succeeded { cluster, by } => {
+                Answer::Flag(self.has_successor(world, *cluster, *by))
+            }
             Question::RestoredWasSetBack => Answer::Flag(self.was_restored_set_back(world)),
             Question::Service => {
                 self.observe_until_known(world, goal)?;

@@ -3,7 +3,7 @@
 
 use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Stop};
 use crate::engine::goal::{Intent, Statement};
-use crate::engine::survey::SurveyedHost;
+use crate::engine::survey::{Question, SurveyedHost};
 use crate::member::data_dir::DataDirState;
 use crate::plan::members::share_url;
 use crate::remedy::Action;
@@ -183,6 +183,12 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
     // The cluster may be a successor on some of the same hosts.
     let mut recorded = host.data.iter().flat_map(|data| &data.members);
     if lists_any(&host.initial_peers) || recorded.any(|member| lists_any(&member.peer_urls)) {
+        return Ok(());
+    }
+    // A successor on other addresses is known only from the archive.
+    if let Some(own) = own.as_ref().filter(|_| cluster.id.is_some())
+        && planner.is_true(Question::Succeeded { cluster: own.cluster, by: cluster.id })?
+    {
         return Ok(());
     }
     let contradiction = match own.filter(|own| own.revision > 1) {
