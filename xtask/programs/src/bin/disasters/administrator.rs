@@ -229,6 +229,14 @@ impl<'a> Administrator<'a> {
                     serde_json::from_value(part["suggestions"].clone()).unwrap();
                 self.first_usable(checked_host, &suggestions, &[])
             });
+            // The advice for a split is to stop etcd first. Without that, `replace` may have refused.
+            if let Some((stale, argv)) = step.as_ref().filter(|_| step == self.last_step)
+                && report["findings"][0]["name"] == "Split"
+                && argv.get(1).is_some_and(|word| word == "replace")
+            {
+                self.episode.world.stop_etcd(*stale);
+                return Ok(step);
+            }
             if step.is_some() && (step != self.last_step || began.elapsed() > ADVICE_TIMEOUT) {
                 return Ok(step);
             }

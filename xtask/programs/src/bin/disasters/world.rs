@@ -5,7 +5,7 @@ use crate::history::{HEAD, History, Tip};
 use crate::network;
 use crate::writer::Writer;
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
-use rekindle_testkit::node::{AS_SERVICE_USER, Node, SshKey, describe};
+use rekindle_testkit::node::{AS_SERVICE_USER, MANIFEST, Node, SshKey, describe};
 use rekindle_testkit::stores::{Bucket, Minio};
 use std::fs;
 use std::io::{Read, Write};
@@ -190,6 +190,17 @@ impl World {
         }
         if self.hosts[host].has_agent.load(Ordering::SeqCst) {
             self.start_agent(host);
+        }
+    }
+
+    /// Stops etcd as the manual describes.
+    pub fn stop_etcd(&self, host: usize) {
+        log(format!("the administrator stops etcd on m{host}"));
+        match self.deployment.supervisor {
+            Supervisor::Kubelet => self.node(host).wait_for(&format!(
+                "[ ! -e {MANIFEST} ] || mv {MANIFEST} /etc/kubernetes/; ! grep -qsx etcd /proc/[0-9]*/comm"
+            )),
+            Supervisor::Commands | Supervisor::Reconfigure => _ = self.node(host).run("stop-etcd"),
         }
     }
 
