@@ -10,7 +10,7 @@ const FOREIGN_FLAGS: &str = "--cipher-suites --config-file --decrypt --discovery
      --force-new-cluster --from-file --from-literal --initial-cluster-state --max-request-bytes \
      --max-txn-ops --now --peer-urls --physical --backup --system --user-group --server-side \
      --etcd-expose-metrics --snapshot-count --etcd-snapshot-dir --profile --format --all-versions \
-     --client-cert-auth --raw --control-plane";
+     --client-cert-auth --raw --control-plane --listen-peer-urls";
 /// Test code, and the scripts for the tools of Kubernetes distributions.
 const SKIPPED: [&str; 4] = ["tests", "tests.rs", "suggested.rs", "procedure"];
 

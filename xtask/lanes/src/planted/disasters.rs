@@ -2,15 +2,13 @@
 
 use super::bugs::Bug;
 
-const PLAN: &str = "crates/recovery/src/plan/recover.rs";
-
 /// `tests` has the arguments of `cargo xtask disasters` that select the seeds which can reach a bug.
 pub const BUGS: &[Bug] = &[
     Bug {
         name: "a named restore point only restarts the members",
-        file: PLAN,
-        right: "if backup.is_some_and(|backup| backup.is_explicit) {",
-        wrong: "if backup.is_some_and(|backup| backup.is_explicit && hosts.is_empty()) {",
+        file: "crates/recovery/src/engine/survey/mod.rs",
+        right: "is_some_and(|backup| backup.is_explicit);",
+        wrong: "is_some_and(|backup| backup.is_explicit && self.hosts.is_empty());",
         tests: &["--with=GoesBack"],
     },
     Bug {
@@ -50,9 +48,9 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "members that restarted empty count as a quorum",
-        file: PLAN,
-        right: "is_some_and(|(most, backup)| most < backup.revision)",
-        wrong: "is_some_and(|(most, backup)| most < backup.revision.min(0))",
+        file: "crates/recovery/src/engine/plan/choice.rs",
+        right: "backup.filter(|backup| backup.revision > best.revision);",
+        wrong: "backup.filter(|backup| backup.revision.min(0) > best.revision);",
         tests: &[
             "--with=Static",
             "--with=m0=Lost m1=Lost m2=Lost Restarts",
