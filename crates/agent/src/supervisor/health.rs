@@ -55,13 +55,19 @@ struct HistoryFile {
     scratch: Option<tempfile::TempDir>,
     /// The file's contents after the last check, which move with it.
     contents: Option<Vec<u8>>,
+    /// The number of new timelines that the agent had seen before the last check, if it has run one.
+    timeline_changes: Option<u64>,
 }
 
 impl HistoryFile {
     /// Starts with the results of the agent's previous run, which a full disk can still provide.
     /// Without them, a confirmed problem would count as unconfirmed, and its alert would resolve.
     fn load(directory: &Path) -> Self {
-        Self { scratch: None, contents: std::fs::read(directory.join(STATE_FILE)).ok() }
+        Self {
+            scratch: None,
+            contents: std::fs::read(directory.join(STATE_FILE)).ok(),
+            timeline_changes: None,
+        }
     }
 
     /// Returns `None` if no directory is writable.
@@ -82,7 +88,12 @@ impl HistoryFile {
 
 fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next> {
     let mut path = history.path(context);
-    let mut result = check_once(context, path.as_deref());
+    // After the agent's start or a new timeline, the file's results may be about other data.
+    let changes = Some(
+        context.with_state(|state| state.capture.as_ref().map_or(0, |it| it.timeline_changes)),
+    );
+    let compare_again = changes != history.timeline_changes;
+    let mut result = check_once(context, path.as_deref(), compare_again);
     let state_file = context.directory.join(STATE_FILE).display().to_string();
     if let Err(failure) = &result
         && failure.path.as_deref() == Some(&state_file)
@@ -90,7 +101,7 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
         let cause = failure.message.clone();
         context.with_state(|state| state.disk.record_failure(cause, now()));
         path = history.path(context);
-        result = check_once(context, path.as_deref());
+        result = check_once(context, path.as_deref(), compare_again);
     }
     if context.stop.is_set() {
         return None;
@@ -102,6 +113,7 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
                 HealthThresholds { failure: check.fails_after, success: check.well_after };
             let next = report.next.clone().unwrap_or_default();
             context.with_state(|state| state.health.apply_report(report, now(), thresholds));
+            history.timeline_changes = changes;
             history.contents = path.and_then(|path| std::fs::read(path).ok());
             Some(next)
         }
@@ -124,10 +136,12 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
 fn check_once(
     context: &ClusterContext,
     history: Option<&Path>,
+    compare_again: bool,
 ) -> Result<HealthReport, CommandFailure> {
     let check = &context.cluster.check;
     let mut args = vec!["check".to_owned()];
     args.extend(history.map(|path| format!("--state={}", path.display())));
+    args.extend(compare_again.then(|| "--compare-again".to_owned()));
     args.push(format!("--failure-threshold={}", check.fails_after));
     args.push(format!("--success-threshold={}", check.well_after));
     let ended = context.program.run(&args, &context.stop, CHECK_TIMEOUT, |_| ());

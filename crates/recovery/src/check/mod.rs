@@ -66,6 +66,9 @@ pub struct CheckOptions {
     /// Number of consecutive successful checks before a failed member counts as healthy again
     #[arg(long, alias = "well-after", value_name = "N", default_value_t = Thresholds::default().successes)]
     pub success_threshold: u32,
+    /// Do not use the comparison with the archives that --state has kept. For the agent
+    #[arg(long, hide = true)]
+    pub compare_again: bool,
     /// How to reach the cluster.
     #[command(flatten)]
     pub connect: ConnectOptions,
@@ -268,7 +271,9 @@ fn check_again(
     let rollback = if observed.is_split() { None } else { history.record_revision(&observed) };
     let subject = Subject::of(&observed, observed.is_split() || rollback.is_some());
     let compare = || contradictions::find(context, options, calls, client, &observed);
-    let last = LastComparison::refresh(history.comparison.take(), subject, observed.at, compare)?;
+    let mut last = history.comparison.take();
+    last.iter_mut().filter(|_| options.compare_again).for_each(LastComparison::expire);
+    let last = LastComparison::refresh(last, subject, observed.at, compare)?;
     match rollback {
         Some(rollback) if last.result.kept_at >= Some(rollback.since) => history.forget_revision(),
         Some(rollback) => health.findings.insert(0, rollback_finding(rollback, path)),

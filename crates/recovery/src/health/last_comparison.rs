@@ -24,7 +24,7 @@ pub(crate) struct Contradictions {
 }
 
 /// What changes if other data takes the place of a cluster's. No etcd starts on other data without an
-/// election.
+/// election. A reverted disk can repeat a term, so the agent also asks for a comparison itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Subject {
@@ -78,6 +78,11 @@ impl LastComparison {
             result.findings = last.result.findings;
         }
         Ok(Self { subject, since, at: now, result })
+    }
+
+    /// Makes the next check compare again.
+    pub(crate) fn expire(&mut self) {
+        self.at = Timestamp::UNIX_EPOCH;
     }
 
     fn interval(&self) -> SignedDuration {

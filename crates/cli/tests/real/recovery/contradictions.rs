@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
+use std::process::Command;
 use std::time::Instant;
 
 fn scene(version: Version, members: usize) -> Scene {
@@ -201,8 +202,7 @@ fn an_old_data_directory_of_a_restored_cluster_has_lost_writes() {
     done(scene.go_back("r1"));
     scene.save();
     host.end_cleanly();
-    let mut copy = std::process::Command::new("cp");
-    assert!(copy.arg("-a").arg(&host.data_dir).arg(&old).status().unwrap().success());
+    done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(&old));
     host.begin();
     scene.hosts.wait_until_they_serve();
     scene.fill(100, 110);
@@ -441,6 +441,35 @@ fn the_agent_of_a_returned_member_raises_one_alert_and_repairs_nothing() {
     // The agent's backups of the stale side do not replace the recovered history.
     Guarding::wait_for_metric(&address, "rekindle_archive_revision{");
     exits(4, ["keys", &scene.path("archive@latest")]);
+}
+
+#[test]
+fn the_agent_notices_a_reverted_disk_that_repeats_a_raft_term() {
+    let scene = scene(Version::LATEST, 1);
+    let (host, old, config) = (scene.hosts.host(0), scene.path("m0.old"), scene.path("m0.yaml"));
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, format!("listen: 127.0.0.1:0\n{text}  check: {{every: 1s}}\n")).unwrap();
+    let wait_for = |metric| {
+        let mut agent = Guarding::start(config.as_ref());
+        Guarding::wait_for_metric(&agent.address(), metric);
+    };
+    put(&scene, 0, "/a");
+    host.end_cleanly();
+    done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(&old));
+    host.begin();
+    scene.hosts.wait_until_they_serve();
+    save(&scene, 0);
+    wait_for("rekindle_check_time_seconds{");
+    scene.fill(0, 5);
+    save(&scene, 0);
+
+    host.lose();
+    fs::rename(old, &host.data_dir).unwrap();
+    host.begin();
+    scene.hosts.wait_until_they_serve();
+    wait_for(
+        r#"rekindle_alarm{name="ClusterUnwell",severity="critical",cluster="prod",subject="WentBack""#,
+    );
 }
 
 #[test]
