@@ -214,12 +214,16 @@ impl Task<'_> {
         if !belongs {
             return Ok(complete);
         }
-        let archive = if self.is_own { archive } else { unlock(archive) };
-        let backlog = Backlog::find(&archive, self.contents, now())?;
         let is_relevant = |backlog: &Backlog| {
             backlog.is_deliverable() && (!self.is_own || Some(backlog.timeline()) == written)
         };
-        let backlog = match backlog.filter(is_relevant) {
+        let find = |archive| Backlog::find(archive, self.contents, now());
+        if self.is_own && find(&archive)?.filter(is_relevant).is_none() {
+            return Ok(complete);
+        }
+        // Only the private key tells two histories apart whose times and sizes are alike.
+        let archive = unlock(archive.clone());
+        let backlog = match find(&archive)?.filter(is_relevant) {
             None if self.is_own || Backlog::is_empty(&archive, self.contents)? => {
                 return Ok(complete);
             }
