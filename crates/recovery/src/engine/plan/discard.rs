@@ -70,6 +70,10 @@ impl Planner<'_> {
         {
             return Ok(None);
         }
+        // It may accept a write at any time, so no comparison helps.
+        if is_given_up && !has_begun {
+            return Ok(Some(given_up(host)));
+        }
         // The cluster has seen this member start, or has grown from it, so the member's cluster of its own
         // is the younger one. A replacement that has begun has passed this check.
         let was_member = self.survey.member_of(at).is_some_and(|it| !it.client_urls.is_empty())
@@ -87,21 +91,17 @@ impl Planner<'_> {
         if revision <= 1 || host.has_corrupt_data() || has_left {
             return Ok(None);
         }
-        let forked = || match is_given_up && !host.is_being_replaced() {
-            true => given_up(host),
-            false => self.other_history(host, FORKED),
-        };
         // A released host does not report its writes.
         let is_unknown = !host.features.relays && Some(own.cluster) != cluster.id;
         if is_unknown || self.has_forked(at)? {
-            return Ok(Some(forked()));
+            return Ok(Some(self.other_history(host, FORKED)));
         }
         if host.writes.is_empty() {
             return Ok(None);
         }
         let lacks = Query::Lacks(host.writes.clone());
         match self.answer(Question::Etcd(self.survey.healthy_endpoints(), lacks))? {
-            Ok(Answer::Flag(true)) => Ok(Some(forked())),
+            Ok(Answer::Flag(true)) => Ok(Some(self.other_history(host, FORKED))),
             Ok(_) => Ok(None),
             Err(failure) if failure.kind == FailureKind::EtcdDenied => Ok(Some(denied(host))),
             Err(failure) => Err(Objection::passed_on(failure.clone()).into()),
@@ -184,9 +184,9 @@ impl Planner<'_> {
 /// because that would lose the writes of the present cluster.
 fn given_up(host: &SurveyedHost) -> Objection {
     let failure = Failure::refused(format!(
-        "{} belongs to a cluster that a restore has replaced. It has writes that the present \
-         cluster does not have",
-        member_source_label(&host.name)
+        "{} still runs in a cluster that a restore has replaced. It may have writes that the \
+         present cluster does not have",
+        host.name
     ));
     let discard = ShellCommand::again().arg("--accept-loss");
     let remedy = remedy![
