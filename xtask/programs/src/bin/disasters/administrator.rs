@@ -224,14 +224,14 @@ impl<'a> Administrator<'a> {
             // The report's own suggestions end before the choice between the sides of a split.
             let findings = report["findings"].as_array().into_iter().flatten();
             let splits = findings.filter(|finding| finding["name"] == "Split");
-            let step = std::iter::once(&report).chain(splits).find_map(|part| {
+            let step = std::iter::once(&report).chain(splits.clone()).find_map(|part| {
                 let suggestions: Vec<Suggestion> =
                     serde_json::from_value(part["suggestions"].clone()).unwrap();
                 self.first_usable(checked_host, &suggestions, &[])
             });
             // The advice for a split is to stop etcd first. Without that, `replace` may have refused.
             if let Some((stale, argv)) = step.as_ref().filter(|_| step == self.last_step)
-                && report["findings"][0]["name"] == "Split"
+                && splits.count() > 0
                 && argv.get(1).is_some_and(|word| word == "replace")
             {
                 self.episode.world.stop_etcd(*stale);
