@@ -61,7 +61,9 @@ impl Planner<'_> {
         // A restored cluster may lack the writes of its predecessor on purpose, but not those that the
         // excluded members have accepted since.
         let other = cluster.id.filter(|id| *id != own.cluster);
+        // The archive also expects the predecessor of restored data after a rollback that missed this host.
         let is_given_up = other.is_some_and(|id| !host.may_succeed(id))
+            && host.data.as_ref().is_none_or(|data| data.restored != Some(true))
             && self.is_true(Question::Succeeded { cluster: own.cluster, by: other })?;
         let restored = other.filter(|_| cluster.is_restored || is_given_up);
         let excluded = own.voters.saturating_sub(cluster.voters().count());
