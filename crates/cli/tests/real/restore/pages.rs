@@ -273,9 +273,9 @@ fn the_readme_restores_a_deleted_key() {
         ("http://127.0.0.1:2379", cluster.member(0).client_url()),
     ];
     let mut lines = code_lines(&read_page("README.md"), "sh", &words);
-    // A rebuild needs several hosts, so the lanes run it from the incident page.
+    // The commands with `--host` need several hosts, so the lanes run them from the incident page.
     let incident = read_page("docs/incident.md");
-    lines.retain(|line| !(line.starts_with("rekindle rebuild ") && incident.contains(line)));
+    lines.retain(|line| !(line.contains(" --host ") && incident.contains(line)));
     lines.retain(|line| !line.starts_with("cargo "));
     let [init, agent, restore] = lines.try_into().expect("every command of the README is run");
 
