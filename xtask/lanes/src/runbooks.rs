@@ -19,6 +19,7 @@ pub const UNDO: &str = "Undo the deletion";
 pub const REVERT: &str = "Revert a change";
 pub const EARLIER_TIME: &str = "Return the cluster to an earlier time";
 pub const MEMBER_DOWN: &str = "A member is down";
+pub const HOST_LOST: &str = "A host is lost";
 pub const QUORUM_LOST: &str = "The quorum is lost";
 pub const WILL_NOT_START: &str = "etcd will not start";
 pub const ALL_HOSTS_GONE: &str = "All hosts are gone";

@@ -35,8 +35,7 @@ pub fn cluster_works(admin: &Administrator, before: &BTreeSet<String>) -> Result
     replace_pods(lab)?;
     lab.wait_for("every API server gives the same answer", || api_servers_agree(lab))?;
     admin.wait_for_backup()?;
-    let user = lab.query(AGENT, "ps -o user= -p $(systemctl show --value -p MainPID rekindle)")?;
-    ensure!(user.trim() == "rekindle", "the agent runs as {user}");
+    admin.check_service_user(AGENT)?;
     for host in HOSTS {
         let find = "find /var/lib /etc/kubernetes -maxdepth 2 -name '*.staged-*' -o -path '*/rekindle-held/*'";
         for file in lab.query(host, find)?.lines() {
@@ -64,7 +63,7 @@ pub fn wait_for_control_plane(admin: &Administrator) -> Result<()> {
 }
 
 pub fn wait_for_api_servers(lab: &Lab) -> Result<()> {
-    let servers = HOSTS.map(|host| format!("--server https://{}:6443", lab.address(host)));
+    let servers = HOSTS.map(|host| lab.server(host));
     // Without --server, kubectl uses the load balancer.
     for server in servers.iter().map(String::as_str).chain([""]) {
         lab.wait_for(&format!("kubectl {server} finds a ready API server"), || {
@@ -118,7 +117,7 @@ fn api_servers_agree(lab: &Lab) -> Result<()> {
         };
         let expected = versions(&format!("get --raw {path}"))?;
         for host in HOSTS {
-            let server = format!("--server https://{}:6443", lab.address(host));
+            let server = lab.server(host);
             let cached = versions(&format!("{server} get --raw '{path}?resourceVersion=0'"))?;
             let differing: Vec<_> = cached.symmetric_difference(&expected).collect();
             ensure!(differing.is_empty(), "host {host} differs in {path}: {differing:?}");

@@ -23,8 +23,12 @@ pub fn check(admin: &Administrator) -> Result<()> {
     ensure!(drill["booted"] == true, "the agent's drill did not start etcd: {run}");
     let binary = drill["etcd"].as_str().unwrap_or_default();
     ensure!(binary.contains(&member), "the drill used {binary}, not the container {member}");
-    if drill["atRestKeys"] != json!([{"name": "aescbc:key1", "decrypts": true}]) {
-        admin.report(format!("the agent's drill decrypted no Secret: {}", drill["atRestKeys"]));
+    let keys = drill["atRestKeys"].as_array().map_or(&[][..], Vec::as_slice);
+    if keys.is_empty() || keys.iter().any(|key| key["decrypts"] != true) {
+        admin.report(format!(
+            "the agent's drill did not decrypt the Secrets: {}",
+            drill["atRestKeys"]
+        ));
     }
     Ok(())
 }

@@ -112,8 +112,20 @@ impl Lab {
         self.path("moved").exists()
     }
 
+    /// Whether this host has a name and an address that differ from the others' pattern.
+    fn is_renamed(&self, host: Host) -> bool {
+        self.path(&format!("renamed-{host}")).exists()
+    }
+
+    /// Discards a host. Its successor gets the other of the host's two names and addresses.
+    pub fn rename(&self, host: Host) -> Result<()> {
+        self.control(&["wipe", &host.to_string()])?;
+        self.control(&["rename", &host.to_string()])
+    }
+
     pub fn name(&self, host: Host) -> String {
-        format!("{}{host}", if self.has_moved() { "node" } else { "cp" })
+        let prefix = if self.has_moved() { "node" } else { "cp" };
+        format!("{prefix}{host}{}", if self.is_renamed(host) { "-new" } else { "" })
     }
 
     /// The address of the API servers' load balancer.
@@ -122,7 +134,12 @@ impl Lab {
     }
 
     pub fn address(&self, host: Host) -> String {
-        format!("{}{host}", self.balancer())
+        format!("{}{host}", if self.is_renamed(host) { "192.168.77.3" } else { self.balancer() })
+    }
+
+    /// kubectl's flag for the API server of one host.
+    pub fn server(&self, host: Host) -> String {
+        format!("--server https://{}:6443", self.address(host))
     }
 
     /// Discards these hosts, if they exist, and boots fresh ones.
@@ -187,6 +204,14 @@ impl Lab {
     /// Runs kubectl through the load balancer.
     pub fn kubectl(&self, arguments: &str) -> Result<String> {
         self.query(OUTSIDE, &format!("kubectl --kubeconfig admin.conf {arguments}"))
+    }
+
+    /// Runs etcdctl against the first host's member, with the API servers' certificate.
+    pub fn etcdctl(&self, arguments: &str) -> Result<String> {
+        let tls = "--cacert pki/etcd/ca.crt --cert pki/apiserver-etcd-client.crt \
+                   --key pki/apiserver-etcd-client.key";
+        let endpoint = format!("https://{}:2379", self.address(HOSTS[0]));
+        self.query(OUTSIDE, &format!("etcdctl --endpoints {endpoint} {tls} {arguments}"))
     }
 
     /// Sends a signal, such as `KILL`, to the running container of a static pod.

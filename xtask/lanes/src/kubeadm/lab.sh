@@ -7,6 +7,7 @@
 #   up           start the network and the hosts, create the cluster with kubeadm, and give it a past (see past.sh)
 #   up_plain     start only the network. The hosts will have etcd's binaries, and nothing of Kubernetes.
 #   move         hosts that boot from now on are nodeN at 192.168.77.2N, behind HAProxy at 192.168.77.2
+#   rename N     host N boots as cpN-new at 192.168.77.3N from now on. A second call, or move, reverts that.
 #   on N CMD...  run CMD as root on host N
 #   join N VIA   run kubeadm join --control-plane on host N, with a token from host VIA. The host must have the files
 #                that the API server's edited manifest names.
@@ -27,9 +28,17 @@ fail() { echo "$*" >&2; exit 1; }
 
 site() { if [ -e "$lab/moved" ]; then echo 2; else echo 1; fi; }
 
-name_of() { if [ -e "$lab/moved" ]; then echo "node$1"; else echo "cp$1"; fi; }
+name_of() {
+  local name=cp$1
+  [ ! -e "$lab/moved" ] || name=node$1
+  [ ! -e "$lab/renamed-$1" ] || name+=-new
+  echo "$name"
+}
 
-address_of() { echo "$NET.$(site)$1"; }
+# Prints the digit of host N's address that precedes N.
+range_of() { if [ -e "$lab/renamed-$1" ]; then echo 3; else site; fi; }
+
+address_of() { echo "$NET.$(range_of "$1")$1"; }
 
 is_node() { [ "$1" != 9 ] && [ -e "$lab/usr/local/bin/kubeadm" ]; }
 
@@ -197,7 +206,7 @@ boot() {
   setsid "$self" _power_on "$n" </dev/null >"$lab/$n.log" 2>&1 &
   wait_for 60 running "$n"
   # A new host keeps the MAC address, because the others have cached it.
-  on 0 ip link add "v$n" type veth peer name eth0 address "02:00:00:00:0$(site):0$n" netns "$(running "$n")"
+  on 0 ip link add "v$n" type veth peer name eth0 address "02:00:00:00:0$(range_of "$n"):0$n" netns "$(running "$n")"
   on 0 ip link set "v$n" master br0 up
   wait_for 120 grep -qx systemd "/proc/$(running "$n")/comm"
   wait_for 120 on "$n" ssh localhost true
@@ -286,7 +295,7 @@ defaults
 END
   for site in 1 2; do
     printf '%s\n' "listen site$site" "  bind $NET.$site:6443"
-    for n in 1 2 3; do echo "  server host$n $NET.$site$n:6443 check check-ssl verify none inter 3s rise 1"; done
+    for n in {"$site",3}{1,2,3}; do echo "  server host$n $NET.$n:6443 check check-ssl verify none inter 3s rise 1"; done
   done >>"$lab/haproxy.cfg"
   PATH=$lab/usr/local/bin:$lab/usr/sbin:$HOST_PATH
   is_node 1 && LD_LIBRARY_PATH=$(echo "$lab"/usr/lib/*-linux-gnu) haproxy -db -f "$lab/haproxy.cfg" &
@@ -409,7 +418,8 @@ up() {
 case ${1:-} in
   up | up_plain | on | join) "$@" ;;
   boot) boot_all "${@:2}" ;;
-  move) touch "$lab/moved" ;;
+  move) touch "$lab/moved" && rm -f "$lab"/renamed-* ;;
+  rename) rm "$lab/renamed-$2" 2>/dev/null || touch "$lab/renamed-$2" ;;
   wipe)
     power_off "$2"
     on 0 ip link del "v$2" 2>/dev/null || true # The kernel may have removed it with the namespace.
@@ -429,5 +439,5 @@ case ${1:-} in
     exec unshare --mount --net --pid --uts --ipc --cgroup --fork --kill-child "$self" _host "$2"
     ;;
   _host) run_host "$2" ;;
-  *) fail "usage: lab.sh up | up_plain | move | on N CMD... | join N VIA | wipe N | boot N... | down" ;;
+  *) fail "usage: lab.sh up | up_plain | move | rename N | on N CMD... | join N VIA | wipe N | boot N... | down" ;;
 esac

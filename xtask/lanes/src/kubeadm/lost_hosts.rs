@@ -1,4 +1,4 @@
-//! Scenarios in which hosts are replaced by new ones with the same name and address.
+//! Scenarios in which hosts are replaced by hand, by new ones with the same name and address.
 
 use anyhow::{Result, ensure};
 
@@ -41,7 +41,7 @@ pub fn all(admin: &Administrator) -> Result<String> {
         admin.confirm(host, &restore)?;
     }
     for host in HOSTS {
-        admin.lab.run(host, "systemctl start kubelet.service")?;
+        admin.lab.run(host, "systemctl enable --now kubelet.service")?;
     }
     finish(admin, &HOSTS)?;
     Ok("three new hosts were restored from the archive and the recovery key".to_owned())

@@ -61,7 +61,7 @@ pub fn with_new_names(admin: &Administrator) -> Result<String> {
         "test -e /var/lib/etcd/member/snap/db",
         "grep -q registered /var/lib/rekindle-rebuild.json",
     ] {
-        rebuild::kill_when(admin, &command, condition)?;
+        rebuild::kill_when(admin, BASTION, &command, condition)?;
     }
     let printed = rebuild::finish(admin, &command)?;
     for left in ["Load balancer", "local-disk", "witness/bare"] {

@@ -10,7 +10,7 @@ use super::lab::{HOSTS, Host, Lab, Outcome};
 use super::messages;
 use crate::runbooks::{self, ARCHIVE, CHECK, CONFIG};
 
-/// The host that has the configuration and runs the agent. It is kubeadm's first node.
+/// The host that always has a configuration and runs an agent. It is kubeadm's first node.
 pub const AGENT: Host = 1;
 /// The name of the recovery key, in the lab's directory and in root's home directory.
 pub const RECOVERY_KEY: &str = "recovery-key.txt";
@@ -97,7 +97,24 @@ impl<'a> Administrator<'a> {
         Ok(())
     }
 
-    /// Saves the files of the hosts that have no agent, as docs/host-files.md describes.
+    /// Runs `init` and starts the agent. A further host first gets the key, as docs/start.md describes.
+    pub fn set_up_agent(&self, host: Host) -> Result<()> {
+        if host != AGENT {
+            let key = format!("{}:/etc/rekindle/identity.txt", self.lab.address(AGENT));
+            self.lab.run(host, &format!("mkdir -p /etc/rekindle; scp -p {key} /etc/rekindle"))?;
+        }
+        self.start_agent(host, &self.confirm(host, &format!("rekindle init {ARCHIVE}"))?)
+    }
+
+    /// Checks that the agent runs, and not as root.
+    pub fn check_service_user(&self, host: Host) -> Result<()> {
+        let owner = "ps -o user= -p $(systemctl show --value -p MainPID rekindle)";
+        let user = self.lab.query(host, owner)?;
+        ensure!(user.trim() == "rekindle", "the agent on host {host} runs as {user}");
+        Ok(())
+    }
+
+    /// Saves the files of the other hosts, as docs/host-files.md describes.
     pub fn save_files(&self) -> Result<()> {
         let [save] = runbooks::section_commands("host-files", "Save", &[])?;
         for host in HOSTS.into_iter().filter(|host| *host != AGENT) {

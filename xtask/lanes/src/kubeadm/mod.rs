@@ -2,6 +2,7 @@
 //!
 //! Each printed line reports an observed result. The lane stops at the first scenario that fails.
 
+mod at_rest;
 mod checks;
 mod deletion;
 mod drill;
@@ -13,9 +14,11 @@ mod lost_site;
 mod maintenance;
 pub mod manual;
 mod messages;
+mod new_hosts;
 mod past;
 pub mod probes;
 pub mod rebuild;
+pub mod replace;
 mod start;
 
 use std::fs;
@@ -58,10 +61,13 @@ order:
   by-hand       the same with a script of the usual manual procedure, for comparison
   rollback      a finished return to an earlier time is rolled back; a new pod starts on every node without further help
   certificates  kubeadm renews all certificates
-  first-node    the first node is gone, with its agent
+  first-node    the first node is gone, with its agent, and is restored by hand
   all-nodes     all nodes are gone, and are restored by hand
   rejoin        the first node runs kubeadm reset, and joins again
   undo          a namespace with running pods is deleted, a Deployment is deleted, and one is changed
+  same-name     every host gets an agent; the second is gone, and `rekindle replace --host` replaces it under constant writes
+  new-name      the same with a new name and address, after a rotation of the encryption key, and killed once
+  grow-back     two nodes are gone; `recover` excludes them, and `replace --host` adds two new ones under constant writes
   same-site     all nodes are gone; measures the time until kubectl writes, with a script and then with `rekindle rebuild`
   new-site      `rekindle rebuild` with new names, addresses and endpoint, killed three times. It must be the last scenario
 
@@ -82,7 +88,7 @@ const START: &str = "start";
 /// The only scenario in which a member starts an empty cluster.
 const BEFORE_FIX: &str = "before-fix";
 
-const SCENARIOS: [(&str, Scenario); 15] = [
+const SCENARIOS: [(&str, Scenario); 18] = [
     (BEFORE_FIX, lost_disks::all_before_fix),
     ("one-disk", lost_disks::one),
     ("two-disks", lost_disks::two),
@@ -97,6 +103,10 @@ const SCENARIOS: [(&str, Scenario); 15] = [
     // After the restore of the hosts, this also shows that kubeadm finds all its files.
     ("rejoin", maintenance::reset_and_join),
     ("undo", deletion::undo),
+    // The scenarios above expect the first names, and an agent only on the first host.
+    ("same-name", new_hosts::with_same_name),
+    ("new-name", new_hosts::with_new_name),
+    ("grow-back", new_hosts::grow_back),
     ("same-site", lost_site::with_same_names),
     ("new-site", lost_site::with_new_names),
 ];

@@ -2,29 +2,21 @@
 
 use anyhow::{Result, ensure};
 
-use super::lab::{HOSTS, OUTSIDE};
+use super::at_rest;
+use super::lab::HOSTS;
 use super::manual::{AGENT, Administrator};
 use crate::runbooks::{ARCHIVE, CONFIG};
 
 /// Files without which a host cannot be rebuilt.
-const NEEDED: [&str; 3] = [
-    "/etc/kubernetes/pki/ca.key",
-    "/srv/kubernetes/encryption/providers.yaml",
-    "/etc/audit-policy/policy.yaml",
-];
+const NEEDED: [&str; 3] =
+    ["/etc/kubernetes/pki/ca.key", at_rest::PROVIDERS, "/etc/audit-policy/policy.yaml"];
 const AUDIT_LOG: &str = "/var/log/kubernetes/audit/audit.log";
 /// The database in the copy of etcd's data that an upgrade leaves.
 const OLD_DATABASE: &str = "/etc/kubernetes/tmp/kubeadm-backup-etcd-*/etcd/member/snap/db";
 
 pub fn check(admin: &Administrator) -> Result<()> {
     let lab = admin.lab;
-    let get = format!(
-        "etcdctl --endpoints https://{}:2379 --cacert pki/etcd/ca.crt \
-         --cert pki/apiserver-etcd-client.crt --key pki/apiserver-etcd-client.key \
-         get /registry/secrets/shop/password",
-        lab.address(AGENT)
-    );
-    let stored = lab.query(OUTSIDE, &get)?;
+    let stored = lab.etcdctl("get /registry/secrets/shop/password")?;
     ensure!(stored.contains("k8s:enc:aescbc:v1:key1:"), "the Secret is not encrypted at rest");
     for host in HOSTS {
         lab.run(host, &format!("test -s {AUDIT_LOG}"))?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
@@ -37,6 +37,24 @@ pub fn observe<T, R: Send>(
         let results = prober.join().map_err(|_| anyhow!("the probe panicked"))?;
         Ok((result?, results))
     })
+}
+
+/// Runs `work` while a client repeats `write`, which returns the name of what it has created.
+/// Afterwards, `list` must have every name that was acknowledged. Returns their number too.
+pub fn keeps_writes<T>(
+    write: impl Fn() -> Result<String> + Sync,
+    list: impl FnOnce() -> Result<BTreeSet<String>>,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<(T, usize)> {
+    let (result, writes) = observe(write, work)?;
+    let attempts = writes.len();
+    let acknowledged: BTreeSet<_> = writes.into_iter().flatten().collect();
+    let count = acknowledged.len();
+    ensure!(count > attempts / 2, "only {count} of {attempts} writes were acknowledged");
+    let stored = list()?;
+    let lost: Vec<_> = acknowledged.difference(&stored).collect();
+    ensure!(lost.is_empty(), "acknowledged writes were lost: {lost:?}");
+    Ok((result, count))
 }
 
 /// Runs `work`, and returns the IDs of the members that answered from an empty cluster meanwhile.

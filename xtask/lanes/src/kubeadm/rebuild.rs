@@ -37,8 +37,8 @@ pub fn is_refused(admin: &Administrator, command: &str, reasons: &[&str]) -> Res
     Ok(())
 }
 
-/// Starts `command`, and kills it when the shell command `condition` succeeds on the second host.
-pub fn kill_when(admin: &Administrator, command: &str, condition: &str) -> Result<()> {
+/// Starts `command` on `host`, and kills it when the shell command `condition` succeeds on the second host.
+pub fn kill_when(admin: &Administrator, host: Host, command: &str, condition: &str) -> Result<()> {
     let watch = format!(
         "ssh -n {} 'until {condition}; do sleep 0.05; done' &>/dev/null",
         admin.lab.address(HOSTS[1])
@@ -46,7 +46,7 @@ pub fn kill_when(admin: &Administrator, command: &str, condition: &str) -> Resul
     let line = format!(
         "trap 'cat killed.log' EXIT; {command} --yes &>killed.log & pid=$!; {watch} & wait -n; kill -KILL $pid"
     );
-    admin.lab.run(BASTION, &line).map(drop)
+    admin.lab.run(host, &line).map(drop)
 }
 
 /// Runs `command` to its end, and returns what it has printed.

@@ -1,29 +1,27 @@
-//! Rebuilds three members with TLS. They need addresses of their own, so they run on the hosts of the `kubeadm` lane.
+//! Loses the hosts of the cluster with TLS, and rebuilds them.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use xtask::interrupt::Interrupt;
 use xtask::packages;
 
-use crate::kubeadm::lab::{BASTION, HOSTS, Host, Lab, OUTSIDE, SPARE};
+use super::lost_host;
+use super::tls_cluster::{DATA, configure, etcdctl, fresh_hosts, set_up};
+use crate::kubeadm::lab::{BASTION, HOSTS, Lab, SPARE};
 use crate::kubeadm::manual::{AGENT, Administrator, RECOVERY_KEY, line_of};
 use crate::kubeadm::{probes, rebuild};
 use crate::runbooks::{self, ARCHIVE};
 
-const DATA: &str = "/var/lib/etcd/default";
-
 pub fn run(rekindle: PathBuf, keep: Option<&Path>, interrupt: Interrupt) -> Result<()> {
     packages::require_root("the test hosts require root")?;
     let lab = Lab::open_plain("etcd-3.4", keep, interrupt)?;
-    fs::write(lab.path("members.sh"), include_str!("members.sh"))?;
-    lab.run(OUTSIDE, "bash members.sh issue client 127.0.0.2")?;
     let admin = Administrator::new(&lab, rekindle);
     let client =
         || etcdctl(&lab, "put /busy/$RANDOM x").and_then(|_| etcdctl(&lab, "del --prefix /busy/1"));
     let scenarios = || {
         set_up(&admin)?;
+        println!("{:<12} {}", "lost-host", lost_host::at_same_address(&admin)?);
         println!("{:<12} {}", "same-site", at_same_addresses(&admin)?);
         println!("{:<12} {}", "new-site", at_new_addresses(&admin)?);
         println!("{:<12} {}", "one-host", on_this_host(&admin)?);
@@ -33,52 +31,6 @@ pub fn run(rekindle: PathBuf, keep: Option<&Path>, interrupt: Interrupt) -> Resu
     let faults = admin.faults.take();
     ensure!(faults.is_empty(), "{}", faults.join("\n"));
     Ok(())
-}
-
-fn etcdctl(lab: &Lab, arguments: &str) -> Result<String> {
-    let endpoints = HOSTS.map(|host| format!("https://{}:2379", lab.address(host))).join(",");
-    let tls = "--cacert ca.crt --cert client.crt --key client.key";
-    lab.query(OUTSIDE, &format!("etcdctl --endpoints {endpoints} {tls} {arguments}"))
-}
-
-/// Boots hosts with etcd's package, whose user gets the ID `user`.
-fn fresh_hosts(admin: &Administrator, hosts: &[Host], user: u32) -> Result<()> {
-    rebuild::fresh_hosts(admin, hosts)?;
-    for host in hosts {
-        admin.lab.run(OUTSIDE, &format!("bash members.sh install_package {host} {user}"))?;
-    }
-    Ok(())
-}
-
-fn configure(lab: &Lab, host: Host) -> Result<String> {
-    lab.run(OUTSIDE, &format!("bash members.sh configure {host} {}", lab.balancer()))
-}
-
-/// Starts the cluster, with an agent on every host.
-fn set_up(admin: &Administrator) -> Result<()> {
-    let lab = admin.lab;
-    fresh_hosts(admin, &HOSTS, 901)?;
-    for host in HOSTS {
-        configure(lab, host)?;
-        lab.run(
-            host,
-            &format!("systemctl stop etcd; rm -r {DATA}; systemctl start --no-block etcd"),
-        )?;
-    }
-    lab.wait_for("all members are healthy", || etcdctl(lab, "endpoint health"))?;
-    for host in HOSTS {
-        if host != AGENT {
-            lab.run(
-                host,
-                "mkdir /etc/rekindle; scp -p cp1:/etc/rekindle/identity.txt /etc/rekindle",
-            )?;
-        }
-        admin.start_agent(host, &admin.confirm(host, &format!("rekindle init {ARCHIVE}"))?)?;
-    }
-    let key =
-        lab.query(AGENT, &format!("cd /etc/rekindle; cat {RECOVERY_KEY}; rm {RECOVERY_KEY}"))?;
-    fs::write(lab.path(RECOVERY_KEY), key)?;
-    rebuild::prepare_bastion(admin)
 }
 
 /// Writes `mark`, and waits until the archive has it. It must still be there after `disaster`.
@@ -118,8 +70,8 @@ fn at_new_addresses(admin: &Administrator) -> Result<String> {
         for host in HOSTS {
             configure(lab, host)?;
         }
-        rebuild::kill_when(admin, &command, "test -e /var/lib/rekindle-rebuild.json")?;
-        rebuild::kill_when(admin, &command, &format!("ls -d {DATA}.fenced-*"))?;
+        rebuild::kill_when(admin, BASTION, &command, "test -e /var/lib/rekindle-rebuild.json")?;
+        rebuild::kill_when(admin, BASTION, &command, &format!("ls -d {DATA}.fenced-*"))?;
         rebuild::finish(admin, &command).map(|_| command)
     })?;
     check(admin, &command)?;

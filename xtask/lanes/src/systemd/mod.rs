@@ -6,11 +6,13 @@
 pub mod deployment;
 mod init;
 pub mod layouts;
+mod lost_host;
 mod lost_site;
 pub mod machine;
 mod recover;
 mod start;
 mod steps;
+mod tls_cluster;
 
 use std::fs;
 use std::path::PathBuf;
@@ -48,8 +50,9 @@ etcd's password and certificates. Every job must still succeed. --start runs onl
 Then boots one machine for each unit layout in docs/deployments.md, and backs up and recovers its etcd without flags.
 --layouts runs only this part.
 
-Then loses three hosts of etcd 3.4 with TLS, and rebuilds them: at the same addresses, at new ones with the command
-killed twice, and on one host. --rebuild runs only this part. It has the requirements of `cargo xtask kubeadm`, and its --keep.
+Then replaces one of three hosts of etcd 3.4 with TLS, under constant writes. Loses all three, and rebuilds them: at the same
+addresses, at new ones with the command killed twice, and on one host. --rebuild runs only this part. It has the requirements
+of `cargo xtask kubeadm`, and its --keep.
 
 --rekindle tests FILE instead of building a binary.
 
