@@ -71,6 +71,10 @@ pub enum GapKind {
     KeyMismatch,
     /// Kubernetes's CA in the files is not the one in etcd's data.
     OtherCa,
+    /// A certificate without which etcd does not start has expired.
+    Expired,
+    /// The agent's configuration was left out, because it contains a secret.
+    ConfigNotSaved,
     /// A kind that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -95,6 +99,11 @@ impl Gap {
             GapKind::OtherCa => {
                 format!("on host {host}, install the CA that the cluster uses. Then run ")
             }
+            GapKind::Expired => format!("on host {host}, renew the certificate. Then run "),
+            GapKind::ConfigNotSaved => format!(
+                "on host {host}, move each password, token and chat URL to a file of its own, and \
+                 write {{file: PATH}} in its place. Then run "
+            ),
             GapKind::Corrupt | GapKind::Unknown => format!("on host {host}, run "),
         }
     }

@@ -37,4 +37,4 @@ mod test_history;
 mod test_host;
 pub mod volume_restore;
 
-pub use engine::{RebuildOptions, RebuildReport, rebuild};
+pub use engine::{NewHostOptions, RebuildOptions, RebuildReport, rebuild};

@@ -39,6 +39,7 @@ pub(crate) mod input {
     pub(crate) const MEMBER_URL: Input = Input::new("MEMBER-URL", "the member's client URL");
     pub(crate) const NAME: Input = Input::new("NAME", "the member's name");
     pub(crate) const NAMESPACE: Input = Input::new("NAMESPACE", "the namespace of etcd's pods");
+    pub(crate) const NEW_HOST: Input = Input::new("ADDRESS", "the ssh destination of the new host");
     pub(crate) const NEW_KEY_FILE: Input =
         Input::new("NEW-KEY-FILE", "the path for the archive's new private key");
     pub(crate) const OTHER_MEMBERS: Input =
@@ -116,6 +117,7 @@ actions! {
     StartMember: "start the member with its existing data",
     Replace: "replace the host's member, or finish its replacement",
     ReplaceOther: "replace the host's member",
+    ReplaceHost: "replace the lost host with a fresh one",
     ReplaceRollback: "roll back the unfinished replacement",
     ReplaceSeparated: "return the separated member to the original cluster",
     JoinNewer: "make the host a member of the cluster that has replaced its own",
@@ -206,6 +208,7 @@ impl Action {
                 | Self::MemberUpdate
                 | Self::Replace
                 | Self::ReplaceOther
+                | Self::ReplaceHost
                 | Self::ReplaceRollback
                 | Self::ReplaceSeparated
                 | Self::JoinNewer

@@ -103,7 +103,9 @@ pub(super) fn insert(
     };
     let connects =
         row.has(Trait::ChangesCluster) || invocation.positionals.iter().any(|it| it == LIVE_SOURCE);
-    let variable = overriding_variable(env, &cluster).filter(|_| connects || !needs_file);
+    let variable = overriding_variable(env, &cluster).filter(|name| {
+        (connects || !needs_file) && !(replaces_host(invocation) && name == "REKINDLE_IDENTITY")
+    });
     if let Some(other) = flag.or(variable) {
         let why = format!(
             "{path} and its backups are not used, because {other} may select another cluster"
@@ -146,8 +148,16 @@ fn names_missing_file(invocation: &Invocation) -> bool {
         || (invocation.command != "undo" && (text.contains('@') || is_snapshot))
 }
 
+/// Whether the command is `replace --host`, which needs the configured archive, and not this host's member.
+fn replaces_host(invocation: &Invocation) -> bool {
+    invocation.command == "replace" && invocation.has_flag("host")
+}
+
 /// A flag that describes a cluster, a member or a store.
 fn overriding_flag(invocation: &Invocation) -> Option<String> {
+    if replaces_host(invocation) {
+        return None;
+    }
     // The hosts that `recover` is given may belong to any cluster.
     let names_hosts = invocation.command == "recover"
         && invocation.positionals.is_empty()
@@ -238,7 +248,9 @@ fn choose_cluster<'a>(
         context.is_ok_and(|context| is_configured_member(&context, is_only))
     };
     let clusters = clusters.filter(|cluster| is_only || cluster.names_local_etcd());
-    let clusters = clusters.filter(|it| invocation.command != "replace" || is_same_member(it));
+    let clusters = clusters.filter(|it| {
+        invocation.command != "replace" || replaces_host(invocation) || is_same_member(it)
+    });
     clusters.min_by_key(|cluster| cluster.archives.is_empty())
 }
 

@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::listed("recover", RESTORE, "Recover a cluster that has lost members or data")
         .archive(IfBackupIsChosen)
         .traits(&[UsesDefaultConfig, ChangesCluster]),
-    Row::listed("replace", RESTORE, "Replace this host's failed member")
+    Row::listed("replace", RESTORE, "Replace a failed member or a lost host")
         .traits(&[UsesDefaultConfig, ChangesCluster]),
     Row::listed("rebuild", RESTORE, "Rebuild a lost site on fresh hosts").archive(Only),
     Row::listed("salvage", RESTORE, "Recover what is readable from a corrupt database"),

@@ -210,6 +210,8 @@ findings! {
     Unasked: Urgent, "Member cannot be checked";
     /// A restore into the data directory has not finished.
     Unfinished: Urgent, "Restore is not finished";
+    /// A rebuild of this host has not finished.
+    UnfinishedRebuild: Urgent, "Rebuild is not finished";
     /// A member's data was not compared with the others'.
     Unhashed: Warning, "Member data was not compared";
     /// The member list is unavailable.

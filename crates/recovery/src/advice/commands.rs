@@ -75,6 +75,9 @@ impl Advisor<'_> {
             }
             Action::Replace => self.replace().inputs(self.member_flags()),
             Action::ReplaceOther => self.replace(),
+            Action::ReplaceHost => (self.connected("replace"))
+                .input(value_flag("name", known_or(member.map(|it| &*it.name), input::NAME)))
+                .input(value_flag("host", input::NEW_HOST)),
             Action::ReplaceRollback => self.replace().inputs(self.member_flags()).arg("--rollback"),
             Action::ReplaceSeparated => {
                 let peers =

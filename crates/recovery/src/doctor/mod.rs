@@ -11,6 +11,7 @@ mod host_files;
 mod local_member;
 mod other_hosts;
 mod peer_ports;
+mod rebuild;
 mod report;
 mod second_cluster;
 mod stopped_member;
@@ -186,6 +187,8 @@ pub fn diagnose(
     }
     examination.check_host_files(context, &options.keys);
     examination.check_reset(context, &options.keys, &observed);
+    examination.offer_new_hosts(context, &observed);
+    examination.check_rebuild(&observed);
     let findings = &mut examination.findings;
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));

@@ -18,6 +18,7 @@ mod survey;
 mod world;
 
 use crate::etcd_calls::ClusterView;
+use crate::plan::recover::Voter;
 pub(crate) use backup::Backup;
 pub(crate) use goal::{Goal, Intent};
 pub use options::{
@@ -25,7 +26,8 @@ pub use options::{
 };
 use plan::{NoPlan, Objection, Outcome, Plan, PlanReport, Reason, Refusal};
 pub(crate) use real::{RealWorld, probe_hosts, recall, with_other_members};
-pub use rebuild::{RebuildOptions, RebuildReport, rebuild};
+pub(crate) use rebuild::replace_host;
+pub use rebuild::{NewHostOptions, RebuildOptions, RebuildReport, rebuild};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::report::{Field, Report};
@@ -108,6 +110,22 @@ fn preview_replacement(
     let transient = objections.iter().map(|it| &it.failure).find(|it| it.code == Code::Transient);
     let unknown = survey.failed_query().or(transient);
     unknown.map_or(Replacement::Refused, |failure| Replacement::Unknown(failure.message.clone()))
+}
+
+/// Refuses what `replace` would refuse on a host that has the settings of `member`, and no data. Changes nothing.
+fn ensure_can_replace(
+    world: &dyn World,
+    ui: &Context,
+    goal: &Goal,
+    cluster: &ClusterView,
+    member: Voter,
+) -> Result<(), Failure> {
+    let mut survey = Survey::of_cluster(world, cluster.clone());
+    survey.add_future_host(member);
+    let planned = decide(world, ui, &mut survey, &goal.with_intent(Intent::Replace))?;
+    planned
+        .map(drop)
+        .map_err(|refusal| refusal.into_failure(|remedy| world.advise(remedy, cluster)))
 }
 
 /// Runs the planner, and adds to the survey each fact that it asks for.

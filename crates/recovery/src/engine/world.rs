@@ -118,6 +118,8 @@ pub(crate) enum OnInterrupt {
     RollBack,
     /// No call fails because of an interrupt any more, whether it is pending or still to come.
     Finish,
+    /// The command ends after the current step, and a repetition continues it.
+    Stop,
 }
 
 /// Everything outside the engine.

@@ -135,14 +135,6 @@ impl ServiceManager {
         }
     }
 
-    /// Adds the unit's state and the command that shows its log to the message of a timeout.
-    pub(crate) fn with_unit_state(&self, message: String) -> String {
-        match self {
-            Self::Systemd { unit } => format!("{message}\n{}", log_advice(unit, self.unit_state())),
-            Self::Command { .. } | Self::StaticPod { .. } => message,
-        }
-    }
-
     /// The directories in which [`Self::stop`], and [`Self::start`] with `settings`, create files.
     pub(crate) fn written_directories(&self, settings: &StartSettings) -> Vec<PathBuf> {
         let parent = |path: &Path| path.parent().map(Path::to_owned);

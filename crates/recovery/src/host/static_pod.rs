@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 const DEPENDENT_MANIFESTS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
 
-const KUBELET_UNIT: &str = "kubelet.service";
+pub(super) const KUBELET_UNIT: &str = "kubelet.service";
 
 /// The control-plane manifests that are currently in the directory of stopped pods.
 pub(crate) fn held_manifests(manifest: &Path) -> Vec<PathBuf> {

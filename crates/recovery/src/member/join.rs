@@ -8,7 +8,7 @@ use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::time::new_operation_id;
-use rekindle_protocol::exit::Code;
+use rekindle_os::advice;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -110,10 +110,10 @@ impl Joiner<'_> {
         while !local.is_running_as(expected)? {
             check_exit().map_err(|failure| local.stop_if_unidentified(failure))?;
             if Instant::now() >= deadline {
-                let seconds = self.timeout.as_secs();
-                let message = format!("{}: etcd did not start within {seconds} s", local.name);
-                let failure = Failure::new(Code::Failed, local.host.with_unit_state(message))
-                    .remedy("check etcd's log, then run the same command again to resume");
+                let failure = local.host.start_timeout(&local.name, self.timeout);
+                let remedy =
+                    advice!(failure.remedy.clone().unwrap_or_default(), advice::run_again());
+                let failure = failure.remedy(remedy);
                 return Err(local.stop_if_unidentified(failure));
             }
             self.calls.sleep(POLL_INTERVAL)?;

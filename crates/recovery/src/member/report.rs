@@ -4,6 +4,7 @@ use super::addresses::OldAddress;
 use super::data_dir::{self, DataDirState, MemberDataReport};
 use super::fault::DataFault;
 use super::features::Features;
+use super::rebuild::RebuildRecord;
 use super::record::Record;
 use super::steps::{data_paths, holder_id};
 use super::{
@@ -183,6 +184,9 @@ pub struct HostReport {
     /// Some of the deletions after the last of `writes`. Version 0.2.0 reports none, and would take them for puts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deletions: Vec<Write>,
+    /// The rebuild that has set up this host. Version 0.3.0 reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rebuild: Option<RebuildRecord>,
 }
 
 impl HostReport {
@@ -355,6 +359,7 @@ pub(crate) fn inspect_host(
         set_aside,
         writes,
         deletions,
+        rebuild: RebuildRecord::read(Some(&local.paths.data_dir)),
         is_disk_full: super::built::is_disk_full(local),
         chosen_backup: record.chosen.map(BackupLabel::from),
         participants: record.participants,

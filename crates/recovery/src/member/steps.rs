@@ -417,9 +417,7 @@ fn start_and_identify(
             return Ok(exited);
         }
         if Instant::now() >= deadline {
-            let message = format!("{}: etcd did not start within {timeout:?}", local.name);
-            let failure = Failure::new(Code::Failed, local.host.with_unit_state(message));
-            return Ok(Err(failure.remedy("check etcd's log on that host")));
+            return Ok(Err(local.host.start_timeout(&local.name, timeout)));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

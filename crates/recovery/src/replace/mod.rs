@@ -1,9 +1,11 @@
-//! `rekindle replace`: replaces this host's member while the other members keep the quorum.
+//! `rekindle replace`: replaces this host's member, or a lost host, while the other members keep the quorum.
 
 #[cfg(test)]
 mod tests;
 
-use crate::engine::{Goal, Intent, RealWorld, RecoverOptions, RecoveryReport};
+use crate::engine::{
+    self, Goal, Intent, NewHostOptions, RealWorld, RebuildReport, RecoverOptions, RecoveryReport,
+};
 use crate::member::MemberOptions;
 use clap::Args;
 use rekindle_config::parse_duration;
@@ -39,9 +41,29 @@ pub struct ReplaceOptions {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    /// The fresh host that takes the place of a lost one.
+    #[command(flatten)]
+    pub new_host: NewHostOptions,
     /// How to reach the cluster.
     #[command(flatten)]
     pub connect: ConnectOptions,
+}
+
+/// Prepares a fresh host with the saved files of a lost one, and replaces that host's member. With
+/// `prints_report`, the plan goes to standard error.
+///
+/// # Errors
+/// The replacement is unsafe, is declined, or a step fails. The same command then continues it.
+pub fn replace_host(
+    context: &Context,
+    options: &ReplaceOptions,
+    prints_report: bool,
+) -> Result<RebuildReport, Failure> {
+    engine::replace_host(
+        context,
+        Goal { prints_report, ..options.clone().into() },
+        &options.new_host,
+    )
 }
 
 /// Replaces this host's member with a new one, or resumes an interrupted replacement. With
@@ -62,6 +84,7 @@ impl From<ReplaceOptions> for Goal {
     fn from(given: ReplaceOptions) -> Self {
         let ReplaceOptions {
             member,
+            new_host: _,
             catch_up,
             ready_timeout,
             undo,

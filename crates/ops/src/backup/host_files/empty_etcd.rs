@@ -10,6 +10,7 @@ use crate::local_etcd::{LocalEtcd, from_manifest, member_unit, unit_names};
 use crate::runtime::error::Failure;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_config::static_pod::held_path;
+use rekindle_os::command::ShellCommand;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -101,14 +102,21 @@ impl Holds {
             return Ok(held);
         }
         hold::reload_units()?;
+        let mut to_enable = Vec::new();
         for unit in &self.units {
             if let Some(data_dir) = unit.empty_data_dir() {
                 hold::hold_unit(&unit.name, Some(&data_dir))?;
                 report(format!("the drop-in {HOLD_DROP_IN} keeps {} from starting", unit.name));
+                to_enable.push(&unit.name);
             } else {
                 hold::release_unit(&unit.name)?;
             }
         }
+        // The link that enables a unit is not among the saved files.
+        held.extend(to_enable.into_iter().map(|unit| {
+            let enable = ShellCommand::new("systemctl").args(["enable", unit]);
+            format!("To start etcd at each boot, run `{enable}`")
+        }));
         hold::reload_units().map(|()| held)
     }
 }

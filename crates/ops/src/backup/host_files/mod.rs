@@ -29,7 +29,10 @@ pub(crate) use read_back::summary;
 pub use read_back::{check_configured, gap_advice};
 pub use restore::{RestoreFilesOptions, install_files, restore};
 pub use save::{SaveFilesOptions, save};
-pub use site::{OldHost, Site, SiteObjects};
+pub use site::{
+    CertificateFile, KUBELET_CONFIG, KUBELET_PKI, Kubeadm, OldHost, SUPER_ADMIN_CONF, Site,
+    SiteObjects,
+};
 
 /// This machine's host name, under which its files are saved by default.
 pub fn local_hostname() -> String {

@@ -193,6 +193,7 @@ impl<'a> Reader<'a> {
         ClusterFacts {
             members: self.members.clone().or_else(archived).unwrap_or_default(),
             values: data.map(|data| data.values.iter().filter_map(decode).collect()),
+            time: crate::runtime::time::now(),
         }
     }
 

@@ -6,7 +6,8 @@ use crate::share::{IS, share_with_verb};
 
 /// Findings that come before a repair of the members, most important first. The repair would fail,
 /// or an administrator must decide which data to keep.
-const PREREQUISITES: [FindingKind; 21] = [
+const PREREQUISITES: [FindingKind; 22] = [
+    FindingKind::UnfinishedRebuild,
     FindingKind::FilesGone,
     FindingKind::DataNotPersistent,
     FindingKind::Fenced,
@@ -48,7 +49,9 @@ pub(crate) fn conclude(
     is_only_member: bool,
 ) -> Verdict {
     let state = describe_cluster(observed, is_only_member);
-    let find = |kind: &FindingKind| findings.iter().find(|finding| finding.kind == *kind);
+    let is_noted =
+        |it: &Finding| it.kind == FindingKind::UnfinishedRebuild && it.severity != Severity::Urgent;
+    let find = |kind: &FindingKind| findings.iter().find(|it| it.kind == *kind && !is_noted(it));
     if let Some(finding) = PREREQUISITES.iter().find_map(find) {
         return Verdict::of(finding);
     }

@@ -1,11 +1,12 @@
-//! Executes the plan of a rebuild. Each host records how far it has come, so nothing is rolled back.
+//! Executes the plan of a rebuild, or of a host's replacement. Each host records how far it has come, so nothing is rolled back.
 
 use super::Permit;
 use crate::engine::plan::ApiServers;
-use crate::engine::rebuild::{Observed, Plan, Step};
-use crate::engine::world::{World, all_or_first_failure, for_each};
+use crate::engine::rebuild::{Observed, Plan, Step, observe};
+use crate::engine::world::{HostChange, OnInterrupt, World, all_or_first_failure, for_each};
 use crate::engine::{self, RealWorld, RecoveryReport};
 use crate::etcd_calls::ClusterView;
+use crate::member::HostStep;
 use crate::member::rebuild::{AgentStart, AgentState, Files, Progress, Request, Stage};
 use rekindle_archive::{Identity, Recipient, RekeyRequest};
 use rekindle_ops::access::archive::open_archive;
@@ -32,6 +33,7 @@ pub(in crate::engine) fn rebuild(
     ui: &Context,
     plan: &Plan<'_>,
 ) -> Result<Observed, Failure> {
+    world.on_interrupt(OnInterrupt::Stop);
     let began = world.elapsed();
     let mut run = Rebuild { world, ui, plan, cluster: None, observed: Observed::default() };
     let done = plan.steps.iter().zip(1..).try_for_each(|(step, number): (_, u32)| {
@@ -40,11 +42,14 @@ pub(in crate::engine) fn rebuild(
     });
     done.and_then(|()| run.accept()).map_err(|failure| {
         let first = failure.remedy.clone().map(|remedy| advice!(remedy, ". Then "));
+        let (operation, command) = plan.names();
         let remedy = advice!(
             first.unwrap_or_default(),
-            "run the same `rekindle rebuild` command again. It continues the rebuild"
+            format!(
+                "run the same `rekindle {command}` command again. It continues the {operation}"
+            )
         );
-        failure.remedy(remedy).with_progress("the rebuild has not finished")
+        failure.remedy(remedy).with_progress(&format!("the {operation} has not finished"))
     })?;
     Ok(Observed { took: world.elapsed().saturating_sub(began), ..run.observed })
 }
@@ -59,22 +64,22 @@ impl Rebuild<'_> {
                 let requests: Result<Vec<_>, _> =
                     (0..hosts.len()).map(|at| plan.installation(at, &key)).collect();
                 let requests = requests?;
-                self.advance(|at| {
+                self.advance(Stage::Installed, |at| {
                     (!hosts[at].has_reached(Stage::Installed))
                         .then(|| Request::Install(requests[at].clone().into()))
                 })
             }
             Step::Restore => self.restore(),
-            Step::RegisterNodes => self.advance(|at| {
-                Some(Request::AdoptNode {
-                    api: plan.api(at)?,
-                    old_name: plan.survey.old_host(&hosts[at]).node_name(),
-                })
-            }),
-            Step::RetireNodes => {
-                self.advance(|at| plan.retirement().filter(|_| at == 0).map(Request::Retire))
+            Step::ReplaceMember => self.replace_member(),
+            Step::RegisterNodes => {
+                self.advance(Stage::Registered, |at| plan.adoption(at).map(Request::AdoptNode))
             }
-            Step::StartControllers => self.advance(|_| Some(Request::StartControllers)),
+            Step::RetireNodes => self.advance(Stage::Retired, |at| {
+                plan.retirement().filter(|_| at == 0).map(Request::Retire)
+            }),
+            Step::StartControllers => {
+                self.advance(Stage::Running, |_| Some(Request::StartControllers))
+            }
             Step::ResumeBackups => self.resume_backups(),
         }
     }
@@ -94,11 +99,17 @@ impl Rebuild<'_> {
         all_or_first_failure(self.ui, replies)
     }
 
-    fn advance(&mut self, request: impl Fn(usize) -> Option<Request>) -> Result<(), Failure> {
-        let replies = self.ask::<Progress>(request)?;
-        self.observed
-            .recipients
-            .extend(replies.into_iter().filter_map(|progress| progress.recipient));
+    /// Sends the requests that lead to `stage`.
+    fn advance(
+        &mut self,
+        stage: Stage,
+        request: impl Fn(usize) -> Option<Request>,
+    ) -> Result<(), Failure> {
+        for mut progress in self.ask::<Progress>(request)? {
+            self.observed.recipients.extend(progress.recipient);
+            let rejected = progress.postponed.remove(&stage);
+            self.observed.rejections.extend(rejected.unwrap_or_default());
+        }
         Ok(())
     }
 
@@ -108,7 +119,7 @@ impl Rebuild<'_> {
             engine::run(&RealWorld::of_new_hosts(self.ui, &goal)?, self.ui, goal)?;
         self.cluster =
             outcome.as_ref().zip(plan).and_then(|(outcome, plan)| outcome.cluster(&plan));
-        self.advance(|_| Some(Request::Reach(Stage::Restored)))?;
+        self.advance(Stage::Restored, |_| Some(Request::Reach(Stage::Restored)))?;
         let unready = outcome
             .as_ref()
             .and_then(|it| it.api_servers.as_ref())
@@ -121,6 +132,22 @@ impl Rebuild<'_> {
         }
         self.observed.etcd = outcome;
         Ok(())
+    }
+
+    fn replace_member(&mut self) -> Result<(), Failure> {
+        let plan = self.plan;
+        // The confirmation may have come late.
+        let cluster = observe(self.world)?;
+        plan.lost().map(|lost| lost.ensure_is_silent(&cluster)).transpose()?;
+        self.cluster = cluster.id;
+        self.observed.etcd = RealWorld::recover(self.ui, plan.recovery())?.outcome;
+        // An earlier run may have ended between the promotion and the start of the API server.
+        for new in plan.survey.hosts.iter().filter(|new| plan.survey.old_host(new).is_static_pod())
+        {
+            let finish = HostStep::Finish { id: plan.choices.id.clone() };
+            self.world.change_host(&Permit(()), &new.host, HostChange::Step(finish, None))?;
+        }
+        self.advance(Stage::Restored, |_| Some(Request::Reach(Stage::Restored)))
     }
 
     /// The cluster is available by now, so a problem here becomes part of the result.
@@ -139,13 +166,14 @@ impl Rebuild<'_> {
         self.observed
             .archive_problems
             .extend(self.write_to_archive(&files).err().map(|failure| failure.message));
-        // One backup proves the way to the archive.
+        // One backup proves the way to the archive. After a replacement, it has the cluster already.
         for turn in 0..survey.hosts.len() {
-            let backs_up = !self
-                .observed
-                .agents
-                .iter()
-                .any(|agent| agent.is_configured && agent.problem.is_none());
+            let backs_up = self.plan.lost().is_none()
+                && !self
+                    .observed
+                    .agents
+                    .iter()
+                    .any(|agent| agent.is_configured && agent.problem.is_none());
             let start = AgentStart {
                 archive: survey.old.location.clone(),
                 backs_up,
@@ -184,12 +212,16 @@ impl Rebuild<'_> {
     fn accept(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
         self.observed.nodes = self.ask(|at| plan.api(at).map(Request::CheckNode))?;
-        let cluster = ClusterView { id: self.cluster, is_restored: true, ..ClusterView::default() };
+        let cluster = ClusterView {
+            id: self.cluster,
+            is_restored: plan.lost().is_none(),
+            ..ClusterView::default()
+        };
         let archives = self.world.read_archives(&cluster, &[], Some(&plan.survey.old.backup));
         self.observed.archived_revision =
             archives.iter().flatten().filter_map(|it| Some(it.newest?.0)).max();
         if plan.is_complete(&self.observed) {
-            self.advance(|_| Some(Request::Reach(Stage::Finished)))?;
+            self.advance(Stage::Finished, |_| Some(Request::Reach(Stage::Finished)))?;
         }
         Ok(())
     }

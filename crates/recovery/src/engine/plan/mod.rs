@@ -12,6 +12,7 @@ mod loss;
 mod membership;
 mod outcome;
 mod reason;
+mod rebuilt;
 mod refusal;
 mod resume;
 mod rollback;
@@ -19,7 +20,7 @@ mod rules;
 mod salvage;
 mod source;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod text;
 mod wal;
 
@@ -192,6 +193,7 @@ pub(crate) fn plan(survey: &Survey, goal: &Goal) -> Result<Plan, NoPlan> {
 impl<'a> Planner<'a> {
     /// `shown` gets the draft that a refusal is about, if the user should see it.
     fn decide(self, shown: &mut Option<Draft>) -> Result<Draft, Stop> {
+        self.ensure_no_rebuild_waits()?;
         let needs_consent = !self.goal.options.allow_healthy_cluster
             && matches!(self.goal.intent, Intent::Recover | Intent::Rollback)
             && (self.goal.intent == Intent::Rollback) == self.survey.is_activated();

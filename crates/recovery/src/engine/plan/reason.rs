@@ -19,6 +19,8 @@ macro_rules! reasons {
 reasons! {
     /// A failure of a host, of etcd or of a backup, which the planner only passes on.
     PassedOn,
+    /// Kubernetes's controllers wait for a rebuild that has not finished.
+    UnfinishedRebuild,
 
     // The source.
     /// `--from backup` has no backup.

@@ -172,6 +172,7 @@ impl Planner<'_> {
                 format!("{why}. All key versions since the base backup will be restored").into()
             }));
         }
+        warnings.extend(self.unfinished_rebuild_warning().map(Description::from));
         warnings.extend(self.salvage_warnings().into_iter().map(Description::from));
         warnings
     }
@@ -350,6 +351,9 @@ impl Planner<'_> {
             && let Some(why) = self.newer_backup(backup, rekindle_etcd::Boots::Unsupported)
         {
             let _ = writeln!(text, "  warning: {why}. etcd does not support this downgrade");
+        }
+        if let Source::Backup(backup) = source {
+            text.extend(self.before_rebuild_warning(backup).map(Description::warning));
         }
         text.extend(source.missing_key().map(|why| format!("  warning: {why}\n")));
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {

@@ -40,6 +40,11 @@ fn announcement(reaction: OnInterrupt) -> String {
     let action = match reaction {
         OnInterrupt::RollBack => "The hosts will be rolled back after the current step",
         OnInterrupt::Finish => "It is too late to stop safely, so the command will finish",
+        OnInterrupt::Stop => {
+            return "interrupt received. The command will stop after the current step, or at once if \
+                    you press Ctrl-C again. The same command continues it"
+                .to_owned();
+        }
     };
     format!("interrupt received. {action}. Do not press Ctrl-C again, or etcd could stay stopped")
 }

@@ -65,6 +65,8 @@ pub(crate) struct RealWorld {
     backup_context: Context,
     id: String,
     options: RecoverOptions,
+    /// See [`Goal::catch_up_timeout`].
+    catch_up_timeout: Option<Duration>,
     /// This host's member, if it has one.
     local: Option<LocalMember>,
     /// The ways to the hosts. Without them, this process acts on its own host's member, and on no other.
@@ -153,6 +155,7 @@ impl RealWorld {
             format!("--serves-within={}ms", self.options.ready_timeout.as_millis()),
             "--yes".to_owned(),
         ];
+        args.extend(self.catch_up_timeout.map(|it| format!("--catch-up={}ms", it.as_millis())));
         args.extend(transport.relays().then(|| "--accept-loss".to_owned()));
         transport.replace(&args)
     }
@@ -451,7 +454,7 @@ impl World for RealWorld {
 
     fn on_interrupt(&self, reaction: OnInterrupt) {
         // A rebuild can stop after any step.
-        if self.is_rebuild {
+        if self.is_rebuild && reaction != OnInterrupt::Stop {
             return;
         }
         self.announcer.set(&self.context, &self.calls, reaction);

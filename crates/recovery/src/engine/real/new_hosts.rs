@@ -2,6 +2,7 @@
 
 use super::RealWorld;
 use super::routes::{LocalSettings, Routes, forwarded_etcd};
+use super::setup::{connect_to_members, etcdctl_for};
 use crate::engine::execute::Permit;
 use crate::engine::world::Host;
 use crate::engine::{Goal, RecoverOptions};
@@ -33,6 +34,17 @@ impl RealWorld {
             is_rebuild: true,
             ..Self::new(context, goal, None, unused)?
         })
+    }
+
+    /// A world in which this host asks the cluster that a new host will join.
+    pub(in crate::engine) fn beside_cluster(
+        context: &Context,
+        goal: &mut Goal,
+    ) -> Result<Self, Failure> {
+        let client = connect_to_members(context, &goal.options)?;
+        goal.etcdctl = Some(etcdctl_for(context, &client, &goal.options.connect, None));
+        let world = Self::of_new_hosts(context, goal)?;
+        Ok(Self { client: Arc::new(client).into(), is_rebuild: false, ..world })
     }
 
     /// This machine can ask etcd only if it is one of the new hosts.

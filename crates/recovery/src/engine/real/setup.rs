@@ -15,8 +15,10 @@ use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::single_cluster_client;
 use rekindle_ops::access::topology::without_proxies;
+use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::runtime::context::{Context, PartOf};
 use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::exit::Code;
@@ -37,6 +39,7 @@ impl RealWorld {
             backup_context: context.with_peer_urls(own_urls).without_repeats(),
             id: goal.id.clone(),
             options: goal.options.clone(),
+            catch_up_timeout: goal.catch_up_timeout,
             local,
             routes: None,
             transports: Default::default(),
@@ -139,10 +142,7 @@ impl RealWorld {
                 found => found,
             }?;
         }
-        let endpoints: Vec<_> =
-            client.members().iter().map(|member| member.endpoint().to_string()).collect();
-        let access = local_access(context, given, local.etcd.as_ref());
-        goal.etcdctl = Some(etcdctl(Some(flag("endpoints", endpoints.join(","))), &access));
+        goal.etcdctl = Some(etcdctl_for(context, &client, given, local.etcd.as_ref()));
         goal.has_local_member = true;
         let world = Self { calls, ..Self::new(context, &goal, Some(local), client)? };
         engine::run(&world, context, goal)
@@ -191,7 +191,21 @@ fn local_member(
 }
 
 /// A client for the given endpoints, except proxies.
-fn connect_to_members(context: &Context, options: &RecoverOptions) -> Result<Client, Failure> {
+pub(super) fn connect_to_members(
+    context: &Context,
+    options: &RecoverOptions,
+) -> Result<Client, Failure> {
     let given = connect(context, &options.connect)?.client;
     Ok(context.calls()?.wait(without_proxies(context, given, "recover"))?.disconnected())
+}
+
+/// etcdctl with the flags that reach the endpoints of `client`.
+pub(super) fn etcdctl_for(
+    context: &Context,
+    client: &Client,
+    given: &ConnectOptions,
+    etcd: Option<&LocalEtcd>,
+) -> ShellCommand {
+    let endpoints: Vec<_> = client.members().iter().map(|it| it.endpoint().to_string()).collect();
+    etcdctl(Some(flag("endpoints", endpoints.join(","))), &local_access(context, given, etcd))
 }

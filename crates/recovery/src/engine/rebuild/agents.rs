@@ -3,8 +3,9 @@
 use super::Plan;
 use super::checks::Checks;
 use super::files::Tree;
+use super::survivors::Survivors;
 use rekindle_archive::{Identity, Location};
-use rekindle_config::{Archive, Cluster, Config};
+use rekindle_config::{Archive, Cluster};
 use rekindle_ops::backup::host_files::OldHost;
 use rekindle_ops::backup::init::{DEFAULT_CONFIG_PATH, agent_inputs};
 use std::path::{Path, PathBuf};
@@ -14,14 +15,9 @@ const KEY_PATH: &str = "/etc/rekindle/identity.txt";
 /// The variables of a credential that expires.
 const TEMPORARY: [&str; 3] = ["AWS_SESSION_TOKEN", "GOOGLE_BEARER_TOKEN", "AZURE_STORAGE_TOKEN"];
 
-/// The saved configuration of the host's agent.
-pub(super) fn settings(host: &OldHost) -> Option<Config> {
-    Config::parse(&host.read(DEFAULT_CONFIG_PATH)?).ok()
-}
-
 /// The files and archive directories that the host's agent used.
 pub(super) fn paths(host: &OldHost) -> Vec<PathBuf> {
-    let Some(config) = settings(host) else { return Vec::new() };
+    let Some(config) = host.agent_settings() else { return Vec::new() };
     let directory = |archive: &Archive| match Location::parse(&archive.place) {
         Ok(Location::Directory(path)) => Some(path),
         _ => None,
@@ -38,7 +34,7 @@ impl Plan<'_> {
     }
 
     fn cluster_on(&self, host: &OldHost) -> Option<Cluster> {
-        settings(host)?
+        host.agent_settings()?
             .clusters
             .into_iter()
             .min_by_key(|it| it.archive(&self.survey.old.location).is_none())
@@ -51,7 +47,7 @@ impl Plan<'_> {
             .hosts
             .iter()
             .map(|new| self.survey.old_host(new))
-            .filter_map(|old| Some((old, settings(old)?)))
+            .filter_map(|old| Some((old, old.agent_settings()?)))
             .peekable();
         configs.peek().is_some()
             && self.moves.0.is_empty()
@@ -65,7 +61,7 @@ impl Plan<'_> {
             })
     }
 
-    /// Where the host gets the new key. An agent that had no private key gets none.
+    /// Where the host gets the new key. An agent that had no private key gets none, and a replacement creates none.
     pub(super) fn key_path(&self, checks: Checks<'_>) -> Option<PathBuf> {
         let old = &self.survey.old;
         let path = match self.cluster_on(self.survey.old_host(checks.new)) {
@@ -79,7 +75,7 @@ impl Plan<'_> {
             None => (self.agent_cluster().is_none() && !old.site.objects.has_operator)
                 .then(|| KEY_PATH.into()),
         };
-        path.filter(|path| old.is_encrypted && path.is_absolute())
+        path.filter(|path| old.is_encrypted && path.is_absolute() && self.lost().is_none())
     }
 
     /// A sentence if the new key would take the place of one that this command reads.
@@ -93,8 +89,30 @@ impl Plan<'_> {
         })
     }
 
-    /// The files of the storage credentials that this command has, with their values.
+    /// The files of the agent's secrets that this host has, with their values.
+    fn shared_secrets<'a>(
+        &self,
+        checks: Checks<'_>,
+        left: &'a Survivors,
+    ) -> Vec<(PathBuf, &'a str)> {
+        let old = self.survey.old_host(checks.new);
+        let Some(config) = old.agent_settings() else { return Vec::new() };
+        let archive = config.clusters.iter().find_map(|it| it.archive(&self.survey.old.location));
+        let value = |path: &Path| {
+            let is_identity =
+                archive.is_some_and(|it| it.identities.first().is_some_and(|it| it == path));
+            let source = left.identity.as_deref().filter(|_| is_identity).unwrap_or(path);
+            let is_wanted = path.is_absolute() && !checks.new.facts.existing.contains(path);
+            Some((path.to_owned(), &**left.secrets.get(source).filter(|_| is_wanted)?))
+        };
+        config.secret_files().into_iter().filter_map(value).collect()
+    }
+
+    /// The files of the secrets that this command has, with their values.
     pub(super) fn credentials(&self, checks: Checks<'_>) -> Vec<(PathBuf, &str)> {
+        if let Some(left) = &self.survey.survivors {
+            return self.shared_secrets(checks, left);
+        }
         let own = &self.survey.credentials;
         let cluster = self.cluster_on(self.survey.old_host(checks.new));
         let archive =

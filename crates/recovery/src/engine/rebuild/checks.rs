@@ -1,13 +1,11 @@
 //! Finds everything that keeps a new host from taking the place of an old one. Pure.
 
 use super::addresses::{is_ip, mentions};
-use super::certificates::CertificateFile;
-use super::kubeadm::{VERSION_COMMANDS, kubelet_setting, runtime_socket};
-use super::old_site::{
-    Fault, addresses, etcd_program, is_static_pod, key_path, settings_with_address,
-};
+use super::kubeadm::VERSION_COMMANDS;
+use super::old_site::{Fault, addresses, etcd_program, key_path, settings_with_address};
 use super::survey::{NewHost, SiteSurvey};
 use crate::member::rebuild::Placement;
+use rekindle_ops::backup::host_files::CertificateFile;
 use rekindle_ops::runtime::text::format_bytes;
 use std::path::{Path, PathBuf};
 
@@ -41,21 +39,14 @@ impl Checks<'_> {
         let Self { survey, new, .. } = self;
         let (old, facts) = (survey.old_host(new), &new.facts);
         let mut missing = self.wrong_versions();
+        if old.is_static_pod() {
+            missing.extend(self.kubelet_faults());
+        }
         let mut add = |is_missing: bool, text: String| missing.extend(is_missing.then_some(text));
         add(!facts.has_systemd, "systemd is not running".to_owned());
-        if is_static_pod(old) {
-            add(!facts.has_kubelet_unit, "the unit kubelet.service is not installed".to_owned());
-            add(
-                !facts.has_runtime,
-                format!("no container runtime answers at {}", runtime_socket(old).display()),
-            );
-            let allows_swap = kubelet_setting(old, &["--fail-swap-on=", "failSwapOn:"])
-                .is_some_and(|it| it == "false");
-            add(
-                facts.has_swap && !allows_swap,
-                "swap is on, so the kubelet would not start".to_owned(),
-            );
-        } else if let Some(user) = old.unit().and_then(|unit| unit.user.as_ref()) {
+        if let Some(user) =
+            old.unit().filter(|_| !old.is_static_pod()).and_then(|unit| unit.user.as_ref())
+        {
             add(facts.user.is_none(), format!("the user {user} does not exist"));
         }
         let needed = survey.old.needed_bytes();
@@ -81,6 +72,13 @@ impl Checks<'_> {
             }),
         );
         missing
+    }
+
+    /// A sentence for each member that the new one could not reach.
+    pub(super) fn unreached_peers(self) -> impl Iterator<Item = String> {
+        let open = self.survey.survivors.iter().flat_map(|left| &left.open_peer_urls);
+        let closed = open.filter(move |url| !self.new.facts.listening.contains(url));
+        closed.map(|url| format!("the host cannot connect to the member at {url}. Open that port"))
     }
 
     /// The files that the user has put on the host in place of saved ones, with the keys of certificates.
@@ -207,26 +205,34 @@ impl Checks<'_> {
         let Some((saved, own)) = old.read(path).zip(self.new.facts.texts.get(path)) else {
             return self.new.facts.existing.contains(path);
         };
-        let Some(saved) = CertificateFile::parse(&saved) else {
+        let Some(saved_certificate) = CertificateFile::parse(&saved) else {
+            if self.survey.old.outdated.iter().any(|it| it.path == path) && *own == saved {
+                return false;
+            }
             let lines = own.lines().filter(|line| !line.trim_start().starts_with('#'));
             let own = Vec::from_iter(lines).join("\n");
             let mut present = self.new.facts.own_addresses.iter().chain([address]);
             return (present.any(|it| mentions(&own, it)) || own.contains(&format!("://{name}")))
                 && !lost.iter().any(|it| mentions(&own, it));
         };
+        let authorities = self.survey.old.essential_certificates(old);
+        let is_trusted = |own: &CertificateFile| {
+            own.issuer == saved_certificate.issuer
+                || authorities.iter().any(|(_, ca)| ca.is_ca && ca.issuer == own.issuer)
+        };
         let is_named =
             |it: &String| it == address || it == name || it.starts_with(&format!("{name}."));
         self.own_certificate(path).is_some_and(|own| {
-            let needs_name = lost.iter().any(|it| saved.names.contains(it));
+            let needs_name = lost.iter().any(|it| saved_certificate.names.contains(it));
             !own.has_expired(self.survey.time)
-                && own.issuer == saved.issuer
+                && is_trusted(&own)
                 && (!needs_name || own.names.iter().any(is_named))
         })
     }
 }
 
 /// The first two numbers of the first version in `text`.
-fn minor_version(text: &str) -> Option<(u32, u32)> {
+pub(super) fn minor_version(text: &str) -> Option<(u32, u32)> {
     text.split(|letter: char| !letter.is_ascii_digit() && letter != '.').find_map(|word| {
         let mut numbers = word.split('.').map(str::parse);
         Some((numbers.next()?.ok()?, numbers.next()?.ok()?))

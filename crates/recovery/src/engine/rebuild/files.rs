@@ -3,8 +3,9 @@
 use super::Plan;
 use super::addresses::{Moves, is_ip, split_endpoint};
 use super::checks::Checks;
-use super::kubeadm::{API_SERVER, PROVIDER_ID, value_after};
-use super::old_site::{is_packaged, is_static_pod, unit_name};
+use super::kubeadm::{self, API_SERVER, value_after};
+use super::kubelet::{PROVIDER_ID, RESOLVERS};
+use super::old_site::is_packaged;
 use crate::host::{StartSettings, patch};
 use crate::member::rebuild::{
     CONTROLLERS, Files, Install, Progress, Stage, manifest_path, waiting_path,
@@ -66,11 +67,17 @@ impl Plan<'_> {
             let is_installed = is_packaged(path) && new.facts.existing.contains(path);
             is_installed || provided.contains(path) || survey.old.is_issued(old, path)
         });
-        if is_static_pod(old) {
+        if old.is_static_pod() {
             self.hold_manifests(&mut tree, checks)?;
         }
         if self.kubeadm.is_some() {
             self.replace_addresses(&mut tree, checks);
+        }
+        if checks.lacks_resolver() {
+            let [resolved, plain] = RESOLVERS;
+            tree.edit(|path, text| {
+                if is_of_kubelet(path) { text.replace(resolved, plain) } else { text.to_owned() }
+            });
         }
         new.facts.user.iter().for_each(|user| change_owner(&mut tree, *user));
         let has_key = self.add_agent_files(&mut tree, checks, key);
@@ -81,17 +88,21 @@ impl Plan<'_> {
                 stage: Stage::Begun,
                 recipient: has_key.then(|| key.public().to_string()),
                 data_dir: old.data_dir().map(Path::to_owned),
+                command: Some(self.continuation(new)),
+                deleted_nodes: self.deleted_nodes(),
+                new_endpoint: self.endpoint_change().map(|(_, new)| new),
+                postponed: BTreeMap::new(),
             },
             files: Files(HostFilesBackup {
                 host: old.name().to_owned(),
                 entries: tree.entries.into_values().collect(),
                 ..HostFilesBackup::default()
             }),
-            unit: unit_name(old),
+            unit: old.unit_name(),
             certificates: self
                 .kubeadm
                 .as_ref()
-                .map(|kubeadm| kubeadm.certificates(old, place, &gone)),
+                .map(|kubeadm| kubeadm::certificates(kubeadm, old, place, &gone)),
         })
     }
 
@@ -158,7 +169,7 @@ impl Plan<'_> {
             };
             let mut text = moves.apply(text);
             // A cloud controller deletes a Node whose machine is gone.
-            for name in PROVIDER_ID.iter().filter(|_| path.to_string_lossy().contains("kubelet")) {
+            for name in PROVIDER_ID.iter().filter(|_| is_of_kubelet(path)) {
                 if let Some(id) = value_after(&text, name).filter(|id| id.contains("://")) {
                     text = text.replace(&id, "");
                 }
@@ -172,6 +183,10 @@ impl Plan<'_> {
             }
         });
     }
+}
+
+fn is_of_kubelet(path: &Path) -> bool {
+    path.to_string_lossy().contains("kubelet")
 }
 
 /// Gives etcd's files to its `user` on the new host, whose IDs may differ. The archive has only numbers.

@@ -1,10 +1,13 @@
 //! What a rebuild cannot fix, with the step for each. Pure.
 
 use super::Plan;
-use super::kubeadm::{PROVIDER_ID, kubelet_setting, server};
+use super::addresses::mentions;
+use super::kubeadm::server;
+use super::kubelet::{self, PROVIDER_ID};
 use crate::engine::plan::Outcome;
-use crate::member::rebuild::{AgentState, KUBELET_CONF, NodeState};
+use crate::member::rebuild::{AgentState, KUBELET_CONF, NodeState, REJECTION_REMEDY, Rejection};
 use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
 use rekindle_os::command::ShellCommand;
 use serde::Serialize;
 use serde_json::Value;
@@ -13,6 +16,7 @@ use std::time::Duration;
 
 /// Maximum number of objects that a step names. `-w json` has all.
 const NAMES_SHOWN: usize = 10;
+const AGAIN: &str = "Then run the same command again.";
 
 /// What the acceptance has found. The lists are in the order of the hosts.
 #[derive(Default)]
@@ -20,6 +24,8 @@ pub(crate) struct Observed {
     pub etcd: Option<Outcome>,
     pub nodes: Vec<NodeState>,
     pub agents: Vec<AgentState>,
+    /// The changes that Kubernetes has rejected.
+    pub rejections: BTreeSet<Rejection>,
     /// The public keys of the agents.
     pub recipients: BTreeSet<String>,
     /// Why the new key or the hosts' files are not in the archive.
@@ -36,6 +42,8 @@ pub(super) enum Backups {
     Running,
     /// The operator is in the restored data. Its backups were not seen yet.
     Operator,
+    /// The replaced host had no agent of its own.
+    Unchanged,
     Incomplete,
 }
 
@@ -59,6 +67,21 @@ fn step(
     (!objects.is_empty()).then(|| NextStep { topic, objects, description: describe(&names) })
 }
 
+/// One step for each webhook, policy or finalizer.
+fn rejected_steps(rejections: &BTreeSet<Rejection>) -> Vec<NextStep> {
+    let sorted = Vec::from_iter(rejections);
+    let of_one = |rejected: &[&Rejection]| {
+        let changes = rejected.iter().map(|it| it.change.clone()).collect();
+        step("admission", changes, |changes| {
+            let by = &rejected[0].by;
+            format!(
+                "Kubernetes: {by} has blocked these steps: {changes}. To continue, {REJECTION_REMEDY}. {AGAIN}"
+            )
+        })
+    };
+    sorted.chunk_by(|a, b| a.by == b.by).filter_map(of_one).collect()
+}
+
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
@@ -73,6 +96,8 @@ impl Plan<'_> {
         };
         if observed.agents.iter().any(has_problem) || !observed.archive_problems.is_empty() {
             Backups::Incomplete
+        } else if !has_agent && self.lost().is_some() {
+            Backups::Unchanged
         } else if !has_agent && self.survey.old.site.objects.has_operator {
             Backups::Operator
         } else if has_agent && observed.archived_revision.is_some() {
@@ -84,13 +109,14 @@ impl Plan<'_> {
 
     /// Whether nothing is left that the same command could do.
     pub(crate) fn is_complete(&self, observed: &Observed) -> bool {
-        self.backups(observed) != Backups::Incomplete
+        self.backups(observed) != Backups::Incomplete && observed.rejections.is_empty()
     }
 
     /// Without `observed`, only the steps that the plan can foresee.
     pub(super) fn next_steps(&self, observed: Option<&Observed>) -> Vec<NextStep> {
         let site = &self.survey.old.site;
         let mut steps = observed.map(|it| self.backup_steps(it)).unwrap_or_default();
+        steps.extend(observed.into_iter().flat_map(|it| rejected_steps(&it.rejections)));
         if self.kubeadm.is_some() {
             steps.extend(self.network_steps(observed.map_or(&[], |it| &it.nodes)));
             steps.extend(self.workload_steps());
@@ -108,8 +134,11 @@ impl Plan<'_> {
                 },
             ));
             steps.extend(step("clients", self.choices.hosts.iter().map(|it| it.address.clone()).collect(), |addresses| {
-                format!("Clients: restart those that watch keys, such as kube-apiserver. They must reach etcd at {addresses}.")
-            }));
+                match self.lost() {
+                    Some(_) => format!("Clients: use {addresses} instead of the old address in their endpoints."),
+                    None => format!("Clients: restart those that watch keys, such as kube-apiserver. They must reach etcd at {addresses}."),
+                }
+            }).filter(|_| self.lost().is_none() || !self.moves.0.is_empty()));
         }
         let omitted = site
             .hosts
@@ -117,19 +146,32 @@ impl Plan<'_> {
             .filter(|old| self.choices.hosts.iter().all(|it| it.old_host != old.name()));
         let members =
             omitted.map(|old| &old.member).chain(&site.unsaved).map(|member| member.name.clone());
-        let join = if self.kubeadm.is_some() {
-            "Add more hosts with `kubeadm join --control-plane`"
-        } else {
-            "To add a host, follow the manual's page \"Restore a host by hand\""
-        };
         steps.extend(step("members", members.collect(), |names| {
-            format!("Members: no new host has replaced {names}. {join}.")
+            format!(
+                "Members: no new host has replaced {names}. To add one whose files were saved, run \
+                 `rekindle replace --name NAME --host ADDRESS` on a rebuilt host."
+            )
         }));
+        let config = self
+            .survey
+            .survivors
+            .as_ref()
+            .and_then(|it| it.here.as_ref()?.read(DEFAULT_CONFIG_PATH));
+        let is_named = |old: &&String| config.as_ref().is_some_and(|text| mentions(text, old));
+        steps.extend(step(
+            "agents",
+            self.moves.0.keys().filter(is_named).cloned().collect(),
+            |old| {
+                format!(
+                    "Agents: replace {old} in {DEFAULT_CONFIG_PATH} on the other hosts, and run \
+                 `systemctl reload rekindle` there."
+                )
+            },
+        ));
         steps
     }
 
     fn backup_steps(&self, observed: &Observed) -> Vec<NextStep> {
-        const AGAIN: &str = "Then run the same `rekindle rebuild` command again.";
         let location = &self.survey.old.location;
         let mut steps = Vec::new();
         for (place, agent) in self.choices.hosts.iter().zip(&observed.agents) {
@@ -179,7 +221,9 @@ impl Plan<'_> {
                  -A`."
                     .to_owned()
             }));
-        } else if observed.agents.iter().all(|agent| !agent.is_configured) {
+        } else if observed.agents.iter().all(|agent| !agent.is_configured)
+            && !self.survey.old.site.objects.has_operator
+        {
             let init = ShellCommand::rekindle("init").location(location);
             steps.extend(step("backups", hosts(), |hosts| {
                 format!("Backups: no agent's configuration was saved. Run `{init}` on {hosts}, with the storage credentials in the environment.")
@@ -208,7 +252,8 @@ impl Plan<'_> {
         if is_unreached || (has_changed && !servers.contains(&endpoint)) {
             let state = if is_unreached { " That endpoint does not answer now." } else { "" };
             steps.extend(step("loadBalancer", servers, |servers| {
-                format!("Load balancer: make sure that {endpoint} leads to {servers}.{state}")
+                let also = if self.lost().is_some() { " also" } else { "" };
+                format!("Load balancer: make sure that {endpoint}{also} leads to {servers}.{state}")
             }));
         }
         let with_vip = self.checks().filter(|it| {
@@ -219,7 +264,9 @@ impl Plan<'_> {
         steps.extend(step("virtualIp", with_vip.map(|it| it.place.name.clone()).collect(), |names| {
             format!("Virtual IP: check the network interface and the address in the settings of kube-vip or keepalived on {names}.")
         }));
-        let workers = Vec::from_iter(self.node_names(false));
+        // The workers notice nothing of one lost host.
+        let workers =
+            Vec::from_iter(self.node_names(false).into_iter().filter(|_| self.lost().is_none()));
         let mut action = "`systemctl restart kubelet`".to_owned();
         if self.endpoint_change().is_some() {
             let edit = ShellCommand::new("sed").args([
@@ -244,15 +291,14 @@ impl Plan<'_> {
         }));
         let in_cloud = self
             .checks()
-            .filter(|it| kubelet_setting(self.survey.old_host(it.new), &PROVIDER_ID).is_some());
+            .filter(|it| kubelet::setting(self.survey.old_host(it.new), &PROVIDER_ID).is_some());
         steps.extend(step(
             "providerIds",
             in_cloud.map(|it| it.place.name.clone()).collect(),
             |names| {
                 format!(
                     "Cloud: the kubelet on {names} does not get the old machine's provider ID. \
-                 Set the new provider ID, and restart the kubelet. If the Node has kept its \
-                 name, delete the Node first, because it still has the old ID."
+                 Set the new provider ID, and restart the kubelet."
                 )
             },
         ));
@@ -262,7 +308,7 @@ impl Plan<'_> {
     fn workload_steps(&self) -> Vec<NextStep> {
         let old = &self.survey.old;
         let point = format!("{}@{}", old.location, self.choices.point);
-        let (lost, retired) = (self.node_names(true), self.retired_nodes());
+        let (lost, retired) = (self.node_names(true), self.deleted_nodes());
         let volumes = old.site.objects.local_volumes.iter().filter(|volume| {
             let affinity = volume["spec"]["nodeAffinity"].to_string();
             lost.iter().any(|name| affinity.contains(&format!("\"{name}\"")))
@@ -292,7 +338,7 @@ impl Plan<'_> {
             .args(["pod/NAME", "-n", "NAMESPACE"]);
         let pods = step("barePods", pods.collect(), |names| {
             format!(
-                "Pods without a controller: {names} ran on a Node that no longer exists. Print \
+                "Pods without a controller: {names} ran on a Node that was deleted. Print \
                  each with `{get}`, remove its nodeName, and create it again."
             )
         });

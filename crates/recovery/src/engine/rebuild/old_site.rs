@@ -1,31 +1,24 @@
 //! The lost site, and what a new host needs to take the place of an old one. Pure.
 
 use super::addresses::{mentions, split_endpoint};
-use super::certificates::CertificateFile;
-use super::kubeadm::{self, Kubeadm};
+use super::{kubeadm, kubelet};
 use crate::engine::Backup;
-use crate::member::rebuild::{Questions, manifest_path};
+use crate::member::rebuild::Questions;
 use rekindle_archive::format::header::Moment;
-use rekindle_ops::backup::host_files::{OldHost, Site};
+use rekindle_ops::backup::host_files::{CertificateFile, Kubeadm, OldHost, Site};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::text::format_bytes;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::url::{authority, host_of, is_loopback_host};
-use rekindle_protocol::host_files::GapKind;
+use rekindle_protocol::host_files::{Gap, GapKind};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// etcd allocates two WAL segments when it starts.
 const WAL_BYTES: u64 = 128_000_000;
 const LISTEN_FLAGS: [&str; 3] = ["listen-client-urls", "listen-peer-urls", "listen-metrics-urls"];
-const CERTIFICATE_FLAGS: [&str; 5] = [
-    "cert-file",
-    "peer-cert-file",
-    "peer-client-cert-file",
-    "trusted-ca-file",
-    "peer-trusted-ca-file",
-];
 
 /// A restore point with its hosts.
 #[derive(Default)]
@@ -38,9 +31,12 @@ pub(crate) struct OldSite {
     pub is_encrypted: bool,
     /// `None` unless kubeadm has set up the hosts, with etcd beside each API server.
     pub(super) kubeadm: Option<Kubeadm>,
+    /// The saved files that no longer fit the cluster that is left.
+    pub(super) outdated: Vec<Fault>,
 }
 
 /// A saved file that is missing or unusable, so that the new host must have its own.
+#[derive(Clone)]
 pub(super) struct Fault {
     pub path: PathBuf,
     pub why: String,
@@ -48,8 +44,16 @@ pub(super) struct Fault {
 
 impl OldSite {
     /// Refuses a site that no hosts could rebuild.
-    pub(super) fn ensure_is_supported(&self, source: &str) -> Result<(), Failure> {
-        const BY_HAND: &str = "set up etcd on the new hosts yourself, and leave it stopped. Then run `rekindle recover` with the archive and one --host for each";
+    pub(super) fn ensure_is_supported(
+        &self,
+        source: &str,
+        is_replacement: bool,
+    ) -> Result<(), Failure> {
+        let by_hand = if is_replacement {
+            "set up etcd on the new host yourself, and run `rekindle replace` there"
+        } else {
+            "set up etcd on the new hosts yourself, and leave it stopped. Then run `rekindle recover` with the archive and one --host for each"
+        };
         let hosts = &self.site.hosts;
         if let Some(owner) = self.site.owner {
             let runbook = ShellCommand::rekindle("runbook")
@@ -71,16 +75,10 @@ impl OldSite {
                 "cannot rebuild: the archive has no files of any member's host{}",
                 String::from_iter(corrupt)
             );
-            return Err(Failure::refused(message).remedy(BY_HAND));
+            return Err(Failure::refused(message).remedy(by_hand));
         }
-        match hosts.iter().find(|host| !is_static_pod(host) && unit_name(host).is_none()) {
-            Some(host) => {
-                let message = format!(
-                    "cannot rebuild: the files of {} have neither a static pod manifest nor a systemd unit for etcd",
-                    host.name()
-                );
-                Err(Failure::refused(message).remedy(BY_HAND))
-            }
+        match hosts.iter().find_map(OldHost::why_unsupported) {
+            Some(why) => Err(Failure::refused(format!("cannot rebuild: {why}")).remedy(by_hand)),
             None => Ok(()),
         }
     }
@@ -88,7 +86,7 @@ impl OldSite {
     pub(super) fn deployment(&self) -> &'static str {
         match &self.kubeadm {
             Some(_) => "kubeadm",
-            None if self.site.hosts.iter().any(is_static_pod) => "static pod",
+            None if self.site.hosts.iter().any(OldHost::is_static_pod) => "static pod",
             None => "systemd",
         }
     }
@@ -103,8 +101,8 @@ impl OldSite {
             "Rekindle {}, systemd, and ssh access as root",
             env!("CARGO_PKG_VERSION")
         )];
-        let runtime = format!("a container runtime at {}", kubeadm::runtime_socket(host).display());
-        match (&self.kubeadm, host.unit().filter(|_| !is_static_pod(host))) {
+        let runtime = format!("a container runtime at {}", kubelet::runtime_socket(host).display());
+        match (&self.kubeadm, host.unit().filter(|_| !host.is_static_pod())) {
             (Some(kubeadm), _) => needs
                 .extend([format!("kubeadm, kubelet and kubectl {}", kubeadm.version()), runtime]),
             (None, None) => needs.extend(["a kubelet".to_owned(), runtime]),
@@ -126,19 +124,13 @@ impl OldSite {
         needs
     }
 
-    /// The saved certificates without which the cluster does not start. kubeadm issues all others again.
+    /// The Node with this name at the restore point.
+    pub(crate) fn node(&self, name: &str) -> Option<&Value> {
+        self.site.objects.nodes.iter().find(|node| node["metadata"]["name"] == name)
+    }
+
     pub(super) fn essential_certificates(&self, host: &OldHost) -> Vec<(PathBuf, CertificateFile)> {
-        let script = host.unit().and_then(|unit| host.read(&unit.program)).unwrap_or_default();
-        let in_script =
-            host.files.entries.iter().map(|it| &*it.path).filter(|it| script.contains(it));
-        let named =
-            CERTIFICATE_FLAGS.iter().filter_map(|flag| host.etcd_flag(flag)).chain(in_script);
-        let mut paths: BTreeSet<_> = named.map(PathBuf::from).collect();
-        paths.extend(self.kubeadm.iter().flat_map(Kubeadm::authorities));
-        paths.retain(|path| !self.is_issued(host, path));
-        let parse =
-            |path: PathBuf| Some((path.clone(), CertificateFile::parse(&host.read(path)?)?));
-        paths.into_iter().filter_map(parse).collect()
+        host.essential_certificates(self.kubeadm.as_ref())
     }
 
     /// Whether the new host gets another file than the saved one at `path`.
@@ -146,50 +138,28 @@ impl OldSite {
         self.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.replaces(host, path))
     }
 
+    /// The gaps that stop a rebuild, and the wrapper that the new host must have installed.
     pub(super) fn faults(&self, host: &OldHost, now: Moment) -> Vec<Fault> {
-        let mut required: BTreeSet<_> = host.required().cloned().collect();
-        required.extend(self.kubeadm.iter().flat_map(Kubeadm::required));
-        let program = host.unit().filter(|_| !is_static_pod(host) && etcd_program(host).is_none());
-        required.extend(
-            program.map(|unit| PathBuf::from(&unit.program)).filter(|path| {
-                path.is_absolute() && !path.ends_with("sh") && !path.ends_with("bash")
-            }),
-        );
-        required.retain(|path| !self.is_issued(host, path));
-        let missing = required.iter().filter(|path| !host.has(path));
-        let fault = |path: &Path, why: String| Fault { path: path.to_owned(), why };
-        let mut faults: Vec<_> =
-            missing.map(|path| fault(path, format!("{} was not saved", path.display()))).collect();
-        for (path, file) in
-            self.essential_certificates(host).iter().filter(|(_, it)| it.has_expired(now))
-        {
-            faults.push(fault(
-                path,
-                format!("the certificate {} expired at {}", path.display(), file.not_after),
-            ));
-        }
-        for gap in self
-            .site
-            .gaps
-            .iter()
-            .filter(|gap| gap.host == host.name() && gap.kind == GapKind::KeyMismatch)
-        {
-            let path = gap.path.as_deref().map(Path::new).filter(|path| required.contains(*path));
-            faults.extend(path.map(|path| fault(path, gap.message.clone())));
-        }
-        let is_at_rest = |path: &&PathBuf| {
-            host.read(path).is_some_and(|it| it.contains("EncryptionConfiguration"))
+        let essential = host.essential_files(self.kubeadm.as_ref());
+        let is_wrong_key = |gap: &&Gap| {
+            gap.host == host.name()
+                && gap.kind == GapKind::KeyMismatch
+                && gap.path.as_ref().is_some_and(|path| essential.contains(Path::new(path)))
         };
-        if let Some(path) =
-            required.iter().find(is_at_rest).filter(|_| !host.missing_keys.is_empty())
-        {
-            let keys = host.missing_keys.join(", ");
-            faults.push(fault(
-                path,
-                format!("the saved {} lacks the key {keys}, which the data needs", path.display()),
-            ));
-        }
-        faults
+        let mut gaps = host.gaps(self.kubeadm.as_ref(), now);
+        gaps.retain(|gap| gap.kind != GapKind::ConfigNotSaved);
+        gaps.extend(self.site.gaps.iter().filter(is_wrong_key).cloned());
+        let fault = |gap: Gap| Some(Fault { path: gap.path?.into(), why: gap.message });
+        let wrapper = host.unit().filter(|_| !host.is_static_pod() && etcd_program(host).is_none());
+        let wrapper = wrapper.map(|unit| PathBuf::from(&unit.program)).filter(|path| {
+            let is_shell = path.ends_with("sh") || path.ends_with("bash");
+            path.is_absolute() && !is_shell && !host.has(path) && !essential.contains(path)
+        });
+        let wrapper = wrapper.map(|path| Fault {
+            why: format!("{} of host {} was not saved", path.display(), host.name()),
+            path,
+        });
+        gaps.into_iter().filter_map(fault).chain(wrapper).chain(self.outdated.clone()).collect()
     }
 
     /// What the archive lacks, without making a rebuild impossible.
@@ -208,9 +178,9 @@ impl OldSite {
                 .iter()
                 .map(|name| format!("archive object {name} is corrupt, so its files are not used")),
         );
-        warnings.extend(
-            gaps.iter().filter(|gap| gap.kind == GapKind::OtherCa).map(|gap| gap.message.clone()),
-        );
+        let is_warning =
+            |gap: &&Gap| matches!(gap.kind, GapKind::OtherCa | GapKind::ConfigNotSaved);
+        warnings.extend(gaps.iter().filter(is_warning).map(|gap| gap.message.clone()));
         for host in hosts {
             let faults = self.faults(host, now);
             let is_other = |path: &&PathBuf| {
@@ -251,7 +221,8 @@ impl OldSite {
         let programs = match &self.kubeadm {
             Some(_) => kubeadm::VERSION_COMMANDS.map(command).into(),
             None => {
-                Vec::from_iter(etcd_program(host).map(|program| command(&[program, "--version"])))
+                let program = etcd_program(host).or(host.is_static_pod().then_some("kubelet"));
+                Vec::from_iter(program.map(|program| command(&[program, "--version"])))
             }
         };
         let certificates: Vec<_> =
@@ -273,35 +244,28 @@ impl OldSite {
             peer_urls: peer_urls.to_vec(),
             programs,
             ports: ports(host),
-            runtime_socket: is_static_pod(host).then(|| kubeadm::runtime_socket(host)),
-            user: host.unit().filter(|_| !is_static_pod(host)).and_then(|unit| unit.user.clone()),
+            runtime_socket: host.is_static_pod().then(|| kubelet::runtime_socket(host)),
+            kubelet_flags: if host.is_static_pod() { kubelet::flags(host) } else { Vec::new() },
+            user: host.unit().filter(|_| !host.is_static_pod()).and_then(|unit| unit.user.clone()),
             data_dir: host.data_dir().map(Path::to_owned),
-            paths: faults.chain(packaged).chain(keys).chain(super::agents::paths(host)).collect(),
+            paths: faults
+                .chain(packaged)
+                .chain(keys)
+                .chain(super::agents::paths(host))
+                .chain(kubelet::unsaved_files(host))
+                .collect(),
             texts: certificates
                 .into_iter()
+                .chain(self.outdated.iter().map(|fault| fault.path.clone()))
                 .chain(settings_with_address(host, &Vec::from_iter(addresses(host))))
                 .collect(),
         }
     }
 }
 
-pub(super) fn is_static_pod(host: &OldHost) -> bool {
-    host.manifest(&manifest_path("etcd")).is_some()
-}
-
-/// The name of etcd's unit. Only the agent's settings have that of a template's instance.
-pub(super) fn unit_name(host: &OldHost) -> Option<String> {
-    let unit = host.unit().filter(|_| !is_static_pod(host))?;
-    let Some(template) = unit.name.strip_suffix("@.service") else {
-        return Some(unit.name.clone());
-    };
-    let clusters = super::agents::settings(host)?.clusters.into_iter();
-    clusters.filter_map(|cluster| cluster.local_etcd).find(|name| name.starts_with(template))
-}
-
 /// The etcd binary, if the unit runs it directly.
 pub(super) fn etcd_program(host: &OldHost) -> Option<&str> {
-    let program = &host.unit().filter(|_| !is_static_pod(host))?.program;
+    let program = &host.unit().filter(|_| !host.is_static_pod())?.program;
     (Path::new(program).ends_with("etcd") && host.read(program).is_none()).then_some(program)
 }
 
@@ -320,7 +284,7 @@ pub(super) fn own_urls(host: &OldHost) -> Vec<&str> {
     let mut own = urls(host, &LISTEN_FLAGS);
     own.extend(host.member.peer_urls.iter().map(String::as_str));
     // A unit may advertise a load balancer to its clients.
-    if is_static_pod(host) || !own.iter().any(is_reachable) {
+    if host.is_static_pod() || !own.iter().any(is_reachable) {
         own.extend(urls(host, &["initial-advertise-peer-urls", "advertise-client-urls"]));
     }
     own.retain(is_reachable);

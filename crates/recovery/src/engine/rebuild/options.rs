@@ -2,22 +2,26 @@
 
 use super::old_site::OldSite;
 use crate::engine::options::DEFAULT_SSH;
-use crate::engine::{HostOptions, RecoverOptions};
+use crate::engine::{DataOptions, Goal, HostOptions, RecoverOptions};
+use crate::remedy::input::NEW_HOST as ADDRESS;
 use clap::Args;
 use rekindle_archive::UsersSource;
-use rekindle_config::parse_duration;
+use rekindle_config::{Archive, parse_duration};
+use rekindle_ops::access::archive::open_archive;
 use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::{
     PointOptions, ReadKeyOptions, StorageOptions, users_source_parser,
 };
-use rekindle_os::command::{Input, ShellCommand};
+use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::LOCAL_HOST;
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(super) const PROGRAM: &str = "rekindle";
-const ADDRESS: Input = Input::new("ADDRESS", "the ssh destination of the new host");
 
 /// The inputs of [`rebuild`](super::rebuild).
 #[derive(Clone, Debug, Default, Args)]
@@ -72,6 +76,42 @@ pub struct RebuildOptions {
     /// The restore point, as an alternative to `@POINT`.
     #[command(flatten)]
     pub point: PointOptions,
+    /// The goal of `replace --host`, if these options are derived from it.
+    #[arg(skip)]
+    pub(super) replacement: Option<Box<Goal>>,
+}
+
+/// The fresh host that takes the place of a lost one.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Lost host")]
+pub struct NewHostOptions {
+    /// ssh destination of a fresh host that takes the place of the lost host in --name. You confirm that the lost
+    /// host will never start again
+    #[arg(long, value_name = "TARGET", requires = "name", value_parser = parse_target,
+          conflicts_with_all = ["undo", "data_dir", "wal_dir", "initial_advertise_peer_urls", "unit", "start_command"])]
+    pub host: Option<String>,
+    /// Command that connects to the new host
+    #[arg(long, value_name = "COMMAND", default_value = DEFAULT_SSH, requires = "host")]
+    pub ssh: String,
+    /// Rekindle command to run on the new host, such as `sudo rekindle`
+    #[arg(long, value_name = "COMMAND", default_value = PROGRAM, requires = "host")]
+    pub remote_command: String,
+    /// File with a private key that decrypts the lost host's files. It stays on this host [default: the key of
+    /// this host's agent]
+    #[arg(long = "identity", value_name = "FILE", requires = "host")]
+    pub identities: Vec<PathBuf>,
+}
+
+fn parse_target(text: &str) -> Result<String, &'static str> {
+    match text.trim() {
+        target if target == ADDRESS.name => Err("replace ADDRESS with the address of the new host"),
+        LOCAL_HOST => Err("run the command on a host that is left, and name the new host"),
+        // ssh would take a dash for an option.
+        target if target.is_empty() || target.starts_with('-') || target.contains(['=', ',']) => {
+            Err("expected one ssh destination, such as 10.1.0.22")
+        }
+        target => Ok(target.to_owned()),
+    }
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
@@ -103,6 +143,48 @@ fn parse_endpoint(text: &str) -> Result<String, &'static str> {
 }
 
 impl RebuildOptions {
+    /// The options that prepare the new host of a replacement from a configured archive.
+    pub(super) fn for_replacement(
+        context: &Context,
+        goal: Goal,
+        new_host: &NewHostOptions,
+    ) -> Result<Self, Failure> {
+        let NewHostOptions { host, ssh, remote_command, identities } = new_host.clone();
+        let given = &goal.options;
+        let pair = given.member.name.clone().zip(host);
+        let pair = pair.ok_or_else(|| Failure::usage("--host needs the lost member's --name"))?;
+        let mut archives =
+            Vec::from_iter(context.cluster().into_iter().flat_map(|it| &it.archives));
+        archives.sort_by_key(|archive| archive.host_files.is_none());
+        let opens =
+            |it: &&&Archive| open_archive(context, &it.place, &StorageOptions::default()).is_ok();
+        let archive =
+            archives.iter().filter(|_| archives.len() > 1).find(opens).or(archives.first());
+        let archive = archive.ok_or_else(|| {
+            Failure::usage(
+                "--host needs a configuration with the archive that has the lost host's files",
+            )
+            .remedy("run the command on a host that has an agent, or add --config FILE")
+        })?;
+        Ok(Self {
+            archive: archive.place.clone(),
+            hosts: vec![pair],
+            ssh,
+            remote_command,
+            ready_timeout: given.ready_timeout,
+            dry_run: given.dry_run,
+            yes: given.yes,
+            keys: ReadKeyOptions { identities, ..ReadKeyOptions::default() },
+            replacement: Some(Box::new(goal)),
+            ..Self::default()
+        })
+    }
+
+    /// The value of `--name` in a replacement.
+    pub(super) fn lost_name(&self) -> Option<&str> {
+        self.replacement.as_ref()?.options.member.name.as_deref()
+    }
+
     pub(super) fn validate(&self) -> Result<(), Failure> {
         let (old, new): (BTreeSet<_>, BTreeSet<_>) = self.hosts.iter().cloned().unzip();
         if old.len() == self.hosts.len() && new.len() == self.hosts.len() {
@@ -114,7 +196,13 @@ impl RebuildOptions {
 
     /// The options that open the backup and reach the hosts.
     pub(super) fn for_recovery(&self) -> RecoverOptions {
+        let replacement = self.replacement.as_ref().map(|goal| &goal.options);
         RecoverOptions {
+            connect: replacement.map(|it| it.connect.clone()).unwrap_or_default(),
+            data: DataOptions {
+                accept_loss: replacement.is_some_and(|it| it.data.accept_loss),
+                ..DataOptions::default()
+            },
             hosts: HostOptions {
                 ssh: self.ssh.clone(),
                 remote_command: self.remote_command.clone(),
@@ -133,8 +221,9 @@ impl RebuildOptions {
 
     /// The archive's location, and the text that selects the restore point.
     pub(super) fn location_and_point(&self) -> (&str, String) {
-        let parts =
-            self.archive.rsplit_once('@').filter(|_| !std::path::Path::new(&self.archive).exists());
+        let parts = self.archive.rsplit_once('@').filter(|_| {
+            self.replacement.is_none() && !std::path::Path::new(&self.archive).exists()
+        });
         let (location, point) = parts.unwrap_or((&self.archive, ""));
         (location, format!("{point}{}", self.point.suggested_flags().join(" ")))
     }

@@ -3,21 +3,25 @@
 use super::RebuildOptions;
 use super::addresses::{Moves, is_ip, join_endpoint, split_endpoint};
 use super::checks::Checks;
-use super::kubeadm::{self, Kubeadm};
-use super::old_site::{addresses, unit_name};
+use super::kubeadm;
+use super::old_site::addresses;
 use super::survey::{NewHost, SiteSurvey};
+use super::survivors::NOT_LOST;
 use crate::engine::options::DEFAULT_REMOTE_COMMAND;
-use crate::engine::{Goal, RecoverOptions};
-use crate::member::rebuild::{Api, Choices, Placement, Retire, Stage};
+use crate::engine::{Goal, Intent, RecoverOptions};
+use crate::member::rebuild::{Choices, LostMember, Placement, Progress, Stage};
 use rekindle_config::static_pod::KUBEADM_PATH;
+use rekindle_ops::backup::host_files::Kubeadm;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
-use rekindle_os::command::ShellCommand;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::suggestion::Suggestion;
 use serde::Serialize;
-use serde_json::Value;
 use std::collections::BTreeSet;
+
+const COORDINATOR: Input = Input::new("HOST", "the machine on which the command was started");
 
 /// A rebuild that has passed all checks.
 pub(crate) struct Plan<'a> {
@@ -38,6 +42,7 @@ pub(crate) struct Plan<'a> {
 pub(crate) enum Step {
     InstallFiles,
     Restore,
+    ReplaceMember,
     RegisterNodes,
     RetireNodes,
     StartControllers,
@@ -75,25 +80,37 @@ pub(super) fn plan<'a>(
         .flat_map(|it| it.lost_addresses().into_iter().map(|old| (old, it.place.address.clone())));
     plan.moves = Moves(moves.collect());
     plan.ensure_no_objection()?;
-    if let Some(kubeadm) = &old.kubeadm {
+    if plan.lost().is_some() {
+        // The cluster keeps its configuration and its endpoint.
+        plan.kubeadm.clone_from(&old.kubeadm);
+    } else if let Some(kubeadm) = &old.kubeadm {
         let invalid = || {
             Failure::new(
                 Code::BadData,
                 "kubeadm's configuration is not valid with the new addresses",
             )
         };
-        plan.kubeadm =
-            Some(kubeadm.moved(&plan.moves, plan.given_endpoint().as_deref()).ok_or_else(invalid)?);
+        plan.kubeadm = Some(
+            kubeadm::moved(kubeadm, &plan.moves, plan.given_endpoint().as_deref())
+                .ok_or_else(invalid)?,
+        );
     }
     let all = |stage| survey.hosts.iter().all(|new| new.has_reached(stage));
     let any = |stage| survey.hosts.iter().any(|new| new.has_reached(stage));
     let is_kubeadm = old.kubeadm.is_some();
+    let has_retirement = is_kubeadm && (plan.lost().is_none() || !plan.retired_nodes().is_empty());
     let steps = [
         (Step::InstallFiles, !all(Stage::Installed)),
         // A repetition only checks the cluster.
-        (Step::Restore, true),
-        (Step::RegisterNodes, is_kubeadm && !all(Stage::Registered)),
-        (Step::RetireNodes, is_kubeadm && !any(Stage::Retired)),
+        (if plan.lost().is_some() { Step::ReplaceMember } else { Step::Restore }, true),
+        (
+            Step::RegisterNodes,
+            is_kubeadm && (!all(Stage::Registered) || survey.is_postponed(Stage::Registered)),
+        ),
+        (
+            Step::RetireNodes,
+            has_retirement && (!any(Stage::Retired) || survey.is_postponed(Stage::Retired)),
+        ),
         (Step::StartControllers, is_kubeadm && !all(Stage::Running)),
         (Step::ResumeBackups, true),
     ];
@@ -122,6 +139,16 @@ fn place(survey: &SiteSurvey, new: &NewHost) -> Placement {
 }
 
 impl Plan<'_> {
+    /// The member whose host is replaced. `None` in a rebuild.
+    pub(crate) fn lost(&self) -> Option<&LostMember> {
+        self.choices.replaces.as_ref()
+    }
+
+    /// What the messages call this operation, and its command.
+    pub(crate) fn names(&self) -> (&'static str, &'static str) {
+        if self.lost().is_some() { ("replacement", "replace") } else { ("rebuild", "rebuild") }
+    }
+
     pub(super) fn checks(&self) -> impl Iterator<Item = Checks<'_>> + Clone {
         let hosts = self.survey.hosts.iter().zip(&self.choices.hosts);
         hosts.map(|(new, place)| Checks { survey: self.survey, new, place })
@@ -137,18 +164,17 @@ impl Plan<'_> {
             }
             reasons.extend(found);
         };
-        let alive = survey
-            .signs_of_life
-            .iter()
-            .map(|sign| format!("the old cluster may be running: {sign}"));
-        object(
-            alive.collect(),
-            advice!(
+        let (subject, remedy) = match self.lost() {
+            Some(_) => ("host", NOT_LOST),
+            None => (
+                "cluster",
                 "if an old host is left, run `rekindle doctor` there. It suggests `recover` or \
                  `replace`, which lose less data. If that server belongs to another cluster, \
-                 add --allow-live-peers"
+                 add --allow-live-peers",
             ),
-        );
+        };
+        let alive = |sign| format!("the old {subject} may be running: {sign}");
+        object(survey.signs_of_life.iter().map(alive).collect(), advice!(remedy));
         for failure in &survey.unchecked {
             object(
                 vec![failure.message.clone()],
@@ -168,11 +194,11 @@ impl Plan<'_> {
                          point, endpoint or list of hosts",
                         own.choices.id
                     );
-                    object(vec![on_host(reason)], self.earlier_command(&own.choices));
+                    object(vec![on_host(reason)], self.earlier_command(own));
                     continue;
                 }
                 Some(own) => {
-                    vec![format!("it has the cluster from an earlier rebuild ({})", own.choices.id)]
+                    vec![format!("it has a member from an earlier operation ({})", own.choices.id)]
                 }
                 None if survey.is_restored() => {
                     let reason =
@@ -180,8 +206,8 @@ impl Plan<'_> {
                             .to_owned();
                     object(
                         vec![on_host(reason)],
-                        "add that host with `rekindle replace` or \
-                         `kubeadm join`, or reinstall all hosts"
+                        "finish the rebuild without that host, and then add it with `rekindle replace \
+                         --host`. Otherwise reinstall all hosts"
                             .into(),
                     );
                     continue;
@@ -194,17 +220,20 @@ impl Plan<'_> {
                         .iter()
                         .map(|sign| on_host(format!("the host is not fresh: {sign}")))
                         .collect(),
-                    advice!(
-                        "use freshly installed hosts. For a host that still has its member, use `rekindle recover`, or \
-                     `rekindle replace` if the other members have a quorum"
-                    ),
+                    advice!(match self.lost() {
+                        Some(_) => "give a freshly installed host to --host",
+                        None =>
+                            "use freshly installed hosts. For a host that still has its member, use `rekindle recover`, or \
+                     `rekindle replace` if the other members have a quorum",
+                    }),
                 );
             } else if !checks.new.has_reached(Stage::Installed) {
                 let missing = checks.missing().into_iter().chain(self.conflict(checks.place));
-                let missing = missing.chain(self.replaced_identity(checks));
+                let missing =
+                    missing.chain(self.replaced_identity(checks)).chain(checks.unreached_peers());
                 object(
                     missing.map(on_host).collect(),
-                    "correct the new hosts, and run the same command again".into(),
+                    "correct these faults, and run the same command again".into(),
                 );
             }
         }
@@ -216,14 +245,39 @@ impl Plan<'_> {
         let is_transient = reasons.len() == survey.unchecked.len()
             && survey.unchecked.iter().all(|it| it.code == Code::Transient);
         let code = if is_transient { Code::Transient } else { Code::Refused };
-        Err(Failure::new(code, format!("cannot rebuild the cluster:\n  {}", reasons.join("\n  ")))
+        let goal = if self.lost().is_some() { "replace the host" } else { "rebuild the cluster" };
+        Err(Failure::new(code, format!("cannot {goal}:\n  {}", reasons.join("\n  ")))
             .remedy(remedy))
     }
 
-    fn earlier_command(&self, earlier: &Choices) -> Advice {
+    fn earlier_command(&self, Progress { choices: earlier, command, .. }: &Progress) -> Advice {
+        if earlier.replaces.is_some() || self.lost().is_some() {
+            let command =
+                command.clone().map_or_else(|| "its own command".into(), |it| advice!(it));
+            return advice!("continue that operation with ", command, ", or reinstall the host");
+        }
         if earlier.archive != self.choices.archive {
             return "continue that rebuild with its own archive, or reinstall the hosts".into();
         }
+        advice!("continue that rebuild with ", self.command(earlier), ", or reinstall the hosts")
+    }
+
+    /// The command with which a user on the host `new` continues this rebuild.
+    pub(super) fn continuation(&self, new: &NewHost) -> Suggestion {
+        let command = match self.lost() {
+            Some(lost) => {
+                let command = ShellCommand::rekindle("replace")
+                    .flag("--name", &lost.name)
+                    .flag("--host", &new.host.target);
+                self.options.with_access(command).purpose("continue the replacement")
+            }
+            None => self.command(&self.choices),
+        };
+        if new.host.is_local() { command } else { command.on_host(COORDINATOR) }
+    }
+
+    /// The command that makes these choices.
+    fn command(&self, earlier: &Choices) -> Suggestion {
         let hosts = earlier.hosts.iter().map(|place| {
             // The ssh destination may have a user, or be another address than the cluster uses.
             let is_there = |new: &&NewHost| new.facts.hostname.eq_ignore_ascii_case(&place.name);
@@ -236,11 +290,7 @@ impl Plan<'_> {
             .location(format!("{}@{}", self.survey.old.location, earlier.point))
             .args(hosts)
             .optional_flag("--control-plane-endpoint", earlier.endpoint.as_ref());
-        advice!(
-            "continue that rebuild with ",
-            self.options.with_access(command).purpose("continue the rebuild"),
-            ", or reinstall the hosts"
-        )
+        self.options.with_access(command).purpose("continue the rebuild")
     }
 
     /// A sentence if another machine has the name or the address of `place`.
@@ -250,39 +300,18 @@ impl Plan<'_> {
             return Some(format!("another new host has the address {} too", place.address));
         }
         let is_taken = others.any(|other| other.name == place.name)
-            || self.node_names(false).contains(&place.name);
+            || self.node_names(false).contains(&place.name)
+            || self.survey.replacement().is_some_and(|(lost, left)| {
+                left.others(lost).any(|it| it.identity.name == place.name)
+            });
         (is_taken && self.survey.old.kubeadm.is_some())
             .then(|| format!("another node has the name {} too. Change the host name", place.name))
     }
 
-    /// The names of the old control-plane Nodes, or of the workers.
-    pub(super) fn node_names(&self, of_control_plane: bool) -> BTreeSet<String> {
-        let site = &self.survey.old.site;
-        let is_control_plane = |node: &Value| {
-            let Value::Object(labels) = &node["metadata"]["labels"] else { return false };
-            labels.contains_key("node-role.kubernetes.io/control-plane")
-                || site.hosts.iter().any(|host| node["metadata"]["name"] == host.node_name())
-        };
-        let nodes =
-            site.objects.nodes.iter().filter(|node| is_control_plane(node) == of_control_plane);
-        nodes.filter_map(|node| Some(node["metadata"]["name"].as_str()?.to_owned())).collect()
-    }
-
-    /// The control-plane Nodes whose names no new host has.
-    pub(super) fn retired_nodes(&self) -> Vec<String> {
-        let names = self.node_names(true).into_iter().filter(|_| self.survey.old.kubeadm.is_some());
-        names.filter(|name| self.choices.hosts.iter().all(|place| place.name != *name)).collect()
-    }
-
     fn old_endpoint(&self) -> Option<String> {
         let host = self.survey.old_host(self.survey.hosts.first()?);
-        Some(
-            self.survey
-                .old
-                .kubeadm
-                .as_ref()?
-                .endpoint(host, kubeadm::node_addresses(host).first()?),
-        )
+        let old = self.survey.old.kubeadm.as_ref()?;
+        Some(kubeadm::endpoint(old, host, kubeadm::node_addresses(host).first()?))
     }
 
     /// `--control-plane-endpoint`, by default with the old port.
@@ -294,36 +323,43 @@ impl Plan<'_> {
 
     pub(super) fn endpoint(&self) -> Option<String> {
         let first = self.checks().next()?;
-        Some(self.kubeadm.as_ref()?.endpoint(self.survey.old_host(first.new), &first.place.address))
+        Some(kubeadm::endpoint(
+            self.kubeadm.as_ref()?,
+            self.survey.old_host(first.new),
+            &first.place.address,
+        ))
     }
 
     /// The old and the new endpoint, if they differ.
     pub(super) fn endpoint_change(&self) -> Option<(String, String)> {
-        self.old_endpoint().zip(self.endpoint()).filter(|(old, new)| old != new)
+        self.old_endpoint()
+            .zip(self.endpoint())
+            .filter(|(old, new)| old != new && self.lost().is_none())
     }
 
-    /// The API server of the host at index `at`. `None` without kubeadm.
-    pub(crate) fn api(&self, at: usize) -> Option<Api> {
-        self.kubeadm.as_ref()?;
-        let place = &self.choices.hosts[at];
-        let server = kubeadm::server(self.survey.old_host(&self.survey.hosts[at]), place);
-        Some(Api { server, node: place.name.clone(), timeout: self.options.ready_timeout })
-    }
-
-    pub(crate) fn retirement(&self) -> Option<Retire> {
-        let (old, new) = self.survey.old.kubeadm.as_ref().zip(self.kubeadm.as_ref())?;
-        Some(Retire {
-            api: self.api(0)?,
-            nodes: self.retired_nodes(),
-            kubeadm_config: (old.text != new.text).then(|| new.text.clone()),
-            endpoint: self.endpoint_change().map(|(_, new)| new),
-        })
-    }
-
-    /// The goal that restores all members, or resumes that. It has the statements that this plan has checked.
+    /// The goal that restores all members or replaces one, or resumes that. It has the statements that this plan has checked.
     pub(crate) fn recovery(&self) -> Goal {
         let SiteSurvey { old, hosts, .. } = self.survey;
         let mut options = RecoverOptions { yes: true, ..self.options.for_recovery() };
+        options.hosts.targets = hosts.iter().map(|new| new.host.target.clone()).collect();
+        if options.hosts.remote_command == super::options::PROGRAM
+            && self.agents_have_client_certificate()
+        {
+            DEFAULT_REMOTE_COMMAND.clone_into(&mut options.hosts.remote_command);
+        }
+        let goal = Goal { id: self.choices.id.clone(), is_rebuild: true, ..Goal::default() };
+        if let Some(lost) = self.lost() {
+            options.lost.excluded.extend(lost.id.map(|id| format!("{id:x}")));
+            let catch_up_timeout =
+                self.options.replacement.as_ref().and_then(|it| it.catch_up_timeout);
+            return Goal {
+                intent: Intent::Repair,
+                pending: vec![0],
+                catch_up_timeout,
+                options,
+                ..goal
+            };
+        }
         // The rebuilt cluster may have accepted writes, and its hosts may have lost the record of the recovery.
         if !self.survey.is_restored() {
             options.source = Some(format!("{}@{}", old.location, self.choices.point).into());
@@ -331,23 +367,17 @@ impl Plan<'_> {
             // The keys for encryption at rest that matter are those of the new hosts, not this one's.
             options.data.accept_loss = true;
         }
-        options.hosts.targets = hosts.iter().map(|new| new.host.target.clone()).collect();
         options.interrupted.id = Some(self.choices.id.clone());
         options.lost.excluded = old.members().map(|member| format!("{:x}", member.id)).collect();
         options.offline.allow_live_peers = true;
         let etcd =
-            |new| unit_name(self.survey.old_host(new)).unwrap_or_else(|| KUBEADM_PATH.to_owned());
+            |new| self.survey.old_host(new).unit_name().unwrap_or_else(|| KUBEADM_PATH.to_owned());
         let mut etcds: BTreeSet<_> = hosts.iter().map(etcd).collect();
         options.connect.local_etcd = etcds.pop_first().filter(|_| etcds.is_empty());
         if let Some(cluster) = self.agent_cluster().filter(|_| options.bump_revision.is_none()) {
             options.bump_revision = cluster.recover.bump_revision;
             options.mark_compacted = cluster.recover.mark_compacted;
         }
-        if options.hosts.remote_command == super::options::PROGRAM
-            && self.agents_have_client_certificate()
-        {
-            DEFAULT_REMOTE_COMMAND.clone_into(&mut options.hosts.remote_command);
-        }
-        Goal { id: self.choices.id.clone(), options, is_rebuild: true, ..Goal::default() }
+        Goal { options, ..goal }
     }
 }

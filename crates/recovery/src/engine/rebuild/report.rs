@@ -33,6 +33,9 @@ pub struct RebuildReport {
     outcome: Option<Outcome>,
     backups: Option<Backups>,
     next_steps: Vec<NextStep>,
+    /// Whether Kubernetes has rejected a change.
+    #[serde(skip)]
+    is_blocked: bool,
     #[serde(skip)]
     text: String,
 }
@@ -96,11 +99,7 @@ impl RebuildReport {
     fn new(survey: &SiteSurvey) -> Self {
         let old = &survey.old;
         let hosts = old.site.hosts.iter();
-        let faults = hosts.clone().flat_map(|host| {
-            old.faults(host, survey.time)
-                .into_iter()
-                .map(|it| format!("{}: {}", host.name(), it.why))
-        });
+        let faults = hosts.clone().flat_map(|host| old.faults(host, survey.time)).map(|it| it.why);
         let hosts = hosts.map(|host| OldHostReport {
             name: host.name().to_owned(),
             member: host.member.name.clone(),
@@ -164,7 +163,7 @@ impl RebuildReport {
             text += if observed.is_some() {
                 "Next steps:\n"
             } else {
-                "After the rebuild, these steps are left to you:\n"
+                "Afterwards, these steps are left to you:\n"
             };
             text += &numbered(next_steps.iter().map(|step| &step.description));
         }
@@ -183,6 +182,7 @@ impl RebuildReport {
                 warnings: plan.warnings(),
             }),
             backups: observed.as_ref().map(|observed| plan.backups(observed)),
+            is_blocked: observed.as_ref().is_some_and(|it| !it.rejections.is_empty()),
             outcome: observed.and_then(|observed| observed.etcd),
             next_steps,
             text,
@@ -193,16 +193,17 @@ impl RebuildReport {
     /// The status with which the command ends, after it has printed this report.
     ///
     /// # Errors
-    /// The cluster is available, but its backups have not resumed.
+    /// The cluster is available, but steps are left that the same command must finish.
     pub fn status(&self) -> Result<(), Failure> {
-        if self.backups != Some(Backups::Incomplete) {
+        let left = if self.is_blocked {
+            "Kubernetes has rejected some steps"
+        } else if self.backups == Some(Backups::Incomplete) {
+            "its backups have not fully resumed"
+        } else {
             return Ok(());
-        }
-        Err(Failure::new(
-            Code::Failed,
-            "the cluster is available, but its backups have not fully resumed",
-        )
-        .remedy("take the next steps that are listed above"))
+        };
+        Err(Failure::new(Code::Failed, format!("the cluster is available, but {left}"))
+            .remedy("take the next steps that are listed above"))
     }
 }
 
@@ -216,13 +217,19 @@ impl Plan<'_> {
         }
         let has_begun = self.survey.hosts.iter().any(|new| new.progress.is_some());
         let loss = if has_begun { "" } else { ". Any later writes are lost" };
-        let mut facts = vec![format!("restore point: {}{loss}", self.survey.old.backup.name)];
-        facts.extend(self.survey.old.backup.later_changes.iter().filter(|_| !has_begun).cloned());
+        let mut facts = match self.survey.replacement() {
+            Some(_) => vec!["the other members keep running, and no data is restored".to_owned()],
+            None => {
+                let backup = &self.survey.old.backup;
+                let later = backup.later_changes.iter().filter(|_| !has_begun).cloned();
+                [format!("restore point: {}{loss}", backup.name)].into_iter().chain(later).collect()
+            }
+        };
         for checks in self.checks() {
             let Placement { old_host, name, address } = checks.place;
             let saved = format_time(self.survey.old_host(checks.new).saved_at);
             facts.push(format!(
-                "{old_host} will become {name} at {address}, with the files saved at {saved}"
+                "{name} at {address} will take the place of {old_host}, with the files saved at {saved}"
             ));
             if checks.new.facts.has_unused_etcd && checks.new.progress.is_none() {
                 facts.push(
@@ -238,6 +245,9 @@ impl Plan<'_> {
                     .map(|path| format!("  the new host keeps its own {}", path.display())),
             );
         }
+        let left =
+            self.survey.survivors.iter().filter(|_| self.steps.contains(&Step::InstallFiles));
+        facts.extend(left.flat_map(|left| &left.update.notes).map(|note| format!("  {note}")));
         facts.extend(match self.endpoint_change() {
             Some((old, new)) => {
                 Some(format!("the control plane endpoint will change from {old} to {new}"))
@@ -247,8 +257,10 @@ impl Plan<'_> {
                 .map(|endpoint| format!("the control plane endpoint stays {endpoint}")),
         });
         let steps: Vec<_> = self.steps.iter().map(|step| self.describe(*step)).collect();
+        let (title, old) =
+            if self.lost().is_some() { ("Replacement", "host") } else { ("Rebuild", "hosts") };
         format!(
-            "Rebuild plan ({id}{}):\n{}{}Steps:\n{}The old hosts must never start again.\n",
+            "{title} plan ({id}{}):\n{}{}Steps:\n{}The old {old} must never start again.\n",
             if has_begun { ", continued" } else { "" },
             lines("  ", facts),
             lines("  warning: ", self.warnings()),
@@ -259,26 +271,55 @@ impl Plan<'_> {
     pub(crate) fn describe(&self, step: Step) -> String {
         let any = |stage| self.survey.hosts.iter().any(|new| new.has_reached(stage));
         let retired = self.retired_nodes().join(", ");
+        let recreated = self.recreated_nodes().join(", ");
         match step {
             Step::InstallFiles if self.kubeadm.is_some() => {
-                "write the saved files, and let kubeadm issue each host's own certificates and kubeconfigs from the saved CAs"
+                "write the saved files, and let kubeadm issue new certificates and kubeconfigs from the saved CAs"
             }
             Step::InstallFiles => "write the saved files",
+            Step::ReplaceMember if any(Stage::Restored) => "check the new member",
+            Step::ReplaceMember => return self.describe_replacement(),
             Step::Restore if any(Stage::Restored) => "check the restored members",
             Step::Restore if self.kubeadm.is_some() => "restore all members, and start etcd and the API servers",
             Step::Restore => "restore all members, and start etcd",
+            Step::RegisterNodes if !recreated.is_empty() => {
+                return format!(
+                    "delete the Nodes that have the provider ID of a lost machine ({recreated}) with their pods. \
+                     Wait for the new Nodes, and give them the labels, annotations and taints of the old ones"
+                );
+            }
+            Step::RegisterNodes if self.lost().is_some() => "wait for the Node, and give it the labels, annotations and taints of the old one",
             Step::RegisterNodes => "wait for the Nodes, and give them the labels, annotations and taints of the old ones",
+            Step::RetireNodes if self.lost().is_some() => return format!("delete the old Node {retired} with its pods"),
             Step::RetireNodes if retired.is_empty() => "update the control plane's settings and leases in Kubernetes",
             Step::RetireNodes => {
                 return format!("delete the old Nodes ({retired}) with their pods, and update the control plane's settings and leases");
             }
+            Step::StartControllers if self.lost().is_some() => "start the controller manager and the scheduler",
             Step::StartControllers => "start the controller managers and the schedulers",
             Step::ResumeBackups => return self.describe_backups(),
         }
         .to_owned()
     }
 
+    fn describe_replacement(&self) -> String {
+        let listed = self.survey.replacement().and_then(|(lost, left)| lost.listed(&left.cluster));
+        let removal = listed
+            .map(|it| format!("remove member {:x} ({}), ", it.identity.id, it.identity.label()));
+        let api_server = if self.kubeadm.is_some() { ". Then start the API server" } else { "" };
+        format!(
+            "{}add the new member as a learner, and promote it when it has caught up{api_server}",
+            removal.unwrap_or_default()
+        )
+    }
+
     fn describe_backups(&self) -> String {
+        if self.lost().is_some() {
+            let agent = self
+                .agent_cluster()
+                .map(|_| "; start its agent with copies of this host's keys and secrets");
+            return format!("save the new host's files{}", agent.unwrap_or_default());
+        }
         let mut parts = vec!["save the new hosts' files"];
         if self.checks().any(|checks| self.key_path(checks).is_some()) {
             parts.push("add a new key for the agents to the archive");
@@ -296,6 +337,7 @@ impl Plan<'_> {
     fn warnings(&self) -> Vec<String> {
         let SiteSurvey { old, time, doubts, .. } = self.survey;
         let mut warnings = [old.warnings(*time), doubts.clone()].concat();
+        warnings.extend(self.survey.survivors.iter().flat_map(|left| left.update.warnings.clone()));
         let omitted = old
             .site
             .hosts
@@ -308,6 +350,9 @@ impl Plan<'_> {
             )
         }));
         for checks in self.checks() {
+            if !checks.new.has_reached(Stage::Installed) {
+                warnings.extend(checks.kubelet_warnings());
+            }
             let paths = Vec::from_iter(
                 self.unsaved_agent_files(checks).iter().map(|it| it.display().to_string()),
             )
@@ -329,11 +374,11 @@ impl Plan<'_> {
                 old.location
             )),
             None if !old.site.objects.has_operator => {
-                warnings.push(
-                    "no valid agent configuration was saved on these hosts, so you \
-                     must set up backups afterwards"
-                        .to_owned(),
-                );
+                let result = match self.lost() {
+                    Some(_) => "the new host gets no agent",
+                    None => "you must set up backups afterwards",
+                };
+                warnings.push(format!("no valid agent configuration was saved, so {result}"));
             }
             _ => {}
         }
@@ -341,20 +386,35 @@ impl Plan<'_> {
     }
 
     fn result_text(&self, observed: &Observed) -> String {
-        let mut text = format!("Rebuilt the cluster in {:.1} s.\n", observed.took.as_secs_f64());
+        let done = match (self.lost(), self.choices.hosts.first()) {
+            (Some(_), Some(new)) => {
+                format!(
+                    "Replaced {} with the new host {} at {}",
+                    new.old_host, new.name, new.address
+                )
+            }
+            _ => "Rebuilt the cluster".to_owned(),
+        };
+        let mut text =
+            format!("{} in {:.1} s.\n", escape_controls(&done), observed.took.as_secs_f64());
         text.extend(observed.etcd.iter().map(Outcome::text));
         if !observed.nodes.is_empty() {
             let ready = observed.nodes.iter().filter(|node| node.is_ready).count();
             text += &format!(
                 "{} ready, and the controllers are running.\n",
-                share_with_verb(ready, observed.nodes.len(), "control-plane Node", IS)
+                share_with_verb(
+                    ready,
+                    observed.nodes.len(),
+                    if self.lost().is_some() { "new Node" } else { "control-plane Node" },
+                    IS
+                )
             );
         }
         if let (Backups::Running, Some(revision)) =
             (self.backups(observed), observed.archived_revision)
         {
             text += &format!(
-                "Backups are running: the archive has the rebuilt cluster up to revision {revision}.\n"
+                "Backups are running: the archive has the cluster up to revision {revision}.\n"
             );
         }
         text

@@ -29,6 +29,7 @@ pub(super) use doubt::Doubt;
 pub(super) use questions::{Answer, Question};
 use rekindle_archive::format::header::Moment;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
+use rekindle_os::command::ShellCommand;
 pub(super) use service::Service;
 use std::ops::Deref;
 use std::time::Duration;
@@ -365,6 +366,17 @@ impl Survey {
             (report.obstacles, report.settings_mismatch, report.forces_new_cluster) =
                 Default::default();
         }
+    }
+
+    /// Adds a host that does not exist yet. It will have the name and the address of `member`, and no data.
+    pub(super) fn add_future_host(&mut self, member: Voter) {
+        let mut report = HostReport::default();
+        (report.name, report.peer_urls) = (member.name, member.peer_urls);
+        report.contents = Some(DataDirState::Empty);
+        let (target, program) = (report.name.clone(), ShellCommand::new("rekindle"));
+        let host = Host { connection: 0, target, program, member_flags: Vec::new() };
+        self.hosts.push(SurveyedHost { host, report, was_started: false });
+        self.assume_hosts_are_fit();
     }
 
     /// The failure of a query to etcd that the planner has asked for.

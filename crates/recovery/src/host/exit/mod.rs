@@ -3,6 +3,7 @@
 mod cause;
 mod fatal_line;
 mod logs;
+mod no_start;
 
 pub(crate) use cause::{ExitCause, V2_REMEDY};
 pub(super) use logs::keep_output;

@@ -3,6 +3,7 @@
 use super::{Facts, KUBELET_CONF, Questions, manifest_path, run};
 use crate::member::addresses::listening_among;
 use crate::member::data_dir::{inspect_running, is_mount_missing};
+use rekindle_client::serves_cri;
 use rekindle_etcd::Backend;
 use rekindle_ops::backup::host_files::{is_local_address, local_hostname};
 use rekindle_ops::local_etcd::hold::lacks_data;
@@ -11,6 +12,7 @@ use rekindle_ops::local_etcd::{
     LocalEtcd, Selector, Supervisor, discover, distributions_on_host, member_unit, unit_names,
 };
 use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::source::Source;
 use rekindle_os::fs::read_small_text;
 use std::collections::BTreeSet;
@@ -45,6 +47,10 @@ pub(super) fn inspect(context: &Context, questions: &Questions) -> Facts {
         let bound = TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port));
         bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse) && !is_stopped_later(port)
     };
+    let runtime = questions.runtime_socket.as_deref().filter(|it| UnixStream::connect(it).is_ok());
+    let ask_runtime = |socket: &Path| {
+        context.calls().ok()?.wait(async { Ok::<_, Failure>(serves_cri(socket).await) }).ok()?
+    };
     Facts {
         hostname: local_hostname(),
         own_addresses: questions
@@ -57,7 +63,10 @@ pub(super) fn inspect(context: &Context, questions: &Questions) -> Facts {
         listening: listening_among(&questions.peer_urls),
         versions: questions.programs.iter().filter_map(version).collect(),
         busy_ports: questions.ports.iter().copied().filter(is_busy).collect(),
-        has_runtime: questions.runtime_socket.iter().any(|path| UnixStream::connect(path).is_ok()),
+        has_runtime: runtime.is_some(),
+        serves_cri: runtime.and_then(ask_runtime),
+        unknown_kubelet_flag: unknown_kubelet_flag(&questions.kubelet_flags),
+        has_cgroup_v1: Path::new("/sys/fs/cgroup/memory/memory.limit_in_bytes").exists(),
         has_systemd: run("systemctl", &["show", "--property=Version"]).is_ok(),
         has_kubelet_unit: run("systemctl", &["cat", "kubelet.service"]).is_ok(),
         has_swap: read_small_text("/proc/swaps").is_ok_and(|list| list.lines().count() > 1),
@@ -69,6 +78,15 @@ pub(super) fn inspect(context: &Context, questions: &Questions) -> Facts {
         existing: questions.paths.iter().filter(|path| path.exists()).cloned().collect(),
         texts: questions.texts.iter().filter_map(text).collect(),
     }
+}
+
+/// The kubelet parses all flags before it prints its version and exits. The last `--version` applies.
+fn unknown_kubelet_flag(flags: &[String]) -> Option<String> {
+    flags.first()?;
+    let arguments: Vec<_> = flags.iter().map(String::as_str).chain(["--version"]).collect();
+    let message = run("kubelet", &arguments).err()?.message;
+    let (_, rest) = message.split_once("unknown flag: ")?;
+    rest.split(['"', ' ', '\n']).next().map(str::to_owned)
 }
 
 /// The etcd that is installed. Whatever the search misses, the data directories and processes show.

@@ -1,12 +1,13 @@
 //! Writes an old host's files to a fresh one, and lets kubeadm issue the host's own certificates.
 
 use super::inspect::{present_etcd, signs_of_use, used_data};
-use super::{Certificates, Install, KUBELET_CONF, KUBELET_PKI, Stage};
-use super::{current_progress, run, write_progress};
+use super::record::{current_progress, write_progress};
+use super::run;
+use super::{Certificates, Install, KUBELET_CONF, Stage};
 use crate::host::ServiceManager;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rekindle_ops::backup::host_files::install_files;
+use rekindle_ops::backup::host_files::{KUBELET_PKI, install_files};
 use rekindle_ops::local_etcd::{Supervisor, read_unit};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;

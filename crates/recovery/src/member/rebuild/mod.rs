@@ -8,24 +8,23 @@ mod install;
 mod kubectl;
 mod nodes;
 mod protocol;
+mod record;
 
 pub(crate) use protocol::*;
+pub(crate) use record::RebuildRecord;
 
 use super::host_step::print_reply;
 use super::step_lock;
-use super::steps::write_marker;
 use crate::host::run_command;
+use record::{advance, current_progress};
 use rekindle_ops::backup::host_files::read_local;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
-use std::io::{BufRead, BufReader, ErrorKind, Read};
-use std::path::Path;
+use std::io::{BufRead, BufReader, Read};
 use std::process::Command;
 use std::time::Duration;
 
-/// The file with this host's [`Progress`]. It is outside the directories that are saved with the host.
-pub(crate) const PROGRESS_PATH: &str = "/var/lib/rekindle-rebuild.json";
 /// The host files of a request take at most 64 MiB before their encoding.
 const REQUEST_BYTES_MAX: u64 = 128 << 20;
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(4);
@@ -44,6 +43,7 @@ pub(super) fn answer(context: &Context, input: impl Read) -> Result<(), Failure>
             .remedy("connect as root, or add --remote-command 'sudo rekindle'"));
     }
     let _lock = step_lock::acquire_named(context, "rebuild", "this host")?;
+    let mut rejected = Vec::new();
     let reached = match request {
         Request::Greet => {
             let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -58,43 +58,14 @@ pub(super) fn answer(context: &Context, input: impl Read) -> Result<(), Failure>
         Request::StartAgent(start) => return print_reply(context, &agent::start(context, &start)?),
         Request::CheckNode(api) => return print_reply(context, &nodes::check(&api)?),
         Request::Install(install) => install::install(context, *install).map(|()| Stage::Installed),
-        Request::AdoptNode { api, old_name } => {
-            nodes::adopt(&api, &old_name).map(|()| Stage::Registered)
+        Request::AdoptNode(adopt) => {
+            nodes::adopt(&adopt, &mut rejected).map(|()| Stage::Registered)
         }
-        Request::Retire(retire) => nodes::retire(&retire).map(|()| Stage::Retired),
+        Request::Retire(retire) => nodes::retire(&retire, &mut rejected).map(|()| Stage::Retired),
         Request::StartControllers => nodes::start_controllers().map(|()| Stage::Running),
         Request::Reach(stage) => Ok(stage),
     }?;
-    let lost =
-        || Failure::new(Code::Failed, format!("{PROGRESS_PATH} was deleted during the rebuild"));
-    let mut progress = read_progress()?.ok_or_else(lost)?;
-    progress.stage = progress.stage.max(reached);
-    write_progress(&progress)?;
-    print_reply(context, &progress)
-}
-
-/// The progress, unless the host was reset since. It is then fresh again.
-fn current_progress() -> Result<Option<Progress>, Failure> {
-    let is_reset = |progress: &Progress| {
-        progress.stage >= Stage::Restored
-            && progress.data_dir.as_deref().is_some_and(rekindle_ops::local_etcd::hold::lacks_data)
-    };
-    Ok(read_progress()?.filter(|progress| !is_reset(progress)))
-}
-
-fn read_progress() -> Result<Option<Progress>, Failure> {
-    let bytes = match rekindle_os::fs::read_small(PROGRESS_PATH) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(|error| Failure::io("reading", Path::new(PROGRESS_PATH), &error))?,
-    };
-    serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-        Failure::new(Code::BadData, format!("{PROGRESS_PATH} is corrupt: {error}"))
-            .remedy("copy that file from another new host, or reinstall this host")
-    })
-}
-
-fn write_progress(progress: &Progress) -> Result<(), Failure> {
-    write_marker(Path::new(PROGRESS_PATH), &serde_json::to_string(progress).unwrap_or_default())
+    print_reply(context, &advance(reached, rejected)?)
 }
 
 /// Runs a program, and returns its standard output.

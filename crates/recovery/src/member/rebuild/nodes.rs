@@ -1,9 +1,16 @@
 //! Puts the new hosts in the place of the old ones in Kubernetes's data, and then starts its controllers.
+//!
+//! A change that a webhook rejects is only reported, because the webhook's own pods need the controllers.
 
 use super::kubectl::ADMIN_CONF;
-use super::{Api, CONTROLLERS, NodeState, Retire, manifest_path, run, waiting_path};
+use super::{
+    Adopt, Api, CONTROLLERS, NodeState, REJECTION_REMEDY, Rejection, Retire, manifest_path, run,
+    waiting_path,
+};
 use rekindle_ops::runtime::error::Failure;
+use rekindle_protocol::exit::Code;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -28,18 +35,82 @@ const MACHINE_KEYS: [&str; 13] = [
     "kube-vip.io/",
 ];
 
-/// See [`Request::AdoptNode`](super::Request::AdoptNode).
-pub(super) fn adopt(api: &Api, old_name: &str) -> Result<(), Failure> {
+/// See [`Adopt`].
+pub(super) fn adopt(request: &Adopt, rejected: &mut Vec<Rejection>) -> Result<(), Failure> {
+    let Adopt { api, old_name, old, is_live, stale_uid } = request;
+    let name = format!("node/{}", api.node);
+    let node = (SYSTEM, &*name);
+    let is_stale =
+        |node: &Value| stale_uid.as_ref().is_some_and(|uid| node["metadata"]["uid"] == **uid);
+    let mut present = api.wait_for("the API server", node, |_| true)?;
+    if is_stale(&present) {
+        delete_node(api, &api.node, rejected)?;
+        present = api.get(SYSTEM, &name)?;
+        if is_stale(&present) {
+            let finalizer =
+                present["metadata"]["finalizers"][0].as_str().filter(|_| rejected.is_empty());
+            let by = finalizer.map(|finalizer| format!("the finalizer {finalizer}"));
+            rejected.extend(by.map(|by| Rejection { by, change: format!("delete {name}") }));
+            return Ok(());
+        }
+    }
+    if present.is_null() {
+        let stub = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": api.node}});
+        if let Some(by) = api.blocker_of(&stub) {
+            rejected.push(Rejection { by, change: format!("register {name}") });
+            return Ok(());
+        }
+        // A kubelet registers only once.
+        if stale_uid.is_some() {
+            run("systemctl", &["restart", "kubelet.service"])?;
+        }
+    }
     // A Node of the same name has the old host's status until this kubelet reports.
     let boot = std::fs::read_to_string(BOOT_ID)
         .map_err(|error| Failure::io("reading", Path::new(BOOT_ID), &error))?;
-    let node = format!("node/{}", api.node);
     let is_own = |node: &Value| node["status"]["nodeInfo"]["bootID"] == boot.trim();
-    let new = api.wait_for("the kubelet to register its Node", (SYSTEM, &node), is_own)?;
-    if old_name == api.node {
-        return Ok(());
+    let new = api.wait_for("the kubelet to register its Node", node, is_own)?;
+    let mut old = old.clone().unwrap_or_default();
+    if *old_name == api.node {
+        if stale_uid.is_none() && old["metadata"]["uid"] == new["metadata"]["uid"] {
+            return Ok(());
+        }
+    } else if *is_live || old.is_null() {
+        let present = api.get(SYSTEM, &format!("node/{old_name}"))?;
+        if old.is_null()
+            || present["metadata"]["uid"] == old["metadata"]["uid"] && !present.is_null()
+        {
+            old = present;
+        }
     }
-    api.patch(SYSTEM, &node, &inherited(&api.get(SYSTEM, &format!("node/{old_name}"))?, &new))
+    api.patch(node, &inherited(&old, &new), rejected)
+}
+
+/// Deletes a Node with its pods. kubeadm finds etcd's members through the mirror pods.
+fn delete_node(api: &Api, name: &str, rejected: &mut Vec<Rejection>) -> Result<(), Failure> {
+    let on_node = format!("--field-selector=spec.nodeName={name}");
+    let columns = "--output=custom-columns=NAMESPACE:.metadata.namespace,NAME:.metadata.name";
+    let pods =
+        api.kubectl(&["get", "pods", "--all-namespaces", &on_node, columns, "--no-headers"])?;
+    let one_of_each: BTreeMap<_, _> =
+        pods.lines().filter_map(|line| line.split_once(' ')).collect();
+    for (namespace, pod) in one_of_each {
+        let change = format!("delete the pods of node/{name} in namespace {namespace}");
+        // Each request to a lost webhook waits for its timeout, so one pod goes first.
+        for selection in [pod.trim(), &on_node] {
+            let flags = ["--namespace", namespace, "--ignore-not-found", "--force", "--wait=false"];
+            if !api.change(
+                &change,
+                &[&["delete", "pods", selection], &flags[..]].concat(),
+                rejected,
+            )? {
+                break;
+            }
+        }
+    }
+    let node = format!("node/{name}");
+    let words = ["delete", &node, "--ignore-not-found", "--wait=false"];
+    api.change(&format!("delete {node}"), &words, rejected).map(drop)
 }
 
 /// The patch that gives `new` what administrators and kubeadm have set on `old`.
@@ -66,15 +137,12 @@ fn inherited(old: &Value, new: &Value) -> Value {
     })
 }
 
-/// Records the new endpoint, and deletes the old Nodes. No controller may run yet.
-pub(super) fn retire(retire: &Retire) -> Result<(), Failure> {
+/// Records the new endpoint, and deletes the old Nodes.
+pub(super) fn retire(retire: &Retire, rejected: &mut Vec<Rejection>) -> Result<(), Failure> {
     let api = &retire.api;
     if let Some(config) = &retire.kubeadm_config {
-        api.patch(
-            SYSTEM,
-            "configmap/kubeadm-config",
-            &json!({"data": {"ClusterConfiguration": config}}),
-        )?;
+        let patch = json!({"data": {"ClusterConfiguration": config}});
+        api.patch((SYSTEM, "configmap/kubeadm-config"), &patch, rejected)?;
     }
     if let Some(endpoint) = &retire.endpoint {
         for (namespace, name, field) in [
@@ -82,32 +150,29 @@ pub(super) fn retire(retire: &Retire) -> Result<(), Failure> {
             (SYSTEM, "configmap/kube-proxy", "kubeconfig.conf"),
         ] {
             if let Some(kubeconfig) = api.get(namespace, name)?["data"][field].as_str() {
-                api.patch(
-                    namespace,
-                    name,
-                    &json!({"data": {field: with_server(kubeconfig, endpoint)}}),
-                )?;
+                let patch = json!({"data": {field: with_server(kubeconfig, endpoint)}});
+                api.patch((namespace, name), &patch, rejected)?;
             }
         }
         // A pod on a Node that has kept its name has already started with the old endpoint.
-        api.kubectl(&[
-            "delete",
-            "pods",
-            "--namespace",
-            SYSTEM,
-            "--selector=k8s-app=kube-proxy",
-            "--wait=false",
-        ])?;
+        let selector = "--selector=k8s-app=kube-proxy";
+        let words = ["delete", "pods", "--namespace", SYSTEM, selector, "--wait=false"];
+        api.change("restart kube-proxy", &words, rejected)?;
     }
     for name in &retire.nodes {
-        // kubeadm finds etcd's members through the mirror pods.
-        let on_node = format!("--field-selector=spec.nodeName={name}");
-        api.kubectl(&["delete", "pods", "--all-namespaces", &on_node, "--force", "--wait=false"])?;
-        api.kubectl(&["delete", &format!("node/{name}"), "--ignore-not-found", "--wait=false"])?;
+        let present = api.get(SYSTEM, &format!("node/{name}"))?;
+        let uids = present["metadata"]["uid"].as_str().zip(retire.uids.get(name));
+        if uids.is_none_or(|(present, old)| present == old) {
+            delete_node(api, name, rejected)?;
+        }
     }
-    // The new controllers would wait for these leases to expire.
-    let flags = ["--namespace", SYSTEM, "--ignore-not-found", "--wait=false"];
-    api.kubectl(&[&["delete", "lease"], &CONTROLLERS[..], &flags].concat()).map(drop)
+    // The new controllers would wait for these leases to expire. Running ones would exit without them.
+    if !retire.keeps_leases && CONTROLLERS.iter().any(|name| waiting_path(name).exists()) {
+        let flags = ["--namespace", SYSTEM, "--ignore-not-found", "--wait=false"];
+        let words = [&["delete", "lease"], &CONTROLLERS[..], &flags].concat();
+        api.change("delete the leases of the old controllers", &words, rejected)?;
+    }
+    Ok(())
 }
 
 fn with_server(kubeconfig: &str, endpoint: &str) -> String {
@@ -135,8 +200,16 @@ pub(super) fn check(api: &Api) -> Result<NodeState, Failure> {
         })
     };
     for name in CONTROLLERS.into_iter().filter(is_elected) {
-        let what = format!("{name} to elect a leader");
-        api.wait_for(&what, (SYSTEM, &format!("lease/{name}")), |lease| !lease.is_null())?;
+        let lease = format!("lease/{name}");
+        let metadata = json!({"name": name, "namespace": SYSTEM});
+        let stub =
+            json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
+        let is_missing = api.get(SYSTEM, &lease).is_ok_and(|lease| lease.is_null());
+        if let Some(by) = is_missing.then(|| api.blocker_of(&stub)).flatten() {
+            let message = format!("{name} cannot elect a leader, because {by} rejects its Lease");
+            return Err(Failure::new(Code::Failed, message).remedy(REJECTION_REMEDY));
+        }
+        api.wait_for(&format!("{name} to elect a leader"), (SYSTEM, &lease), |it| !it.is_null())?;
     }
     let is_ready = |node: &Value| {
         let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();

@@ -4,8 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rekindle_archive::format::files::HostFilesBackup;
 use rekindle_config::static_pod::{KUBEADM_PATH, held_path};
+use rekindle_protocol::suggestion::Suggestion;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +15,9 @@ use std::time::Duration;
 /// The static pods that must not run until the Nodes are right.
 pub(crate) const CONTROLLERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 pub(crate) const KUBELET_CONF: &str = "/etc/kubernetes/kubelet.conf";
-pub(crate) const KUBELET_PKI: &str = "/var/lib/kubelet/pki";
+/// What to do about a [`Rejection`].
+pub(crate) const REJECTION_REMEDY: &str = "wait until its pods are running. If they cannot start, \
+    disable it temporarily. Rekindle never changes it";
 
 /// The path of a component's manifest in the kubelet's directory.
 pub(crate) fn manifest_path(component: &str) -> PathBuf {
@@ -34,11 +38,7 @@ pub(crate) enum Request {
     /// Replies with [`Facts`].
     Inspect(Box<Questions>),
     Install(Box<Install>),
-    /// Waits for this host's Node, and gives it the labels, annotations and taints of the old one.
-    AdoptNode {
-        api: Api,
-        old_name: String,
-    },
+    AdoptNode(Adopt),
     Retire(Retire),
     StartControllers,
     /// Replies with a [`NodeState`].
@@ -87,6 +87,26 @@ pub(crate) struct Progress {
     /// The public key of this host's agent.
     pub recipient: Option<String>,
     pub data_dir: Option<PathBuf>,
+    /// The command that continues the rebuild. Version 0.3.0 records neither it nor the following fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Suggestion>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted_nodes: Vec<String>,
+    /// The control plane endpoint, if it has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_endpoint: Option<String>,
+    /// What is left of the steps that lead to these stages. The next run repeats them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub postponed: BTreeMap<Stage, Vec<Rejection>>,
+}
+
+/// A change that something in the restored Kubernetes data blocks. Its server may need the controllers to start.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Rejection {
+    /// The webhook, policy or finalizer, with its article.
+    pub by: String,
+    /// The change, as a command.
+    pub change: String,
 }
 
 /// What the first run has decided. A later run, on any machine, must continue with the same.
@@ -102,6 +122,18 @@ pub(crate) struct Choices {
     pub point: String,
     pub endpoint: Option<String>,
     pub hosts: Vec<Placement>,
+    /// Set if the only host joins a cluster that is left, so that nothing is restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<LostMember>,
+}
+
+/// The member whose host `replace --host` replaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LostMember {
+    /// The value of `--name`.
+    pub name: String,
+    /// `None` if the cluster no longer listed the member. Its successor may have the same name and address.
+    pub id: Option<u64>,
 }
 
 /// The new host that takes the place of an old one.
@@ -127,6 +159,9 @@ pub(crate) struct Questions {
     pub programs: Vec<Vec<String>>,
     pub ports: BTreeSet<u16>,
     pub runtime_socket: Option<PathBuf>,
+    /// The flags that the kubelet must know.
+    #[serde(default)]
+    pub kubelet_flags: Vec<String>,
     pub user: Option<String>,
     pub data_dir: Option<PathBuf>,
     /// The paths whose existence matters.
@@ -150,6 +185,11 @@ pub(crate) struct Facts {
     /// The ports that a program other than etcd uses.
     pub busy_ports: Vec<u16>,
     pub has_runtime: bool,
+    /// `None` if the runtime has not answered.
+    pub serves_cri: Option<bool>,
+    pub unknown_kubelet_flag: Option<String>,
+    #[serde(default)]
+    pub has_cgroup_v1: bool,
     pub has_systemd: bool,
     pub has_kubelet_unit: bool,
     pub has_swap: bool,
@@ -194,12 +234,32 @@ pub(crate) struct Api {
     pub timeout: Duration,
 }
 
+/// Waits for this host's Node, and gives it the labels, annotations and taints of the old one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Adopt {
+    pub api: Api,
+    pub old_name: String,
+    /// The old Node at the restore point. An earlier run may have deleted it.
+    pub old: Option<Value>,
+    /// Whether the cluster has kept running, so that its own copy of the old Node is newer than `old`.
+    #[serde(default)]
+    pub is_live: bool,
+    /// The UID of a Node that has this host's name, and must be deleted first.
+    pub stale_uid: Option<String>,
+}
+
 /// Removes the lost hosts from Kubernetes's data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Retire {
     pub api: Api,
     /// The Nodes to delete, with their pods.
     pub nodes: Vec<String>,
+    /// Their UIDs, because a host may have joined under an old name since an earlier run.
+    #[serde(default)]
+    pub uids: BTreeMap<String, String>,
+    /// Whether other hosts run the controllers, which would exit without their leases.
+    #[serde(default)]
+    pub keeps_leases: bool,
     /// kubeadm's ClusterConfiguration, if it has changed.
     pub kubeadm_config: Option<String>,
     /// The control plane endpoint, if it has changed.

@@ -1,12 +1,10 @@
 //! Compares Kubernetes's CA in the saved files with the one that the cluster publishes in its data.
 
 use super::keys::pems;
-use super::{ClusterFacts, SavedFiles, SavedHost};
+use super::{ClusterFacts, SavedFiles, SavedHost, config_map_field};
 use crate::backup::host_files::certificates::plain_and_embedded_pems;
 use crate::backup::host_files::tree::FileTree;
-use crate::source::at_rest::keys_in_backup;
 use rekindle_client::is_issued_by;
-use rekindle_k8s::{Decoder, Keys};
 use rekindle_protocol::host_files::{Gap, GapKind};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -87,20 +85,14 @@ fn authority_of(saved: &SavedFiles) -> Option<(&Path, Vec<Pem>)> {
     named.into_iter().chain(standard).find_map(|path| Some((path, pems(&saved.tree().read(path)?))))
 }
 
-/// The certificates in a ConfigMap, which may be encrypted at rest.
+/// The certificates in a ConfigMap.
 fn published_authority(
     hosts: &[SavedHost],
     key: &str,
     value: &[u8],
     field: &str,
 ) -> Result<Vec<Pem>, String> {
-    let mut keys = Keys::default();
-    for saved in hosts.iter().rev().filter_map(SavedHost::files) {
-        keys_in_backup(&saved.backup).for_each(|found| keys.extend(found));
-    }
-    let decoded = Decoder::default().with_keys(keys).decode(key.as_bytes(), value, 0);
-    let object = decoded.map_err(|fault| format!("cannot read {key}: {fault}"))?;
-    let text = object.value.get("data").and_then(|data| data.get(field)?.as_str());
+    let text = config_map_field(hosts, key, value, field)?;
     let mut certificates = plain_and_embedded_pems(text.unwrap_or_default().as_bytes());
     certificates.retain(|pem| pem.parse_x509().is_ok());
     if certificates.is_empty() {

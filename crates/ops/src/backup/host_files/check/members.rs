@@ -17,7 +17,7 @@ impl MemberIdentity {
 
     /// Whether all that this identity knows is true of `member`. A replaced member may keep its
     /// name or its address.
-    pub(crate) fn describes(&self, member: &Self) -> bool {
+    pub fn describes(&self, member: &Self) -> bool {
         let is_shared = |own: &str| member.addresses().any(|other| other.eq_ignore_ascii_case(own));
         // A backup of etcd 3.5.1 to 3.5.19 may lack the name.
         let is_unnamed = member.name.is_empty() && !self.peer_urls.is_empty();
@@ -44,7 +44,7 @@ impl MemberIdentity {
 }
 
 /// The members that a host's files and notes describe.
-pub(super) fn identities(host: &SavedHost) -> Vec<MemberIdentity> {
+pub(in super::super) fn identities(host: &SavedHost) -> Vec<MemberIdentity> {
     let Some(files) = host.files() else { return Vec::new() };
     let recorded = files.backup.notes().filter_map(|note| match note {
         Note::Member { name, peer_urls } => MemberIdentity::new(Some(name), Some(peer_urls)),

@@ -4,12 +4,16 @@ mod authority;
 mod files;
 mod keys;
 pub(super) mod members;
+mod rebuild;
 #[cfg(test)]
 mod tests;
 
 use super::needs::{MemberIdentity, Needs};
 use super::tree::SavedTree;
+use crate::source::at_rest::keys_in_backup;
 use rekindle_archive::format::files::HostFilesBackup;
+use rekindle_archive::format::header::Moment;
+use rekindle_k8s::{Decoder, Keys};
 use rekindle_protocol::host_files::{Gap, GapKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -81,6 +85,8 @@ pub struct ClusterFacts {
     pub members: Vec<MemberIdentity>,
     /// The values of those [`keys_to_read`] that exist. `None` if the data could not be read.
     pub values: Option<BTreeMap<String, Vec<u8>>>,
+    /// The time at which the certificates must be valid.
+    pub time: Moment,
 }
 
 /// The result of [`judge`].
@@ -95,7 +101,7 @@ pub struct Judgement {
 /// The etcd keys whose values [`judge`] needs.
 pub fn keys_to_read(hosts: &[SavedHost]) -> BTreeSet<String> {
     let nodes = hosts.iter().filter_map(SavedHost::node_key);
-    authority::keys(hosts).into_iter().chain(nodes).collect()
+    authority::keys(hosts).into_iter().chain(rebuild::keys(hosts)).chain(nodes).collect()
 }
 
 /// Whether only the existence of this one of the [`keys_to_read`] matters, and not its value.
@@ -140,5 +146,22 @@ pub fn judge(hosts: &[SavedHost], cluster: &ClusterFacts, also: Option<&str>) ->
         Ok(gaps) => result.gaps.extend(gaps),
         Err(why) => result.not_checked.push(format!("Kubernetes's CA: {why}")),
     }
+    rebuild::check(hosts, cluster, &mut result);
     result
+}
+
+/// One field of the ConfigMap at `key`, which may be encrypted at rest.
+fn config_map_field(
+    hosts: &[SavedHost],
+    key: &str,
+    value: &[u8],
+    field: &str,
+) -> Result<Option<String>, String> {
+    let mut keys = Keys::default();
+    for saved in hosts.iter().rev().filter_map(SavedHost::files) {
+        keys_in_backup(&saved.backup).for_each(|found| keys.extend(found));
+    }
+    let decoded = Decoder::default().with_keys(keys).decode(key.as_bytes(), value, 0);
+    let object = decoded.map_err(|fault| format!("cannot read {key}: {fault}"))?;
+    Ok(object.value["data"][field].as_str().map(str::to_owned))
 }

@@ -82,7 +82,8 @@ impl Site {
             peer_urls: vec![format!("https://10.0.0.{number}:2380")],
         };
         let members = (1..=members).map(member).collect();
-        let facts = ClusterFacts { members, values: Some(BTreeMap::new()) };
+        let facts =
+            ClusterFacts { members, values: Some(BTreeMap::new()), ..ClusterFacts::default() };
         let mut this = Self { ca: Ca::new("kubernetes"), facts };
         this.publish(&pem(&this.ca));
         this
@@ -234,10 +235,11 @@ fn files_are_needed_through_mounts_and_through_other_files() {
     for (path, _) in files {
         site.check(&[&node.clone().without(path)], &[(FileMissing, path)]);
     }
-    // Released versions save a requested file under its real path, without the links above it.
+    // Released versions save a requested file under its real path, without the links above it. A rebuild
+    // could not put it back.
     let mut linked = node.without("/srv/k8s/auth.yaml").with("/data/k8s/auth.yaml", "");
     linked.requested.push("/srv/k8s/auth.yaml");
-    site.check(&[&linked], &[]);
+    site.check(&[&linked], &[(FileMissing, "/srv/k8s/auth.yaml")]);
 }
 
 #[test]

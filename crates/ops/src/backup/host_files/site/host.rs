@@ -1,12 +1,15 @@
 //! One member's host, as its saved files describe it. Pure.
 
+use super::KUBELET_CONFIG;
 use crate::backup::host_files::needs::{
     EtcdSettings, EtcdUnit, Importance, MemberIdentity, Needs, value_of,
 };
 use crate::backup::host_files::tree::{FileTree, SavedTree};
-use rekindle_archive::format::files::HostFilesBackup;
+use crate::backup::init::DEFAULT_CONFIG_PATH;
+use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
-use rekindle_config::static_pod::held_path;
+use rekindle_config::Config;
+use rekindle_config::static_pod::{KUBEADM_PATH, held_path};
 use std::path::{Path, PathBuf};
 
 /// A member's host, with the files that it had at a restore point.
@@ -28,6 +31,17 @@ impl OldHost {
     pub fn new(files: HostFilesBackup, saved_at: Moment, member: MemberIdentity) -> Self {
         let needs = Needs::of(&SavedTree(&files));
         Self { member, files, saved_at, missing_keys: Vec::new(), needs }
+    }
+
+    /// Gives a host that has not saved the kubelet's configuration the cluster's, as `kubeadm join` does.
+    /// The operator's agents cannot see that file.
+    pub(in super::super) fn add_kubelet_config(&mut self, text: Option<&str>) {
+        let Some(text) = text.filter(|_| !self.has(KUBELET_CONFIG)) else { return };
+        let path = self.real_path(KUBELET_CONFIG).display().to_string();
+        let at = self.files.entries.partition_point(|entry| entry.path < path);
+        let kind = FileKind::File(text.into());
+        self.files.entries.insert(at, FileEntry { path, mode: 0o644, uid: 0, gid: 0, kind });
+        self.needs = Needs::of(&SavedTree(&self.files));
     }
 
     /// The name under which the host saved its files.
@@ -105,5 +119,25 @@ impl OldHost {
     /// The systemd unit of the member's etcd.
     pub fn unit(&self) -> Option<&EtcdUnit> {
         self.etcd()?.unit.as_ref()
+    }
+
+    /// Whether the kubelet runs etcd.
+    pub fn is_static_pod(&self) -> bool {
+        self.manifest(KUBEADM_PATH.as_ref()).is_some()
+    }
+
+    /// The name of etcd's unit. Only the agent's settings have that of a template's instance.
+    pub fn unit_name(&self) -> Option<String> {
+        let unit = self.unit().filter(|_| !self.is_static_pod())?;
+        let Some(template) = unit.name.strip_suffix("@.service") else {
+            return Some(unit.name.clone());
+        };
+        let clusters = self.agent_settings()?.clusters.into_iter();
+        clusters.filter_map(|cluster| cluster.local_etcd).find(|name| name.starts_with(template))
+    }
+
+    /// The saved configuration of the host's agent.
+    pub fn agent_settings(&self) -> Option<Config> {
+        Config::parse(&self.read(DEFAULT_CONFIG_PATH)?).ok()
     }
 }

@@ -8,13 +8,19 @@ use rekindle_k8s::{Decoder, Keys};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-const KUBEADM_CONFIG: &str = "configmaps/kube-system/kubeadm-config";
+/// The ConfigMaps with kubeadm's configuration and with the kubelet's, each with its field.
+pub(in super::super) const KUBEADM_MAPS: [(&str, &str); 2] = [
+    ("configmaps/kube-system/kubeadm-config", "ClusterConfiguration"),
+    ("configmaps/kube-system/kubelet-config", "kubelet"),
+];
 
 /// Objects as the API returns them.
 #[derive(Debug, Default)]
 pub struct SiteObjects {
     /// kubeadm's ClusterConfiguration, as YAML.
     pub kubeadm_config: Option<String>,
+    /// The KubeletConfiguration that kubeadm gives to a new node, as YAML.
+    pub kubelet_config: Option<String>,
     /// All Nodes.
     pub nodes: Vec<Value>,
     /// The pods that no controller would create again.
@@ -55,7 +61,7 @@ impl SiteObjects {
                 "persistentvolumes" => decode().filter(|it| !it["spec"]["nodeAffinity"].is_null()),
                 "minions" => decode(),
                 "rekindle.dev" => Some(Value::Null),
-                _ if path == KUBEADM_CONFIG => decode(),
+                _ if KUBEADM_MAPS.iter().any(|(name, _)| path == *name) => decode(),
                 _ => return Ok(()),
             };
             match object {
@@ -64,17 +70,16 @@ impl SiteObjects {
             };
             Ok(())
         })?;
-        let mut objects = Self::default();
+        let [kubeadm_config, kubelet_config] = KUBEADM_MAPS
+            .map(|(name, field)| Some(found.get(name)?["data"][field].as_str()?.to_owned()));
+        let mut objects = Self { kubeadm_config, kubelet_config, ..Self::default() };
         for (path, object) in found {
             match path.split('/').next().unwrap_or_default() {
                 "pods" => objects.bare_pods.push(object),
                 "persistentvolumes" => objects.local_volumes.push(object),
                 "minions" => objects.nodes.push(object),
                 "rekindle.dev" => objects.has_operator = true,
-                _ => {
-                    let text = object["data"]["ClusterConfiguration"].as_str();
-                    objects.kubeadm_config = text.map(str::to_owned);
-                }
+                _ => {}
             }
         }
         Ok((objects, values))

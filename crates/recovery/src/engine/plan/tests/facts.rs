@@ -136,6 +136,9 @@ pub(super) struct HostFacts {
     /// An earlier recovery has left the member stopped.
     #[arg(long)]
     pub left_out: bool,
+    /// A rebuild, or the replacement of a lost host, still holds the host's controllers.
+    #[arg(long, value_parser = ["unfinished", "replacing"])]
+    pub rebuilt: Option<String>,
     /// How far this recovery has come on the host. The facts of the data describe the old data.
     #[arg(long, value_parser = ["held", "staged", "activated"])]
     pub recovery: Option<String>,

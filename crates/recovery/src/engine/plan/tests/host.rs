@@ -191,6 +191,7 @@ impl Facts {
             newer_data: report.evidence().map(|_| "3.7".to_owned()),
         });
         report.is_left_out = host.left_out;
+        report.rebuild = host.rebuilt.as_deref().map(rebuild_record);
         report.predecessors.extend(host.replaced);
         report.chosen_backup =
             host.chosen.clone().map(Into::into).filter(|_| host.recovery.is_some());
@@ -247,4 +248,14 @@ impl Facts {
             ..MemberDataReport::default()
         }
     }
+}
+
+fn rebuild_record(state: &str) -> crate::member::rebuild::RebuildRecord {
+    let replaces = (state == "replacing").then(|| serde_json::json!({"name": "m3"}));
+    let choices = serde_json::json!({
+        "id": "rebuild-1", "archive": "", "givenPoint": "", "point": "", "hosts": [], "replaces": replaces,
+    });
+    let progress = serde_json::json!({"choices": choices, "stage": "installed"});
+    serde_json::from_value(serde_json::json!({"progress": progress, "holdsControllers": true}))
+        .unwrap()
 }

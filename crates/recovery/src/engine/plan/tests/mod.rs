@@ -25,6 +25,7 @@ use facts::Facts;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+const TESTDATA: &str = "src/engine/plan/tests/testdata";
 const RECORD: &str = "REKINDLE_RECORD_SCENARIOS";
 /// Separates a scenario from its result.
 const RESULT: &str = "\n----\n";
@@ -32,9 +33,8 @@ const RESULT: &str = "\n----\n";
 const WIDTH: usize = 110;
 
 /// The sorted paths of the scenario files.
-fn scenario_files() -> Vec<PathBuf> {
-    let directory =
-        Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap()).join("src/engine/plan/tests/testdata");
+fn scenario_files(directory: &str) -> Vec<PathBuf> {
+    let directory = Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap()).join(directory);
     let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()).collect();
     paths.sort();
     paths
@@ -54,8 +54,12 @@ fn run(scenario: &str) -> Result<Output, String> {
     let (facts, command) = scenario.rsplit_once("\n$ ").ok_or("the scenario has no command")?;
     let facts = Facts::parse(facts.lines().filter(|line| !line.starts_with('#')))?;
     let output = command::run(&facts, command)?;
-    let lines: Vec<_> = output.text.lines().filter(|line| !line.is_empty()).map(wrap).collect();
-    Ok(Output { text: lines.join("\n"), ..output })
+    Ok(Output { text: wrapped(&output.text), ..output })
+}
+
+/// `text` as a scenario file has it.
+pub(in crate::engine) fn wrapped(text: &str) -> String {
+    Vec::from_iter(text.lines().filter(|line| !line.is_empty()).map(wrap)).join("\n")
 }
 
 fn wrap(mut line: &str) -> String {
@@ -74,13 +78,21 @@ fn wrap(mut line: &str) -> String {
 
 #[test]
 fn scenarios_have_their_recorded_results() {
+    assert_recorded(TESTDATA, |scenario| Ok(run(scenario)?.text));
+}
+
+/// Compares the results in the files of `directory` with what `run` returns, or records them.
+pub(in crate::engine) fn assert_recorded(
+    directory: &str,
+    run: impl Fn(&str) -> Result<String, String>,
+) {
     let is_recording = env::var_os(RECORD).is_some();
     let mut differences = Vec::new();
-    for path in scenario_files() {
+    for path in scenario_files(directory) {
         let mut blocks = Vec::new();
         for (scenario, recorded) in scenarios(&fs::read_to_string(&path).unwrap()) {
             let place = format!("{}:\n{scenario}", path.display());
-            let result = run(scenario).unwrap_or_else(|error| panic!("{place}\n{error}")).text;
+            let result = run(scenario).unwrap_or_else(|error| panic!("{place}\n{error}"));
             if result != recorded && !is_recording {
                 differences.push(format!("{place}\n---- recorded\n{recorded}\n---- now\n{result}"));
             }

@@ -3,7 +3,7 @@
 #![cfg(test)]
 
 use super::super::Reason;
-use super::{run, scenario_files, scenarios};
+use super::{TESTDATA, run, scenario_files, scenarios};
 use rekindle_ops::runtime::error::overrides::{is_override, with_safe_command_first};
 use rekindle_ops::runtime::recording::{Answer, RecordingUi};
 use rekindle_os::command::ShellCommand;
@@ -12,7 +12,7 @@ use std::fs::read_to_string;
 #[test]
 fn every_refusal_has_a_scenario() {
     let mut missing = Reason::ALL.to_vec();
-    for path in scenario_files() {
+    for path in scenario_files(TESTDATA) {
         for (scenario, _) in scenarios(&read_to_string(path).unwrap()) {
             let reasons = run(scenario).unwrap().reasons;
             missing.retain(|reason| !reasons.contains(reason));
@@ -25,7 +25,7 @@ fn every_refusal_has_a_scenario() {
 #[test]
 fn no_refusal_begins_with_an_override() {
     let (_, context) = RecordingUi::with_context(Answer::No);
-    for path in scenario_files() {
+    for path in scenario_files(TESTDATA) {
         for (scenario, _) in scenarios(&read_to_string(path).unwrap()) {
             let output = run(scenario).unwrap();
             let Some(failure) = output.failure else { continue };

@@ -7,8 +7,11 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
 /// A certificate with its chain, or a bundle of CAs.
-pub(super) struct CertificateFile {
+#[derive(Debug)]
+pub struct CertificateFile {
+    /// Whether the first certificate is that of a CA.
     pub is_ca: bool,
+    /// The name of the first certificate's issuer.
     pub issuer: String,
     /// The first certificate's DNS names and IP addresses.
     pub names: Vec<String>,
@@ -18,7 +21,8 @@ pub(super) struct CertificateFile {
 }
 
 impl CertificateFile {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    /// `None` unless `text` has a certificate.
+    pub fn parse(text: &str) -> Option<Self> {
         let pems: Vec<_> = Pem::iter_from_buffer(text.as_bytes()).map_while(Result::ok).collect();
         let all: Vec<_> = pems.iter().filter_map(|pem| pem.parse_x509().ok()).collect();
         let first = all.first()?;
@@ -47,12 +51,13 @@ impl CertificateFile {
         })
     }
 
-    pub(super) fn has_expired(&self, now: Moment) -> bool {
+    /// Whether `now` is after [`Self::not_after`].
+    pub fn has_expired(&self, now: Moment) -> bool {
         self.not_after.as_millisecond() < now.0
     }
 
     /// Whether both files have one CA, which may have been renewed.
-    pub(super) fn shares_key(&self, other: &Self) -> bool {
+    pub fn shares_key(&self, other: &Self) -> bool {
         self.keys.iter().any(|key| other.keys.contains(key))
     }
 }

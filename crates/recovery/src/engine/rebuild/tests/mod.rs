@@ -1,23 +1,30 @@
 //! Plans rebuilds of sites whose files are in memory.
 
-use super::kubeadm::Kubeadm;
+#![cfg(test)]
+
+mod replacement;
+mod scenarios;
+
+use super::checks::Checks;
 use super::old_site::OldSite;
 use super::plan::plan;
 use super::survey::NewHost;
-use super::{RebuildOptions, SiteSurvey, Step};
+use super::{Observed, RebuildOptions, SiteSurvey, Step};
 use crate::engine::world::Host;
-use crate::member::rebuild::{Choices, Facts, Stage};
+use crate::member::rebuild::{Choices, Facts, Placement, Rejection, Stage};
 use rekindle_archive::Identity;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
-use rekindle_ops::backup::host_files::{MemberIdentity, OldHost, Site};
+use rekindle_ops::backup::host_files::{Kubeadm, MemberIdentity, OldHost, Site};
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_testkit::certs::{Ca, Leaf};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::read_to_string;
+use std::path::Path;
 
+type Change = fn(&mut Facts);
 type Files = BTreeMap<String, String>;
 
 const CA: &str = "/etc/kubernetes/pki/ca.crt";
@@ -59,11 +66,13 @@ fn kubeadm_files(ca: &Ca, n: usize) -> Files {
 fn unit_files(ca: &Ca, address: &str, leaf: Leaf) -> Files {
     let unit = format!("[Service]\nEnvironmentFile={SETTINGS}\nExecStart=/usr/bin/etcd\n");
     let settings = format!(
-        "ETCD_INITIAL_ADVERTISE_PEER_URLS=https://{address}:2380\nETCD_PEER_CERT_FILE={CERTIFICATE}\n"
+        "ETCD_INITIAL_ADVERTISE_PEER_URLS=https://{address}:2380\nETCD_PEER_CERT_FILE={CERTIFICATE}\n\
+         ETCD_PEER_TRUSTED_CA_FILE=/etc/etcd/ca.crt\n"
     );
     Files::from([
         ("/etc/systemd/system/etcd.service".into(), unit),
         (SETTINGS.into(), settings),
+        ("/etc/etcd/ca.crt".into(), read_to_string(ca.path()).unwrap()),
         (CERTIFICATE.into(), read_to_string(ca.issue("peer", &leaf.at([address])).cert).unwrap()),
     ])
 }
@@ -103,6 +112,7 @@ fn survey(hosts: impl IntoIterator<Item = Files>) -> SiteSurvey {
             address: Some(target.clone()),
             versions: versions.map(|(name, version)| (name.into(), version.into())).into(),
             has_runtime: true,
+            serves_cri: Some(true),
             has_systemd: true,
             has_kubelet_unit: true,
             ..Facts::default()
@@ -117,7 +127,7 @@ fn survey(hosts: impl IntoIterator<Item = Files>) -> SiteSurvey {
     }
     SiteSurvey {
         old: OldSite {
-            kubeadm: Kubeadm::of(&site),
+            kubeadm: Kubeadm::of(&site.hosts, site.objects.kubeadm_config.clone()),
             site,
             etcd_version: "3.5.16".into(),
             ..OldSite::default()
@@ -129,6 +139,7 @@ fn survey(hosts: impl IntoIterator<Item = Files>) -> SiteSurvey {
         doubts: Vec::new(),
         credentials: BTreeMap::new(),
         identities: Vec::new(),
+        survivors: None,
         time: Moment(jiff::Timestamp::now().as_millisecond()),
     }
 }
@@ -236,7 +247,7 @@ fn only_the_ca_of_another_cluster_makes_a_host_used() {
 fn a_key_that_was_not_saved_is_not_generated() {
     let mut files = kubeadm_files(&Ca::new("kubernetes"), 1);
     files.remove("/etc/kubernetes/pki/sa.key");
-    assert_refused(&survey([files]), &["sa.key was not saved"]);
+    assert_refused(&survey([files]), &["/etc/kubernetes/pki/sa.key"]);
 }
 
 #[test]
@@ -270,7 +281,10 @@ fn a_unit_needs_its_address_or_the_users_files() {
     let own = unit_files(&ca, "10.1.0.1", Leaf::server());
     survey.hosts[0].facts.texts = own.into_iter().map(|(path, text)| (path.into(), text)).collect();
     let files = installed(&survey, &RebuildOptions::default(), 0);
-    assert_eq!(Vec::from_iter(files.keys()), ["/etc/systemd/system/etcd.service"]);
+    assert_eq!(
+        Vec::from_iter(files.keys()),
+        ["/etc/etcd/ca.crt", "/etc/systemd/system/etcd.service"]
+    );
 }
 
 #[test]
@@ -287,7 +301,7 @@ fn the_agents_key_does_not_replace_the_recovery_key() {
 fn an_expired_certificate_is_found() {
     let mut survey = survey([unit_files(&Ca::new("etcd"), "10.0.0.1", Leaf::server().expired())]);
     survey.hosts[0].facts.own_addresses.insert("10.0.0.1".into());
-    assert_refused(&survey, &["peer.crt expired at"]);
+    assert_refused(&survey, &[CERTIFICATE]);
 }
 
 #[test]
@@ -316,4 +330,105 @@ fn the_kubelet_gets_neither_the_name_nor_the_provider_id_of_the_old_machine() {
     files.insert(FLAGS.into(), "A=\"--provider-id=aws:///i-1 --hostname-override=cp1\"".into());
     let files = installed(&survey([files]), &new_endpoint(), 0);
     assert_eq!(files[FLAGS], "A=\"--provider-id= --hostname-override=new1\"");
+}
+
+const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
+
+/// One kubeadm host with these further files.
+fn kubeadm_with(more: &[(&str, &str)]) -> SiteSurvey {
+    let mut files = kubeadm_files(&Ca::new("kubernetes"), 1);
+    files.extend(more.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())));
+    survey([files])
+}
+
+#[test]
+fn a_host_that_can_run_no_pod_is_refused() {
+    let flags =
+        "A=--image-credential-provider-bin-dir=/opt/bin --image-credential-provider-config=/etc/p";
+    let changes: [(&str, Change); 4] = [
+        ("/run/containerd/containerd.sock", |facts| facts.serves_cri = Some(false)),
+        ("--gone", |facts| facts.unknown_kubelet_flag = Some("--gone".into())),
+        ("/etc/own-resolv.conf", |facts| {
+            _ = facts.existing.remove(Path::new("/etc/own-resolv.conf"))
+        }),
+        ("/opt/bin/ecr", |facts| _ = facts.existing.remove(Path::new("/opt/bin/ecr"))),
+    ];
+    for (named, change) in changes {
+        let mut survey = kubeadm_with(&[
+            (KUBELET_CONFIG, "resolvConf: /etc/own-resolv.conf"),
+            ("/etc/default/kubelet", flags),
+            ("/etc/p", "providers: [{name: ecr}]"),
+        ]);
+        let asked = survey.old.questions(&survey.old.site.hosts[0], "", &[], survey.time);
+        assert_eq!(asked.kubelet_flags.len(), 2);
+        survey.hosts[0].facts.existing = asked.paths;
+        assert!(plan(&survey, &new_endpoint()).is_ok());
+        change(&mut survey.hosts[0].facts);
+        assert_refused(&survey, &[named]);
+    }
+}
+
+#[test]
+fn cgroup_v1_is_refused_only_if_the_kubelet_would_refuse_it() {
+    for (version, config, is_refused) in [
+        ("v1.34.0", "", false),
+        ("v1.34.0", "failCgroupV1: true", true),
+        ("v1.35.0", "", true),
+        ("v1.35.0", "failCgroupV1: false", false),
+    ] {
+        let mut survey = kubeadm_with(&[(KUBELET_CONFIG, config)]);
+        survey.hosts[0].facts.has_cgroup_v1 = true;
+        survey.hosts[0].facts.versions.insert("kubelet".into(), version.into());
+        let checks =
+            Checks { survey: &survey, new: &survey.hosts[0], place: &Placement::default() };
+        assert_eq!(checks.kubelet_faults().len(), usize::from(is_refused), "{version} {config}");
+    }
+}
+
+#[test]
+fn a_host_without_systemd_resolved_gets_the_plain_resolver() {
+    const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
+    let mut survey = kubeadm_with(&[(KUBELET_CONFIG, &format!("resolvConf: {RESOLVED}"))]);
+    let config =
+        |survey: &SiteSurvey| installed(survey, &new_endpoint(), 0)[KUBELET_CONFIG].clone();
+    assert_eq!(config(&survey), "resolvConf: /etc/resolv.conf");
+    survey.hosts[0].facts.existing.insert(RESOLVED.into());
+    assert_eq!(config(&survey), format!("resolvConf: {RESOLVED}"));
+}
+
+#[test]
+fn a_node_that_keeps_its_name_loses_the_id_of_the_old_machine() {
+    let (mut survey, options) = (kubeadm(2), new_endpoint());
+    for (at, name) in ["cp1", "cp2"].into_iter().enumerate() {
+        survey.hosts[at].facts.hostname = name.into();
+        survey.old.site.objects.nodes[at + 1]["metadata"]["uid"] = name.into();
+    }
+    survey.old.site.objects.nodes[2]["spec"] = json!({"providerID": "aws:///i-2"});
+    survey.old.site.objects.bare_pods.push(json!({"spec": {"nodeName": "cp2"}}));
+    let plan = plan(&survey, &options).unwrap();
+    let stale = [0, 1].map(|at| plan.adoption(at).unwrap().stale_uid);
+    assert_eq!(stale, [None, Some("cp2".to_owned())]);
+    assert_eq!(plan.retirement().unwrap().nodes, [""; 0]);
+    assert!(plan.next_steps(None).iter().any(|step| step.topic == "barePods"));
+}
+
+#[test]
+fn a_step_that_a_webhook_has_blocked_is_repeated() {
+    let (mut survey, options) = (kubeadm(3), new_endpoint());
+    let rejection = Rejection { by: "the webhook a.test".into(), change: "delete node/cp1".into() };
+    let first = plan(&survey, &options).unwrap();
+    let observed = Observed { rejections: [rejection.clone()].into(), ..Observed::default() };
+    assert!(first.next_steps(Some(&observed)).iter().any(|step| step.topic == "admission"));
+    let mut progress = first.installation(0, &Identity::generate()).unwrap().progress;
+    progress.stage = Stage::Running;
+    for (stage, step) in
+        [(Stage::Registered, Step::RegisterNodes), (Stage::Retired, Step::RetireNodes)]
+    {
+        survey.hosts.iter_mut().for_each(|new| new.progress = Some(progress.clone()));
+        survey.hosts[0].progress.as_mut().unwrap().postponed.insert(stage, vec![rejection.clone()]);
+        assert_eq!(
+            plan(&survey, &options).unwrap().steps,
+            [Step::Restore, step, Step::ResumeBackups]
+        );
+    }
 }
