@@ -4,7 +4,9 @@ use anyhow::{Result, ensure};
 
 use super::checks;
 use super::lab::{HOSTS, Host, Lab};
-use super::manual::{AGENT, Administrator, OTHER_MEMBERS, line_of};
+use super::manual::{
+    AGENT, Administrator, DEGRADED, NO_QUORUM, OTHER_MEMBERS, UNREACHABLE, line_of,
+};
 use crate::runbooks::{self, CHECK};
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
@@ -12,10 +14,6 @@ const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 const FINDING: &str = "ListsOnlyItself";
 /// The flag that `doctor` advises for it.
 const FIX: &str = "--initial-cluster-state=existing";
-/// Exit codes of `check`.
-const DEGRADED: i32 = 10;
-const NO_QUORUM: i32 = 11;
-const UNREACHABLE: i32 = 12;
 
 /// Whether the first node's manifest has [`FIX`].
 #[derive(Clone, Copy)]

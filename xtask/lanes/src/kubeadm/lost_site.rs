@@ -21,7 +21,7 @@ pub fn with_same_names(admin: &Administrator) -> Result<String> {
     let lab = admin.lab;
     prepare(admin)?;
     let command = rebuild::command(admin)?;
-    rebuild::is_refused(admin, &command, &["is not fresh", "rekindle recover"])?;
+    rebuild::is_refused(admin, BASTION, &command, &["is not fresh", "rekindle recover"])?;
 
     rebuild::fresh_hosts(admin, &HOSTS)?;
     fs::write(lab.path(SCRIPT), include_str!("rebuild_by_hand.sh"))?;
@@ -52,7 +52,12 @@ pub fn with_new_names(admin: &Administrator) -> Result<String> {
 
     lab.run(1, "systemctl stop containerd")?;
     lab.run(3, "mount --bind /dev/null /usr/local/bin/kubeadm")?;
-    rebuild::is_refused(admin, &command, &["no container runtime", "kubeadm is not installed"])?;
+    rebuild::is_refused(
+        admin,
+        BASTION,
+        &command,
+        &["no container runtime", "kubeadm is not installed"],
+    )?;
     lab.run(1, "systemctl start containerd")?;
     lab.run(3, "umount /usr/local/bin/kubeadm")?;
 

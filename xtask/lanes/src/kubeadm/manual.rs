@@ -19,6 +19,10 @@ pub const OTHER_MEMBERS: (&str, &str) = (
     "https://10.0.0.2:2379,https://10.0.0.3:2379",
     "https://192.168.77.12:2379,https://192.168.77.13:2379",
 );
+/// Exit codes of `check`.
+pub const DEGRADED: i32 = 10;
+pub const NO_QUORUM: i32 = 11;
+pub const UNREACHABLE: i32 = 12;
 
 /// Types the manual's commands as root, and checks what they print.
 pub struct Administrator<'a> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::lab::{HOSTS, Host, Lab, SPARE};
 use super::lost_hosts::uses_rotated_certificate;
-use super::manual::{AGENT, Administrator};
+use super::manual::{AGENT, Administrator, DEGRADED, NO_QUORUM};
 use super::replace::{self, Replacement};
 use super::{at_rest, checks, probes, rebuild};
 use crate::runbooks;
@@ -27,11 +27,11 @@ pub fn with_same_name(admin: &Administrator) -> Result<String> {
     let name = lab.name(LOST);
     let (replaced, writes) = under_writes(lab, || {
         rebuild::fresh_hosts(admin, &[SPARE])?;
-        Replacement::new(admin, &name, SPARE)?.is_refused()?;
+        Replacement::new(admin, &name, SPARE)?.is_refused(&["answers"])?;
         lab.control(&["wipe", &SPARE.to_string()])?;
         rebuild::fresh_hosts(admin, &[LOST])?;
-        // A host of the cluster is not fresh.
-        Replacement::new(admin, &name, THIRD)?.is_refused()?;
+        admin.diagnose(DEGRADED)?;
+        Replacement::new(admin, &name, THIRD)?.is_refused(&["is not fresh"])?;
         Replacement::new(admin, &name, LOST)?.finish()
     })?;
     check(admin, &before, &[LOST])?;
@@ -46,6 +46,7 @@ pub fn with_new_name(admin: &Administrator) -> Result<String> {
         lab.rename(LOST)?;
         at_rest::rotate_key(lab, &[AGENT, THIRD])?;
         rebuild::fresh_hosts(admin, &[LOST])?;
+        admin.diagnose(DEGRADED)?;
         let replacement = Replacement::new(admin, &old_name, LOST)?;
         let has_joined = "test -e /var/lib/etcd/member/snap/db";
         rebuild::kill_when(admin, AGENT, &replacement.command, has_joined)?;
@@ -64,8 +65,8 @@ pub fn grow_back(admin: &Administrator) -> Result<String> {
     lab.control(&["wipe", &THIRD.to_string()])?;
     lab.rename(LOST)?;
     rebuild::fresh_hosts(admin, &[LOST])?;
-    // The first member has no quorum.
-    Replacement::new(admin, &old_names[0], LOST)?.is_refused()?;
+    admin.diagnose(NO_QUORUM)?;
+    Replacement::new(admin, &old_names[0], LOST)?.is_refused(&["no quorum"])?;
 
     let [_, recover] = runbooks::commands(runbooks::QUORUM_LOST, &[])?;
     let excluded = old_names.each_ref().map(|name| format!("--exclude-member {name}")).join(" ");

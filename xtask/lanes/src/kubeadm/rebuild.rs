@@ -29,9 +29,14 @@ pub fn command(admin: &Administrator) -> Result<String> {
     Ok(HOSTS.into_iter().fold(template.to_owned(), fill))
 }
 
-/// Checks that `command` is refused, with all of these `reasons` at once.
-pub fn is_refused(admin: &Administrator, command: &str, reasons: &[&str]) -> Result<()> {
-    let printed = admin.lab.expect(4, BASTION, &format!("{command} --yes"))?;
+/// Checks that `command` is refused on `host`, with all of these `reasons` at once.
+pub fn is_refused(
+    admin: &Administrator,
+    host: Host,
+    command: &str,
+    reasons: &[&str],
+) -> Result<()> {
+    let printed = admin.lab.expect(4, host, &format!("{command} --yes"))?;
     let missing: Vec<_> = reasons.iter().filter(|reason| !printed.contains(**reason)).collect();
     ensure!(missing.is_empty(), "the refusal lacks {missing:?}:\n{printed}");
     Ok(())

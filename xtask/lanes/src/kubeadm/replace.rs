@@ -7,10 +7,9 @@ use anyhow::{Result, ensure};
 
 use super::lab::{Host, Lab};
 use super::manual::{AGENT, Administrator, line_of};
+use super::rebuild;
 use crate::runbooks;
 
-/// The exit code of a refusal.
-const REFUSED: i32 = 4;
 /// The archive's key objects, in the directory of the lab's MinIO. Each change of the keys adds one.
 const ARCHIVE_KEYS: &str = "minio/bucket/etcd/keys";
 
@@ -51,14 +50,14 @@ impl<'a> Replacement<'a> {
         Ok(Self { admin, host, dry_run, command, before: Unchanged::read(admin.lab)? })
     }
 
-    /// Checks that the command is refused, and has written no record to the new host.
-    pub fn is_refused(&self) -> Result<String> {
+    /// Checks that the command is refused for all of these `reasons`, and has written no record to the new host.
+    pub fn is_refused(&self, reasons: &[&str]) -> Result<()> {
         let lab = self.admin.lab;
         let record = "cat /var/lib/rekindle-rebuild.json 2>/dev/null || true";
         let before = lab.query(self.host, record)?;
-        let printed = lab.expect(REFUSED, AGENT, &format!("{} --yes", self.command))?;
+        rebuild::is_refused(self.admin, AGENT, &self.command, reasons)?;
         ensure!(lab.query(self.host, record)? == before, "the refused command changed the host");
-        Ok(printed)
+        Ok(())
     }
 
     /// Runs the dry run and the command, and checks the new host. Returns the line of the result.

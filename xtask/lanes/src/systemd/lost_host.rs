@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
 
-use super::tls_cluster::{etcdctl, fresh_hosts};
+use super::tls_cluster::{configure, etcdctl, fresh_hosts};
 use crate::kubeadm::lab::{HOSTS, Host, SPARE};
-use crate::kubeadm::manual::Administrator;
+use crate::kubeadm::manual::{Administrator, DEGRADED};
 use crate::kubeadm::probes;
 use crate::kubeadm::replace::{self, Replacement};
 
@@ -17,6 +17,30 @@ const MEMBER: &str = "m2";
 const USER: u32 = 900;
 
 pub fn at_same_address(admin: &Administrator) -> Result<String> {
+    under_writes(admin, || {
+        fresh_hosts(admin, &[SPARE], USER)?;
+        Replacement::new(admin, MEMBER, SPARE)?.is_refused(&["answers"])?;
+        fresh_hosts(admin, &[LOST], USER)?;
+        admin.diagnose(DEGRADED)?;
+        Replacement::new(admin, MEMBER, LOST)?.finish()
+    })
+}
+
+/// The saved certificate and settings have the old address, so the user must provide new ones.
+pub fn at_new_address(admin: &Administrator) -> Result<String> {
+    under_writes(admin, || {
+        admin.lab.rename(LOST)?;
+        fresh_hosts(admin, &[LOST], USER)?;
+        admin.diagnose(DEGRADED)?;
+        let replacement = Replacement::new(admin, MEMBER, LOST)?;
+        replacement.is_refused(&["/etc/etcd/member.crt", "/etc/default/etcd"])?;
+        configure(admin.lab, LOST)?;
+        replacement.finish()
+    })
+}
+
+/// Runs `replace` while a client writes, and checks the cluster. The new member must survive a restart.
+fn under_writes(admin: &Administrator, replace: impl FnOnce() -> Result<String>) -> Result<String> {
     let lab = admin.lab;
     let count = AtomicU64::new(0);
     let write = || {
@@ -30,12 +54,8 @@ pub fn at_same_address(admin: &Administrator) -> Result<String> {
         let keys = lab.query(LOST, &format!("etcdctl {tls} {get}"))?;
         Ok(keys.lines().map(str::to_owned).collect())
     };
-    let (replaced, writes) = probes::keeps_writes(write, list, || {
-        fresh_hosts(admin, &[SPARE], USER)?;
-        Replacement::new(admin, MEMBER, SPARE)?.is_refused()?;
-        fresh_hosts(admin, &[LOST], USER)?;
-        Replacement::new(admin, MEMBER, LOST)?.finish()
-    })?;
+    let (replaced, writes) = probes::keeps_writes(write, list, replace)?;
+    etcdctl(lab, "del --prefix /written/")?;
     lab.run(LOST, "systemctl is-enabled etcd; systemctl restart etcd")?;
     lab.wait_for("all members are healthy", || etcdctl(lab, "endpoint health"))?;
     replace::check_cluster(admin, &etcdctl(lab, "member list --write-out json")?, &HOSTS)?;

@@ -21,9 +21,10 @@ pub fn run(rekindle: PathBuf, keep: Option<&Path>, interrupt: Interrupt) -> Resu
         || etcdctl(&lab, "put /busy/$RANDOM x").and_then(|_| etcdctl(&lab, "del --prefix /busy/1"));
     let scenarios = || {
         set_up(&admin)?;
-        println!("{:<12} {}", "lost-host", lost_host::at_same_address(&admin)?);
+        println!("{:<12} {}", "same-host", lost_host::at_same_address(&admin)?);
         println!("{:<12} {}", "same-site", at_same_addresses(&admin)?);
         println!("{:<12} {}", "new-site", at_new_addresses(&admin)?);
+        println!("{:<12} {}", "new-host", lost_host::at_new_address(&admin)?);
         println!("{:<12} {}", "one-host", on_this_host(&admin)?);
         Ok(())
     };
@@ -47,12 +48,17 @@ fn at_same_addresses(admin: &Administrator) -> Result<String> {
     let lab = admin.lab;
     let (command, printed) = keeps(lab, "first", || {
         let command = rebuild::command(admin)?;
-        rebuild::is_refused(admin, &command, &["is not fresh", "the old cluster may be running"])?;
+        rebuild::is_refused(
+            admin,
+            BASTION,
+            &command,
+            &["is not fresh", "the old cluster may be running"],
+        )?;
         fresh_hosts(admin, &[SPARE], 902)?;
         let beside =
             format!("rekindle rebuild {ARCHIVE} --identity {RECOVERY_KEY} --host cp1=cp{SPARE}");
         lab.run(SPARE, "etcdctl user add someone:password; systemctl stop etcd")?;
-        rebuild::is_refused(admin, &beside, &["a server answers at", "has etcd users"])?;
+        rebuild::is_refused(admin, BASTION, &beside, &["a server answers at", "has etcd users"])?;
         fresh_hosts(admin, &HOSTS, 902)?;
         rebuild::finish(admin, &command).map(|printed| (command, printed))
     })?;
@@ -66,7 +72,12 @@ fn at_new_addresses(admin: &Administrator) -> Result<String> {
         lab.control(&["move"])?;
         fresh_hosts(admin, &HOSTS, 903)?;
         let command = rebuild::command(admin)?;
-        rebuild::is_refused(admin, &command, &["/etc/etcd/member.crt", "/etc/default/etcd"])?;
+        rebuild::is_refused(
+            admin,
+            BASTION,
+            &command,
+            &["/etc/etcd/member.crt", "/etc/default/etcd"],
+        )?;
         for host in HOSTS {
             configure(lab, host)?;
         }

@@ -23,17 +23,18 @@ issue() { # PATH ADDRESS
     -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=IP:$2,IP:127.0.0.1"
 }
 
-# Writes the certificate and the settings of member mN. Its address is PREFIX followed by N.
-configure() { # N PREFIX
-  local etc=n$1/root/etc url=https://$2$1 kind
+# Writes the certificate and the settings of member mN. The addresses are those of m1 to m3.
+configure() { # N ADDRESS ADDRESS ADDRESS
+  local etc=n$1/root/etc address=${*:$1+1:1} url kind
+  url=https://$address
   mkdir -p "$etc/etcd"
-  issue "$etc/etcd/member" "$2$1"
+  issue "$etc/etcd/member" "$address"
   cp ca.crt "$etc/etcd/"
   ./lab.sh on "$1" chown -R etcd: /etc/etcd
   {
     printf 'ETCD_%s\n' "NAME=m$1" "LISTEN_CLIENT_URLS=$url:2379,https://127.0.0.1:2379" "ADVERTISE_CLIENT_URLS=$url:2379" \
       {LISTEN,INITIAL_ADVERTISE}"_PEER_URLS=$url:2380" HEARTBEAT_INTERVAL=250 ELECTION_TIMEOUT=2500 \
-      "INITIAL_CLUSTER=m1=https://${2}1:2380,m2=https://${2}2:2380,m3=https://${2}3:2380"
+      "INITIAL_CLUSTER=m1=https://$2:2380,m2=https://$3:2380,m3=https://$4:2380"
     for kind in ETCD ETCD_PEER; do
       printf "${kind}_%s\n" CERT_FILE=/etc/etcd/member.crt KEY_FILE=/etc/etcd/member.key TRUSTED_CA_FILE=/etc/etcd/ca.crt CLIENT_CERT_AUTH=true
     done

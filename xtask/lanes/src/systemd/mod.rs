@@ -50,9 +50,9 @@ etcd's password and certificates. Every job must still succeed. --start runs onl
 Then boots one machine for each unit layout in docs/deployments.md, and backs up and recovers its etcd without flags.
 --layouts runs only this part.
 
-Then replaces one of three hosts of etcd 3.4 with TLS, under constant writes. Loses all three, and rebuilds them: at the same
-addresses, at new ones with the command killed twice, and on one host. --rebuild runs only this part. It has the requirements
-of `cargo xtask kubeadm`, and its --keep.
+Then loses three hosts of etcd 3.4 with TLS, and rebuilds them: at the same addresses, at new ones with the command
+killed twice, and on one host. In between, it replaces one host under constant writes, at the same address and at a new one.
+--rebuild runs only this part. It has the requirements of `cargo xtask kubeadm`, and its --keep.
 
 --rekindle tests FILE instead of building a binary.
 

@@ -10,6 +10,7 @@ use crate::kubeadm::rebuild;
 
 pub const DATA: &str = "/var/lib/etcd/default";
 
+/// Runs etcdctl against all members.
 pub fn etcdctl(lab: &Lab, arguments: &str) -> Result<String> {
     let endpoints = HOSTS.map(|host| format!("https://{}:2379", lab.address(host))).join(",");
     let tls = "--cacert ca.crt --cert client.crt --key client.key";
@@ -25,8 +26,10 @@ pub fn fresh_hosts(admin: &Administrator, hosts: &[Host], user: u32) -> Result<(
     Ok(())
 }
 
+/// Gives a host a certificate and settings for the hosts' present addresses.
 pub fn configure(lab: &Lab, host: Host) -> Result<String> {
-    lab.run(OUTSIDE, &format!("bash members.sh configure {host} {}", lab.balancer()))
+    let addresses = HOSTS.map(|host| lab.address(host)).join(" ");
+    lab.run(OUTSIDE, &format!("bash members.sh configure {host} {addresses}"))
 }
 
 /// Starts the cluster, with an agent on every host.
