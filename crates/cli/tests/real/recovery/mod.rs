@@ -26,6 +26,7 @@ mod leftovers;
 mod lies;
 mod member_ids;
 mod membership;
+mod new_hosts;
 mod one_command;
 mod outage;
 mod outcomes;
