@@ -1,7 +1,7 @@
 //! `replace --host`, which puts a fresh host in the place of one lost host.
 
 use super::host::Host;
-use super::site::{ARCHIVE, DATA, NODES, Site, check_cluster, check_successor};
+use super::site::{ARCHIVE, DATA, NODES, RECOVERY_KEY, Site, check_cluster, check_successor};
 use crate::harness::{DEADLINE, done, exits};
 use rekindle_testkit::poll_again;
 use serde_json::{Value, json};
@@ -9,6 +9,16 @@ use std::time::Instant;
 
 fn replace_args(name: &str, new: &Host) -> String {
     format!("replace --name={name} --host={} --yes", new.address)
+}
+
+/// The arguments of the command with which `doctor` offers a new host for the member that is down.
+fn advised_replacement(host: &Host) -> String {
+    let report = host.report(10, "doctor");
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let down = findings.find(|finding| finding["name"] == "Down").unwrap();
+    let commands = down["remedy"].as_str().unwrap().split('`');
+    let mut replacements = commands.filter_map(|it| it.strip_prefix("rekindle replace"));
+    format!("replace{}", replacements.rfind(|it| it.contains("--host")).unwrap())
 }
 
 /// The archive's public keys and the private key of the host's agent.
@@ -58,7 +68,8 @@ fn needs_sshd_a_lost_host_is_replaced_under_constant_writes() {
     exits(4, first.shell(&format!("rekindle {replace}")));
     site.lose(second);
     [&first, &third].into_iter().for_each(Host::wait_until_healthy);
-    assert_eq!(first.report(0, &replace.replace("--yes", "--dry-run"))["dryRun"], true);
+    let advised = advised_replacement(&first).replace("ADDRESS", &new.address.to_string());
+    assert_eq!(first.report(0, &format!("{advised} --dry-run"))["dryRun"], true);
     assert_eq!(first.members(), members);
     assert!(new.is_fresh());
 
@@ -104,7 +115,11 @@ fn needs_sshd_a_removed_member_comes_back_but_no_host_is_replaced_without_a_quor
     let process = first.etcd_pid();
 
     let new = site.fresh_host("cp2", 12);
-    first.report(0, &replace_args("cp2", &new));
+    first.write(RECOVERY_KEY, &site.workstation.run(&format!("cat {RECOVERY_KEY}")));
+    let access =
+        format!("--identity={RECOVERY_KEY} --ssh='ssh -l root' --remote-command='env rekindle'");
+    first.report(0, &format!("{} {access}", replace_args("cp2", &new)));
+    assert_eq!(keys(&new), keys(&first), "the recovery key must not reach the new host");
     check_cluster(&[&first, &new], &data);
     assert!(new.runs_controllers());
     let labels = &first.object("minions/cp2")["metadata"]["labels"];

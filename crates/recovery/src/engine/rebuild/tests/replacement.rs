@@ -215,7 +215,7 @@ fn the_agent_gets_this_hosts_key_and_never_the_one_on_the_command_line() {
         );
         let mut survey = site.survey();
         (survey.old.location, survey.old.is_encrypted) = ("/b".into(), true);
-        survey.identities.push("/root/recovery-key.txt".into());
+        survey.identities.push("/srv/recovery-key.txt".into());
         let left = survey.survivors.as_mut().unwrap();
         left.identity = has_key.then(|| "/etc/rekindle/identity.txt".into());
         left.secrets.extend(left.identity.clone().map(|path| (path, "agents".to_owned())));
