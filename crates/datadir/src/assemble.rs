@@ -1,4 +1,4 @@
-//! Completes a member's directories around a database that was built elsewhere.
+//! Stages a member's directories around a database that was built elsewhere, or that the leader will send.
 //!
 //! The members of a restored cluster have the same database. Only their WALs differ.
 
@@ -7,7 +7,8 @@ use crate::error::{At, Error};
 use crate::fence::Fence;
 use crate::paths::{make_parents, parent};
 use crate::restore::sync_tree;
-use rekindle_etcd::restore::{Content, Plan, Root, directory};
+use rekindle_etcd::raft::Metadata;
+use rekindle_etcd::restore::{Content, Plan, PlannedFile, Root, directory, learner_wal};
 use rekindle_etcd::{Cluster, Member};
 use std::io::Write;
 use std::path::Path;
@@ -24,17 +25,38 @@ pub fn assemble(
     cluster: &Cluster,
     member: &Member,
 ) -> Result<(), Error> {
+    let files = directory(&Plan::unchanged(cluster.clone()), member).files;
+    stage(disk, fence, &files, Some(database))?;
+    let beside = parent(database);
+    disk.sync_directory(&beside).at("syncing", &beside)
+}
+
+/// Replaces the staged directories of `fence` with durable ones for a learner that has only its IDs.
+///
+/// # Errors
+/// [`Error::Io`]. The staged directories are then incomplete.
+pub fn assemble_learner(disk: &dyn Disk, fence: &Fence<'_>, ids: Metadata) -> Result<(), Error> {
+    stage(disk, fence, &[learner_wal(ids)], None)
+}
+
+fn stage(
+    disk: &dyn Disk,
+    fence: &Fence<'_>,
+    files: &[PlannedFile],
+    database: Option<&Path>,
+) -> Result<(), Error> {
     fence.clear_staged(disk)?;
     let data_dir = fence.staged_data_dir();
     let wal_dir = fence.staged_wal_dir().unwrap_or_else(|| data_dir.join("member/wal"));
-    for planned in directory(&Plan::unchanged(cluster.clone()), member).files {
+    make_parents(disk, &data_dir.join("member/snap/db"))?;
+    for planned in files {
         let path = match planned.root {
             Root::Data => data_dir.join(&planned.path),
             Root::Wal => wal_dir.join(&planned.path),
         };
         make_parents(disk, &path)?;
         let Content::Bytes(bytes) = &planned.content else {
-            disk.rename(database, &path).at("renaming", database)?;
+            database.iter().try_for_each(|from| disk.rename(from, &path).at("renaming", from))?;
             continue;
         };
         let mut file = disk.create_files(&[&path], planned.mode).at("creating", &path)?;
@@ -44,9 +66,5 @@ pub fn assemble(
         }
         file.close().at("syncing", &path)?;
     }
-    for path in [&data_dir, &wal_dir] {
-        sync_tree(disk, path)?;
-    }
-    let beside = parent(database);
-    disk.sync_directory(&beside).at("syncing", &beside)
+    [&data_dir, &wal_dir].into_iter().try_for_each(|path| sync_tree(disk, path))
 }

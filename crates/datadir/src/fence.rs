@@ -193,6 +193,20 @@ impl<'a> Fence<'a> {
         self.install(disk, |_, _, _| Ok(()))
     }
 
+    /// Gives the staged files to the owner of the directory that holds them, if there is no previous data.
+    /// An etcd that created its own files would have had to be able to write there.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn guess_staged_owner(&self, disk: &dyn Disk) -> Result<(), Error> {
+        let owners = self.previous_owners(disk)?;
+        if !is_directory(disk, &self.set_aside())? {
+            owners.data.give_tree(disk, &self.staged_data_dir())?;
+            self.staged_wal_dir().iter().try_for_each(|wal| owners.wal.give_tree(disk, wal))?;
+        }
+        Ok(())
+    }
+
     fn install(
         &self,
         disk: &dyn Disk,

@@ -26,7 +26,7 @@ mod snapshot;
 mod source;
 mod swap;
 
-pub use assemble::assemble;
+pub use assemble::{assemble, assemble_learner};
 pub use digest::SnapshotDigest;
 pub use disk::{Disk, Identity, Lock, NewFile, Stat};
 pub use error::Error;

@@ -84,6 +84,21 @@ pub fn directory(plan: &Plan, member: &Member) -> Directory {
     Directory { directories: vec!["member", "member/snap"], files }
 }
 
+/// Plans the only file of a new learner: a WAL with nothing but its IDs, as `wal.Create` writes it.
+/// etcd then ignores its `initial-*` settings, and waits for the leader.
+pub fn learner_wal(metadata: Metadata) -> PlannedFile {
+    let mut segment = SegmentWriter::new();
+    segment.push(&Record::Metadata(metadata));
+    segment.push(&Record::Snapshot(SnapshotMark::empty()));
+    PlannedFile {
+        root: Root::Wal,
+        path: SegmentName { sequence: 0, first: RaftIndex(0) }.to_string(),
+        mode: 0o600,
+        content: Content::Bytes(segment.into_bytes()),
+        reserve: wal::SEGMENT_BYTES,
+    }
+}
+
 /// The first WAL segment: one entry that adds each member, followed by a snapshot record.
 fn first_segment(plan: &Plan, member: &Member, mark: &SnapshotMark) -> Vec<u8> {
     let mut segment = SegmentWriter::new();

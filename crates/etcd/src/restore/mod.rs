@@ -10,7 +10,7 @@ mod unknown_leases;
 
 pub use crate::records::{Records, RecordsFault};
 pub use compact::{Compactor, Survivors};
-pub use directory::{Content, Directory, PlannedFile, Root, directory};
+pub use directory::{Content, Directory, PlannedFile, Root, directory, learner_wal};
 pub use plan::{
     AlarmAction, Bump, BumpRequest, DEFAULT_BUMP, DEFAULT_QUOTA, LeaseAction, Plan, Request,
     SourceFacts, bump_above, default_token, plan,

@@ -151,6 +151,10 @@ pub(crate) trait World: Sync {
     ) -> Result<Vec<Vec<u8>>, Failure>;
     /// Whether a server accepts connections at one of these peer URLs.
     fn is_listening(&self, peer_urls: &[String]) -> bool;
+    /// Whether one of these URLs has an address, or a name that resolves.
+    fn resolves(&self, _urls: &[String]) -> bool {
+        true
+    }
     /// The peers that this host's data names, even if it is too damaged for a report.
     fn recorded_peers(&self) -> Vec<String>;
     /// The lists of peer URLs that this host has kept outside its present data.

@@ -206,6 +206,15 @@ impl ServiceManager {
         }
     }
 
+    /// Why the unit or the start command may not pass `settings` to etcd.
+    pub(crate) fn settings_barrier(&self, settings: &StartSettings) -> Option<String> {
+        match self {
+            Self::Command { start, .. } => StartCommand::read(start).settings_barrier(),
+            Self::Systemd { unit } => systemd::settings_barrier(unit, settings),
+            Self::StaticPod { .. } => None,
+        }
+    }
+
     /// Whether the unit or manifest says that etcd should be running, even if it is down now.
     /// `None` for custom commands.
     ///

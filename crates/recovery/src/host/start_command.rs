@@ -1,14 +1,16 @@
 //! Reads a start command and its scripts, to tell whether its variables can reach etcd.
 
 use super::command::{FILE_READERS, SCRIPT_BYTES_MAX, SCRIPT_DEPTH_MAX};
-use super::unit::words;
+use super::unit::{is_isolator, words};
+use super::{env_var_name, is_etcd};
 use rekindle_ops::local_etcd::programs::{RUNTIMES, file_name};
 use rekindle_os::exec::is_executable;
 use std::path::Path;
 
-/// The spellings of `initial-cluster-state` as a variable, a flag and a key.
-const STATE_NAMES: [&str; 3] =
-    ["ETCD_INITIAL_CLUSTER_STATE", "--initial-cluster-state", "initial-cluster-state:"];
+/// The settings with which an etcd without data joins a cluster.
+const JOIN_FLAGS: [&str; 2] = ["initial-cluster", "initial-cluster-state"];
+/// The words that run the next one with the same environment.
+const PREFIXES: [&str; 5] = ["exec", "setsid", "nohup", "do", "then"];
 
 /// The text of a start command, followed by that of the scripts and settings files that it names.
 pub(crate) struct StartCommand(pub(super) String);
@@ -23,36 +25,52 @@ impl StartCommand {
         words(&self.0).map(file_name).any(is_runtime)
     }
 
-    /// The part of the command that keeps the join settings from etcd, such as `docker start`. `None` if
-    /// there is none, or if the command provides those settings itself.
-    pub(crate) fn join_barrier(&self) -> Option<String> {
-        let all: Vec<_> = words(&self.0).collect();
-        let sets_state = |pair: &[&str]| STATE_NAMES.contains(&pair[0]) && pair[1] != "new";
-        let is_expanded =
-            |word: &&str| word.contains('$') && word.contains("ETCD_INITIAL_CLUSTER_STATE");
-        if all.windows(2).any(sets_state) || all.iter().any(is_expanded) {
+    /// Why the join settings may not reach etcd. `None` if the command passes their variables on, or runs
+    /// etcd in its own environment.
+    pub(super) fn settings_barrier(&self) -> Option<String> {
+        let lines = self.0.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let code = Vec::from_iter(lines).join("\n");
+        let all: Vec<_> = words(&code).collect();
+        let is_passed = |flag: &str| uses(&code, &env_var_name(flag)).any(|next| next != Some('='));
+        let is_set = |flag: &str| {
+            let spellings = [format!("--{flag}"), format!("{flag}:"), env_var_name(flag)];
+            spellings.iter().any(|spelling| all.contains(&&**spelling))
+        };
+        if let Some(flag) = JOIN_FLAGS.into_iter().find(|flag| is_set(flag) && !is_passed(flag)) {
+            return Some(format!("the start command sets {flag} itself"));
+        }
+        if JOIN_FLAGS.into_iter().any(is_passed) {
             return None;
         }
-        let lines = self.0.lines().filter(|line| !line.trim_start().starts_with('#'));
-        lines.flat_map(|line| line.split([';', '&', '|'])).find_map(barrier_in)
+        let is_direct = code.split(['\n', ';', '&', '|']).any(runs_etcd)
+            && !all
+                .iter()
+                .any(|word| word.ends_with("-config-file") || *word == "ETCD_CONFIG_FILE")
+            && !all.iter().any(|word| is_isolator(file_name(word)))
+            && !all.windows(2).any(clears_environment);
+        (!is_direct).then(|| "the start command may not pass its variables to etcd".to_owned())
     }
+}
+
+/// The character after each occurrence of the variable `name`.
+fn uses<'a>(code: &'a str, name: &'a str) -> impl Iterator<Item = Option<char>> + 'a {
+    let next = code.split(name).skip(1).map(|rest| rest.chars().next());
+    next.filter(|next| !next.is_some_and(|c| c.is_alphanumeric() || c == '_'))
 }
 
 fn is_runtime(program: &str) -> bool {
     RUNTIMES.contains(&program.trim_end_matches("-compose"))
 }
 
-/// The barrier in one simple command.
-fn barrier_in(command: &str) -> Option<String> {
-    let names: Vec<_> = words(command).map(file_name).collect();
-    let clears = |pair: &[&str]| matches!(pair, ["env", "-i" | "-" | "--ignore-environment"]);
-    if names.windows(2).any(clears) && command.to_lowercase().contains("etcd") {
-        return Some("env -i".to_owned());
-    }
-    let mut rest = names.into_iter();
-    let runtime = rest.find(|name| is_runtime(name))?;
-    let verb = rest.find(|name| ["start", "restart", "run", "up", "exec"].contains(name))?;
-    verb.ends_with("start").then(|| format!("{runtime}'s {verb} command"))
+/// Whether the program of one simple command is etcd.
+fn runs_etcd(command: &str) -> bool {
+    let is_prefix = |word: &&str| PREFIXES.contains(word) || word.contains('=');
+    let program = command.split_whitespace().find(|word| !is_prefix(word));
+    program.is_some_and(|program| is_etcd(program.trim_matches(['"', '\''])))
+}
+
+fn clears_environment(pair: &[&str]) -> bool {
+    matches!((file_name(pair[0]), pair[1]), ("env", "-i" | "-" | "--ignore-environment"))
 }
 
 fn with_files(text: &str, depth: usize) -> String {
@@ -90,16 +108,20 @@ mod tests {
             ("docker-compose -f /opt/compose.yaml \\\n start etcd", true),
             ("ctr -n db task start -d etcd", true),
             ("setsid env -i etcd --initial-cluster-state=new &", true),
-            ("env -i etcd --initial-cluster-state existing &", false),
+            ("env -i etcd --initial-cluster-state existing &", true),
+            ("ETCD_INITIAL_CLUSTER=a=http://a:2380 etcd &", true),
+            ("etcd --config-file /missing.yml &", true),
+            ("docker run -e ETCD_INITIAL_CLUSTER -e ETCD_INITIAL_CLUSTER_STATE etcd", false),
+            ("while true; do A=b /opt/etcd --initial-cluster-token t; done &", false),
             ("echo $ETCD_INITIAL_CLUSTER_STATE >/opt/state; docker start etcd", false),
-            ("ETCD_INITIAL_CLUSTER_STATE=existing docker start etcd", false),
-            ("systemctl start docker; docker compose up -d etcd", false),
-            ("docker ps && systemctl start etcd", false),
+            ("ETCD_INITIAL_CLUSTER_STATE=existing docker start etcd", true),
+            ("systemctl start docker; docker compose up -d etcd", true),
+            ("docker ps && systemctl start etcd", true),
             ("# true; docker start etcd\netcd &", false),
         ] {
             std::fs::write(&script, text).unwrap();
             for start in [text.to_owned(), format!("sh -e {}", script.path().display())] {
-                let barrier = StartCommand::read(&start).join_barrier();
+                let barrier = StartCommand::read(&start).settings_barrier();
                 assert_eq!(barrier.is_some(), has_barrier, "{text}");
             }
         }

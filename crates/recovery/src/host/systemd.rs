@@ -2,9 +2,10 @@
 //! does not work on a unit file in `/etc`.
 
 use super::join::{JoinPlan, is_plain_value};
-use super::unit::{PROPERTIES, Unit};
+use super::unit::{PROPERTIES, Unit, is_isolator, is_missing};
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, command, edited_files, io_error};
 use rekindle_ops::local_etcd::hold::{HOLD_DROP_IN, SAVED_DROP_IN, drop_in_dir};
+use rekindle_ops::local_etcd::programs::file_name;
 use rekindle_ops::local_etcd::properties::Properties;
 use rekindle_ops::local_etcd::read_unit;
 use rekindle_os::command::ShellCommand;
@@ -162,6 +163,19 @@ pub(super) fn plan_join(unit: &str, settings: &StartSettings) -> Result<JoinPlan
         }
     };
     plan.map_err(unsupported)
+}
+
+/// Why `settings` cannot be passed to the unit's etcd. `None` if they can, or if etcd may not start at all.
+pub(super) fn settings_barrier(unit: &str, settings: &StartSettings) -> Option<String> {
+    let Err(HostError::Unsupported(why)) = plan_join(unit, settings) else { return None };
+    let definition = load(unit).ok()?;
+    let can_start = match read_unit(unit) {
+        Ok(etcd) => {
+            etcd.config_file().is_none_or(|path| !is_missing(path) || definition.may_supply(path))
+        }
+        Err(_) => definition.words().iter().any(|word| is_isolator(file_name(word))),
+    };
+    can_start.then_some(why)
 }
 
 /// Whether the unit exists and is not running. False if there is no systemd.

@@ -107,14 +107,25 @@ fn is_unmounted(path: &Path, fstab: &str, mounts: &str) -> bool {
 
 /// Reads the cluster ID and member ID from the start of the first WAL segment.
 pub(crate) fn wal_metadata(directory: &Path) -> Option<Metadata> {
+    find_in_first_segment(directory, |record| match record {
+        Record::Metadata(metadata) => Some(metadata),
+        _ => None,
+    })
+}
+
+/// The first value that `pick` returns for a record of the first WAL segment.
+pub(super) fn find_in_first_segment<T>(
+    directory: &Path,
+    pick: impl Fn(Record<'_>) -> Option<T>,
+) -> Option<T> {
     let entries = std::fs::read_dir(directory).ok()?;
     let names = entries.flatten().filter_map(|it| SegmentName::parse(it.file_name().to_str()?));
     let first = names.min()?.to_string();
     let file = BufReader::new(File::open(directory.join(&first)).ok()?);
     let mut reader = SegmentReader::new(file, first, Chain::start());
     while let Ok(Some(record)) = reader.next_record() {
-        if let Record::Metadata(metadata) = record {
-            return Some(metadata);
+        if let Some(found) = pick(record) {
+            return Some(found);
         }
     }
     None

@@ -69,14 +69,23 @@ impl LocalMember {
         &self,
         settings: &StartSettings,
     ) -> Result<impl FnMut() -> Result<(), Failure> + use<'_>, Failure> {
-        let (began, mut watch) = (Instant::now(), ExitWatch::default());
+        let began = Instant::now();
         // A start command that waits for etcd fails with it.
         self.host.start(settings).map_err(|error| {
             let exit = self.last_exit().filter(|exit| exit.is_within(began.elapsed()));
             exit.map_or_else(|| error.into(), |exit| exit.failure(&self.name))
         })?;
+        Ok(self.watch_exits(began))
+    }
+
+    /// A check that fails once an etcd that was started at `began` keeps exiting.
+    pub(super) fn watch_exits(
+        &self,
+        began: Instant,
+    ) -> impl FnMut() -> Result<(), Failure> + use<'_> {
+        let mut watch = ExitWatch::default();
         let mut last_read = began;
-        Ok(move || {
+        move || {
             if last_read.elapsed() < READ_INTERVAL {
                 return Ok(());
             }
@@ -89,7 +98,7 @@ impl LocalMember {
                 }
                 None => Ok(()),
             }
-        })
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The steps of a replacement on the member's own host. Each is safe to repeat.
 
+use super::fixed_settings::Contact;
 use super::steps::{clear_excluded_marker, create_missing_dir, existing_cluster_settings};
 use super::{LocalMember, MemberIdentity, Obstacle, REPLACE_FENCE_PREFIX};
 use crate::host::{ServiceManager, StartSettings};
@@ -8,6 +9,7 @@ use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::time::new_operation_id;
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::time::{Duration, Instant};
 
@@ -53,12 +55,30 @@ impl LocalMember {
     ) -> Result<Vec<String>, Failure> {
         self.ensure_settings_match()?;
         let settings = existing_cluster_settings(initial_cluster);
+        if self.fixed_settings().is_some() && joins {
+            self.ensure_can_start_unchanged()?;
+            Obstacle::ensure_none_blocks(&self.obstacles(&StartSettings::new()))?;
+            return Ok(Vec::new());
+        }
         if !joins {
             return self.ensure_can_start(&settings);
         }
         let changes = self.ensure_can_join(&settings)?;
         Obstacle::ensure_none_blocks(&self.obstacles(&settings))?;
         Ok(changes)
+    }
+
+    /// Removes the fence, and leaves an empty data directory.
+    fn open_empty(&self, fence: &Fence<'_>) -> Result<(), Failure> {
+        fence.open_empty(&RealDisk)?;
+        // A unit's user may be unable to create them, and the kubelet would let everyone read them.
+        if !matches!(self.host, ServiceManager::Command { .. }) {
+            let wal = self.paths.wal.as_ref().map(|wal| &wal.wal_dir);
+            for path in std::iter::once(&self.paths.data_dir).chain(wal) {
+                create_missing_dir(self, path)?;
+            }
+        }
+        Ok(())
     }
 
     /// Stops etcd, moves its data aside, and fences the data directory for the replacement `id`.
@@ -69,30 +89,71 @@ impl LocalMember {
 }
 
 impl Joiner<'_> {
-    /// Starts etcd as the learner `expected`. A fenced directory is emptied first.
+    /// Starts etcd as the learner `expected`. A fence gives way to an empty directory, or to one with
+    /// the learner's IDs if etcd's settings are fixed.
     pub(crate) fn join(
         &self,
         expected: MemberIdentity,
         initial_cluster: &str,
     ) -> Result<(), Failure> {
         let local = self.local;
-        let mut settings = existing_cluster_settings(initial_cluster);
-        if local.identity() == Some(expected) {
-            settings = local.settings_with_data(settings);
-        } else {
+        let is_fixed = local.fixed_settings().is_some();
+        let has_data =
+            local.identity() == Some(expected) && local.unfinished_replacement()?.is_none();
+        if !has_data {
             let id = local.replacement_id()?;
-            Fence::locate(&RealDisk, &local.paths, &id)?.open_empty(&RealDisk)?;
-            // A unit's user may be unable to create them, and the kubelet would let everyone read them.
-            if !matches!(local.host, ServiceManager::Command { .. }) {
-                let wal = local.paths.wal.as_ref().map(|wal| &wal.wal_dir);
-                for path in std::iter::once(&local.paths.data_dir).chain(wal) {
-                    create_missing_dir(local, path)?;
-                }
+            let fence = Fence::locate(&RealDisk, &local.paths, &id)?;
+            if is_fixed {
+                local.open_as_learner(&fence, expected)?;
+            } else {
+                local.open_empty(&fence)?;
             }
         }
         clear_excluded_marker(&local.paths)?;
-        self.start(expected, &settings)
-            .map_err(|failure| local.with_restore_advice(self.fence_other_data(expected, failure)))
+        let mut settings = existing_cluster_settings(initial_cluster);
+        if is_fixed && local.static_pod().is_some() {
+            settings.clear();
+        } else if is_fixed || has_data {
+            settings = local.settings_with_data(settings);
+        }
+        let started = self.start(expected, &settings);
+        started.map_err(|failure| self.fence_other_data(expected, failure))?;
+        if is_fixed { self.wait_for_leader() } else { Ok(()) }
+    }
+
+    /// Waits until the leader has reached a learner that knows no peers.
+    fn wait_for_leader(&self) -> Result<(), Failure> {
+        let local = self.local;
+        let deadline = Instant::now() + self.timeout;
+        let mut check_exit = local.watch_exits(Instant::now());
+        loop {
+            match local.contact() {
+                Contact::Leader => return Ok(()),
+                Contact::Forced => {
+                    let message = format!(
+                        "{}: etcd has --force-new-cluster, and has started a cluster of its own",
+                        local.name
+                    );
+                    let failure = Failure::new(Code::Failed, message)
+                        .remedy(advice!("remove that flag", advice::run_again()));
+                    return Err(self.fence_after(local.stop_after_failure(failure)));
+                }
+                Contact::Waiting if Instant::now() >= deadline => {
+                    let message = format!(
+                        "{}: etcd has started, but the leader has not reached it within {} s",
+                        local.name,
+                        self.timeout.as_secs()
+                    );
+                    let urls = local.peer_urls.join(",");
+                    return Err(Failure::new(Code::Transient, message).remedy(advice!(
+                        format!("make sure that the other members can connect to {urls}"),
+                        advice::run_again()
+                    )));
+                }
+                Contact::Waiting => check_exit()?,
+            }
+            self.calls.sleep(POLL_INTERVAL)?;
+        }
     }
 
     /// Moves the old data back, and starts etcd as the member `expected`.
@@ -127,6 +188,11 @@ impl Joiner<'_> {
         if self.local.identity().is_none_or(|found| found == expected) {
             return failure;
         }
+        self.fence_after(failure)
+    }
+
+    /// Fences the data of an etcd that has not joined. The next attempt does not rely on etcd's settings.
+    fn fence_after(&self, failure: Failure) -> Failure {
         let why = format!(
             "etcd started, but not as the member that was just added to the cluster. {RESUME_ADVICE}"
         );

@@ -13,6 +13,7 @@ mod exits;
 mod failed_join;
 pub(crate) mod fault;
 pub(crate) mod features;
+mod fixed_settings;
 mod flag_sources;
 pub mod framing;
 pub(crate) mod history;
@@ -258,6 +259,15 @@ impl LocalMember {
             // The start command may start a unit that `restore-files` has held. The fence holds it now.
             let is_own = |path: PathBuf| is_same_path(&path, &self.paths.data_dir);
             release_units(|etcd| etcd.path_flag("data-dir").is_some_and(is_own))?;
+        }
+        Ok(())
+    }
+
+    /// Gives the staged data to the unit's user, if there is no old data whose owner it could get.
+    fn chown_staged(&self, fence: &Fence<'_>) -> Result<(), Failure> {
+        if !fence.set_aside().exists() {
+            self.host.chown_to_etcd(&fence.staged_data_dir())?;
+            fence.staged_wal_dir().map(|wal| self.host.chown_to_etcd(&wal)).transpose()?;
         }
         Ok(())
     }

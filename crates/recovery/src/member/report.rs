@@ -183,6 +183,9 @@ pub struct HostReport {
     /// Some of the deletions after the last of `writes`. Version 0.2.0 reports none, and would take them for puts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deletions: Vec<Write>,
+    /// Why a new member joins with unchanged settings, if it does. Releases before 0.4 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fixed_settings: Option<String>,
 }
 
 impl HostReport {
@@ -355,6 +358,7 @@ pub(crate) fn inspect_host(
         set_aside,
         writes,
         deletions,
+        fixed_settings: local.fixed_settings(),
         is_disk_full: super::built::is_disk_full(local),
         chosen_backup: record.chosen.map(BackupLabel::from),
         participants: record.participants,

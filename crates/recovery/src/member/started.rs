@@ -136,16 +136,18 @@ impl LocalMember {
     /// Refuses if an etcd without data would not start with `settings`, which make it join the cluster.
     /// Returns the changes to its unit or manifest.
     pub(crate) fn ensure_can_join(&self, settings: &StartSettings) -> Result<Vec<String>, Failure> {
-        if let Some(manifest) = self.static_pod() {
-            manifest.ensure_takes_flags()?;
-        }
         self.ensure_can_start(settings)?;
-        self.ensure_command_can_join()?;
         Ok(self.host.settings_diff(settings)?)
     }
 
+    /// Refuses if etcd could not be started as a learner with the settings that it has.
+    pub(super) fn ensure_can_start_unchanged(&self) -> Result<(), Failure> {
+        self.host.ensure_startable(&self.paths.data_dir)?;
+        self.forces_new_cluster().map_or(Ok(()), |source| Err(self.would_drop_members(&source)))
+    }
+
     /// The manifest, if the kubelet starts etcd.
-    fn static_pod(&self) -> Option<&Manifest> {
+    pub(super) fn static_pod(&self) -> Option<&Manifest> {
         let is_pod = matches!(self.host, ServiceManager::StaticPod { .. });
         self.etcd.as_ref().filter(|_| is_pod).and_then(LocalEtcd::manifest)
     }
@@ -199,7 +201,7 @@ impl LocalMember {
         }
     }
 
-    fn stop_after_failure(&self, failure: Failure) -> Failure {
+    pub(super) fn stop_after_failure(&self, failure: Failure) -> Failure {
         match self.host.stop() {
             Ok(()) => {
                 self.wait_for_peer_urls_closed();

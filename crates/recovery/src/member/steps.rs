@@ -347,10 +347,7 @@ pub(super) fn record_staged(
     fence: &Fence<'_>,
     source: Option<&str>,
 ) -> Result<StagedSummary, Failure> {
-    if !fence.set_aside().exists() {
-        local.host.chown_to_etcd(&fence.staged_data_dir())?;
-        fence.staged_wal_dir().map(|wal| local.host.chown_to_etcd(&wal)).transpose()?;
-    }
+    local.chown_staged(fence)?;
     let staged = summarize_staged(fence)?;
     Record::update(fence, |record| {
         (record.summary, record.source) = (Some(staged.clone()), source.map(str::to_owned));

@@ -132,13 +132,16 @@ END
   truncate -s 5000 /srv/etcd2/data/member/snap/db
   wait_for has_value 10.0.0.1 saved
   sed "s|start: .*|start: ctr task start --detach --null-io m2-$id|" m2.yaml >fixed.yaml
-  logged rekindle replace --config fixed.yaml --dry-run || true
-  grep -q 'cannot pass' out || fail "replace accepted a container with fixed settings"
+  must rekindle replace --config fixed.yaml --yes
+  wait_for has_value 10.0.0.2 saved
+  must sh stop "m2-$id"
+  truncate -s 5000 /srv/etcd2/data/member/snap/db
+  wait_for has_value 10.0.0.1 saved
   ! logged rekindle doctor --config m2.yaml || fail "doctor missed the corrupt member"
   outlives_etcd
   must sh -c "$(printed replace) --yes"
   wait_for has_value 10.0.0.2 saved
-  echo "three containers: replace refused fixed settings, and doctor's command replaced the member"
+  echo "three containers: the member was replaced with fixed settings, and by doctor's command"
 
   for n in 1 2 3; do
     must sh stop "m$n-$id"

@@ -178,6 +178,7 @@ impl Planner<'_> {
             warnings: (self.warnings().iter().map(|warning| warning.text().to_owned()))
                 .chain(draft.source().and_then(|_| self.survey.empty_start_warning()))
                 .chain(draft.source().and_then(Source::missing_key).map(str::to_owned))
+                .chain(self.fixed_settings_warnings(draft))
                 .collect(),
         }
     }

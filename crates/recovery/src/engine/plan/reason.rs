@@ -173,6 +173,10 @@ reasons! {
     PeerUnreachable,
     /// The voters' peer URLs are loopback addresses, so no member on another host can join.
     OnlyLoopbackPeers,
+    /// The leader must dial a member with fixed settings, whose peer URL is a loopback or wildcard address.
+    PeerUrlIsLocal,
+    /// The leader must dial a member with fixed settings, whose name does not resolve.
+    PeerNameUnresolved,
     /// Another member is down, so etcd adds no member.
     OtherMemberDown,
     /// Fewer members than a quorum still have the restored data.

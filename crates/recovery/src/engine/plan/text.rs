@@ -51,8 +51,9 @@ impl Planner<'_> {
                 Description::from(self.repair_text(draft))
                     + self.losses_text(draft)
                     + self.warnings_text()
+                    + self.fixed_settings_text(draft)
             }
-            Kind::Replace => self.replace_text(draft),
+            Kind::Replace => self.replace_text(draft) + self.fixed_settings_text(draft),
             Kind::Rollback => {
                 self.rollback_text() + self.losses_text(draft) + self.kubelets_text(draft)
             }
@@ -122,6 +123,11 @@ impl Planner<'_> {
                 hosts[0].set_aside.display()
             ),
             Step::AddLearner => format!("add {} as a learner", hosts[0].peer_urls.join(",")),
+            Step::Join { has_data: false, .. } if hosts[0].fixed_settings.is_some() => format!(
+                "write the learner's ID into a new data directory, and start etcd ({}) with \
+                 unchanged settings",
+                hosts[0].starts
+            ),
             Step::Join { has_data: false, .. } => format!(
                 "start etcd ({}) with an empty data directory and --initial-cluster-state=existing",
                 hosts[0].starts
@@ -195,6 +201,17 @@ impl Planner<'_> {
 
     fn warnings_text(&self) -> Description {
         self.warnings().into_iter().map(Description::warning).fold(Description::default(), Add::add)
+    }
+
+    fn fixed_settings_text(&self, draft: &Draft) -> Description {
+        let mut text = Description::default();
+        for host in draft.replaced().into_iter().map(|at| &self.survey.hosts[at]) {
+            let name = escape_controls(&host.name);
+            let line = |why| format!("{name} will join with unchanged settings: {why}");
+            text.extend(host.fixed_settings.iter().map(line).map(Description::line));
+        }
+        text.extend(self.fixed_settings_warnings(draft).into_iter().map(Description::warning));
+        text
     }
 
     /// The lines that will change in the settings of the host at position `number` of `question`.

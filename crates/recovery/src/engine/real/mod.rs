@@ -23,7 +23,7 @@ use crate::etcd_calls::{self, Change, ClusterView, Query, Reply, Request};
 use crate::health::{ObservedCluster, evaluate, observe};
 use crate::health_report::health_text;
 use crate::host::EtcdExit;
-use crate::member::addresses::accepts_connections;
+use crate::member::addresses::{accepts_connections, resolve};
 use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::join::{Joiner, new_replacement_id};
 use crate::member::restore_source::storage_for_restore;
@@ -251,6 +251,10 @@ impl World for RealWorld {
 
     fn is_listening(&self, peer_urls: &[String]) -> bool {
         accepts_connections(peer_urls)
+    }
+
+    fn resolves(&self, urls: &[String]) -> bool {
+        !resolve(urls).is_empty()
     }
 
     fn recorded_peers(&self) -> Vec<String> {

@@ -29,6 +29,8 @@ pub(crate) enum Question {
     Carries(Vec<usize>),
     /// Whether a server accepts connections at these peer URLs: `Flag`.
     Listening(Vec<String>),
+    /// Whether one of these URLs has an address, or a name that resolves on this host: `Flag`.
+    Resolves(Vec<String>),
     /// Whether automatic recovery has replaced this cluster: `Flag`.
     Superseded(u64),
     /// The state of a cluster that gives no answer, after a short time. The answer is in the survey.
@@ -149,6 +151,7 @@ impl Survey {
                 Answer::Done
             }
             Question::Listening(peer_urls) => Answer::Flag(world.is_listening(peer_urls)),
+            Question::Resolves(urls) => Answer::Flag(world.resolves(urls)),
             Question::Superseded(cluster) => Answer::Flag(world.is_superseded(*cluster)),
             Question::Archived => Answer::Archived(self.compare_with_archives(world)?),
             Question::Succeeded { cluster, by } => {

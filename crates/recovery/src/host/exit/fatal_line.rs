@@ -18,6 +18,8 @@ const GO_ERRORS: [&str; 8] = [
 ];
 /// etcd exits after these messages, although they have a lower level.
 const FLAG_ERRORS: [&str; 2] = ["failed to verify flags", "error verifying flags"];
+/// A learner logs this panic for each `/readyz` probe until it has its member list, and keeps running.
+const PROBE_PANIC: &str = "failed to find local ID in cluster members";
 
 enum Entry {
     Fatal(String),
@@ -66,6 +68,9 @@ fn parse(line: &str) -> Option<Entry> {
         return Some(Entry::Fatal(line.to_owned()));
     }
     let (level, text) = parse_zap(line).or_else(|| parse_capnslog(line))?;
+    if text.starts_with(PROBE_PANIC) {
+        return None;
+    }
     let is_fatal = ["fatal", "panic", "C"].contains(&&*level)
         || FLAG_ERRORS.iter().any(|start| text.starts_with(start));
     Some(if is_fatal { Entry::Fatal(text) } else { Entry::Ordinary })
@@ -123,6 +128,13 @@ mod tests {
             [(1, "panic: why"), (2, info), (2, info)].map(|(at, line)| (time(at), line.to_owned()));
         let line = find(&log).unwrap();
         assert_eq!((line.at, &*line.text, line.is_followed), (time(1), "panic: why", true));
+    }
+
+    #[test]
+    fn a_panic_that_ends_only_a_probe_is_no_exit() {
+        let logged = format!(r#"{{"level":"panic","msg":"{PROBE_PANIC}"}}"#);
+        assert_eq!(fatal(&[&logged]), None);
+        assert!(fatal(&[&logged, &format!("panic: {PROBE_PANIC}")]).is_some());
     }
 
     #[test]

@@ -62,7 +62,10 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             }
         }
         Kind::Resume => restored_data_is_a_quorum(planner, draft)?,
-        Kind::Repair | Kind::Replace => etcd_accepts_the_changes(planner, draft)?,
+        Kind::Repair | Kind::Replace => {
+            etcd_accepts_the_changes(planner, draft)?;
+            super::fixed_settings::check(planner, draft)?;
+        }
         Kind::Rollback if goal.intent == Intent::Rollback => old_data_can_return(planner)?,
         Kind::Start | Kind::Rollback | Kind::RollbackReplace => {}
     }
@@ -403,6 +406,8 @@ impl Planner<'_> {
 
     /// The question whether a host can start as a learner. With `joins`, it has no data.
     pub(in super::super) fn joining_settings(&self, at: usize, joins: bool) -> Question {
+        // Fixed settings stay as they are in both cases.
+        let joins = joins || self.survey.hosts[at].fixed_settings.is_some();
         Question::Settings { hosts: vec![at], initial_cluster: self.join_settings(at), joins }
     }
 

@@ -2,6 +2,7 @@
 
 mod equal_data;
 mod feasible;
+mod fixed_settings;
 pub(super) mod half_replaced;
 mod identity;
 mod newest_copy;

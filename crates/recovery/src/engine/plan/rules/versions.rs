@@ -44,7 +44,9 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         _ => draft.steps.iter().try_for_each(|step| match step {
             Step::Start(at) if !survey.hosts[*at].is_activated => accepts(at),
             Step::Replace(at) => can_join(survey, &survey.hosts[*at]),
-            Step::AddLearner => can_join(survey, &survey.hosts[0]),
+            Step::AddLearner | Step::Join { has_data: false, .. } => {
+                can_join(survey, &survey.hosts[0])
+            }
             _ => Ok(()),
         }),
     }
@@ -53,7 +55,9 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
 /// A cluster has the version of its oldest member, and no older one can join.
 fn can_join(survey: &Survey, host: &SurveyedHost) -> Result<(), Stop> {
     let cluster = &survey.cluster;
-    let is_known = cluster.voters().all(|it| it.is_serving() || host.has(&it.identity));
+    // A member that is down may be older. etcd decides that case itself, unless it starts with a WAL.
+    let is_known = host.fixed_settings.is_some()
+        || cluster.voters().all(|it| it.is_serving() || host.has(&it.identity));
     let oldest = cluster.oldest_version.as_deref().filter(|_| is_known).and_then(Version::parse);
     let Some((installed, line)) = host.installed.as_ref().zip(oldest.map(Version::line)) else {
         return Ok(());

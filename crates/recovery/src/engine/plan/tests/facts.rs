@@ -123,6 +123,15 @@ pub(super) struct HostFacts {
     /// The host has this etcd, and the data and the backup are from 3.7.
     #[arg(long)]
     pub downgraded: Option<String>,
+    /// etcd's start-up settings cannot be changed.
+    #[arg(long)]
+    pub fixed: bool,
+    /// The host's name does not resolve.
+    #[arg(long)]
+    pub unresolved: bool,
+    /// The host itself has a loopback address as its peer URL.
+    #[arg(long)]
+    pub local_url: bool,
     /// A file that etcd needs is missing.
     #[arg(long)]
     pub lacks_certificate: bool,

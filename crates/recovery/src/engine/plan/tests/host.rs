@@ -26,7 +26,8 @@ impl HostFacts {
     }
 
     pub(super) fn peer_url(&self) -> String {
-        format!("http://{}:2380", self.address())
+        let host = if self.local_url { "localhost".to_owned() } else { self.address() };
+        format!("http://{host}:2380")
     }
 
     pub(super) fn client_url(&self) -> String {
@@ -190,6 +191,11 @@ impl Facts {
             version,
             newer_data: report.evidence().map(|_| "3.7".to_owned()),
         });
+        if host.fixed {
+            report.fixed_settings =
+                Some("the start command may not pass its variables to etcd".to_owned());
+            report.empty_start = Some(EmptyStart::Unknown);
+        }
         report.is_left_out = host.left_out;
         report.predecessors.extend(host.replaced);
         report.chosen_backup =

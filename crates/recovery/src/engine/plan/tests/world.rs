@@ -124,6 +124,10 @@ impl World for ScenarioWorld<'_> {
         hosts.any(|host| host.is_running() && peer_urls.contains(&url(host)))
     }
 
+    fn resolves(&self, urls: &[String]) -> bool {
+        !self.facts.hosts.values().any(|host| host.unresolved && urls.contains(&host.peer_url()))
+    }
+
     fn recorded_peers(&self) -> Vec<String> {
         Vec::new()
     }
