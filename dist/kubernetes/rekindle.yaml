@@ -1649,9 +1649,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: Replaces the data of the etcd cluster in a StatefulSet with a
-          backup. Nothing changes until spec.confirm is set to status.plan.id. Old
-          data is renamed, never deleted. Deleting this resource rolls back a restore
-          that has not finished.
+          backup, or one member with a copy from the others. Nothing changes until
+          spec.confirm is set to status.plan.id. Old data is renamed, never deleted.
+          Deleting this resource rolls back a restore from a backup that has not finished.
         properties:
           spec:
             description: |-
@@ -1810,6 +1810,32 @@ spec:
                 required:
                 - name
                 type: object
+              member:
+                description: The one member to replace, while the others keep serving.
+                  No backup is read.
+                nullable: true
+                properties:
+                  acceptLoss:
+                    description: If true, the member is replaced even if it has writes
+                      that the cluster lacks.
+                    type: boolean
+                  configuration:
+                    description: Name of the EtcdBackupConfiguration that has etcd's
+                      credentials and the settings for pods.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([a-z0-9-]*[a-z0-9])?$
+                    type: string
+                  pod:
+                    description: Name of the member's pod.
+                    maxLength: 253
+                    minLength: 1
+                    pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    type: string
+                required:
+                - configuration
+                - pod
+                type: object
               overrides:
                 description: Settings that replace those derived from the StatefulSet's
                   pod template.
@@ -1945,13 +1971,15 @@ spec:
                   one in the backup. Use it if the chart has generated a new password. No other user changes.
                 type: boolean
               source:
-                description: The backups to restore from.
+                default:
+                  configuration: ""
+                description: The backups to restore from. Omit it with `member`.
                 properties:
                   configuration:
                     description: Name of an EtcdBackupConfiguration with remote storage.
+                      Empty if `member` is set.
                     maxLength: 63
-                    minLength: 1
-                    pattern: ^[a-z0-9]([a-z0-9-]*[a-z0-9])?$
+                    pattern: ^([a-z0-9]([a-z0-9-]*[a-z0-9])?)?$
                     type: string
                   snapshot:
                     description: |-
@@ -2013,7 +2041,6 @@ spec:
                 - name
                 type: object
             required:
-            - source
             - statefulSet
             type: object
             x-kubernetes-validations:
@@ -2023,14 +2050,22 @@ spec:
               rule: 'self.statefulSet == oldSelf.statefulSet && self.source == oldSelf.source
                 && self.startTimeoutSeconds == oldSelf.startTimeoutSeconds && (has(self.point)
                 ? has(oldSelf.point) && self.point == oldSelf.point : !has(oldSelf.point))
-                && (has(self.overrides) ? has(oldSelf.overrides) && self.overrides
-                == oldSelf.overrides : !has(oldSelf.overrides)) && (has(self.etcd)
-                ? has(oldSelf.etcd) && self.etcd == oldSelf.etcd : !has(oldSelf.etcd))
-                && (has(self.identitySecretRef) ? has(oldSelf.identitySecretRef) &&
-                self.identitySecretRef == oldSelf.identitySecretRef : !has(oldSelf.identitySecretRef))'
+                && (has(self.member) ? has(oldSelf.member) && self.member == oldSelf.member
+                : !has(oldSelf.member)) && (has(self.overrides) ? has(oldSelf.overrides)
+                && self.overrides == oldSelf.overrides : !has(oldSelf.overrides))
+                && (has(self.etcd) ? has(oldSelf.etcd) && self.etcd == oldSelf.etcd
+                : !has(oldSelf.etcd)) && (has(self.identitySecretRef) ? has(oldSelf.identitySecretRef)
+                && self.identitySecretRef == oldSelf.identitySecretRef : !has(oldSelf.identitySecretRef))'
             - message: point cannot be used with source.snapshot, because a snapshot
                 holds only one revision
               rule: '!has(self.point) || !has(self.source.snapshot)'
+            - message: set either source.configuration, to restore all members, or
+                member, to replace one
+              rule: has(self.member) == (size(self.source.configuration) == 0)
+            - message: member cannot be used with point or source, because no backup
+                is read
+              rule: '!has(self.member) || !(has(self.point) || has(self.source.snapshot)
+                || has(self.source.storage))'
           status:
             default:
               message: No operator has handled this resource yet. Check that the operator
@@ -2259,7 +2294,8 @@ spec:
                     type: integer
                   members:
                     default: []
-                    description: Members of the restored cluster.
+                    description: Members of the restored cluster, or the one member
+                      that is replaced.
                     items:
                       description: A member of the restored cluster.
                       properties:
@@ -2299,6 +2335,12 @@ spec:
                     description: The backup that every member is restored from, as
                       a source for `rekindle restore`.
                     type: string
+                  steps:
+                    description: The steps that replace `spec.member`. Such a plan
+                      has no source and no revision.
+                    items:
+                      type: string
+                    type: array
                   time:
                     description: Time of the backup's revision, if it is known.
                     nullable: true

@@ -9,7 +9,7 @@ mod credentials;
 
 use crate::nodes::NodeSettings;
 use crate::resources::{
-    Azure, ConfigurationSpec, EncryptedSnapshots, EtcdBackupConfiguration, Gcs, PodTemplate,
+    Azure, ConfigurationSpec, EncryptedSnapshots, Etcd, EtcdBackupConfiguration, Gcs, PodTemplate,
     RemoteStorage, Retention, S3,
 };
 use crate::url_policy;
@@ -166,6 +166,31 @@ impl ClusterPlan {
         }
         let used = configuration.status.as_ref().map_or(&[][..], |status| &status.archives);
         maker.plan.archives.retain(|archive| !used.contains(&archive.place));
+        maker.plan.cluster = cluster;
+        maker.plan.validate()?;
+        Ok(maker.plan)
+    }
+
+    /// Translates only the connection to `etcd`, and checks the settings for pods.
+    ///
+    /// # Errors
+    /// Returns the errors in those two parts.
+    pub(crate) fn without_backups(
+        configuration: &EtcdBackupConfiguration,
+        etcd: &Etcd,
+        secrets: &Secrets,
+    ) -> Result<Self, Vec<FieldError>> {
+        let name = configuration.name_any();
+        let namespace = configuration.metadata.namespace.as_deref().unwrap_or_default();
+        let mut maker =
+            PlanBuilder { name: &name, namespace, secrets, deployed: None, plan: Self::default() };
+        let added = maker.add_pod_template(&configuration.spec);
+        added.map_err(|message| vec![field_error("podTemplate", message)])?;
+        // A cluster must have a backup job. This one never runs, and names no real storage.
+        let to = format!("{STATE_DIR}/unused.db");
+        let unused = json!({"name": "unused", "schedule": "@daily", "to": [to]});
+        let mut cluster = json!({"name": name, "snapshots": [unused]});
+        maker.add_connection(&mut cluster, etcd).map_err(|fault| vec![fault])?;
         maker.plan.cluster = cluster;
         maker.plan.validate()?;
         Ok(maker.plan)

@@ -172,6 +172,7 @@ mod tests {
                 "create a new EtcdRestore with one of these:",
                 "spec.point.at:",
                 "spec.source.snapshot:",
+                "create a new EtcdRestore with spec.member.acceptLoss set to true",
             ]
         );
     }

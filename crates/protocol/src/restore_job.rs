@@ -37,17 +37,20 @@ pub enum SpecAdvice {
     Point,
     /// The value that follows is a choice for `spec.source.snapshot`.
     Snapshot,
+    /// Set `spec.member.acceptLoss`.
+    AcceptLoss,
 }
 
 impl SpecAdvice {
     /// All phrases.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::OwnerPaused,
         Self::AllowPreStopHook,
         Self::ResetRootPassword,
         Self::Choices,
         Self::Point,
         Self::Snapshot,
+        Self::AcceptLoss,
     ];
 
     /// The text in a refusal's message.
@@ -59,6 +62,7 @@ impl SpecAdvice {
             Self::Choices => CHOICES_INTRO,
             Self::Point => POINT_FIELD,
             Self::Snapshot => SNAPSHOT_FIELD,
+            Self::AcceptLoss => "create a new EtcdRestore with spec.member.acceptLoss set to true",
         }
     }
 }
@@ -164,6 +168,17 @@ pub enum Task {
     Deactivate(usize),
     /// Second step of a rollback: puts the old data directory back, if it was fenced.
     Reinstate(usize),
+    /// Replaces one member beside its pod, while the others keep serving. It reads no backup.
+    Replace {
+        /// The index of the member.
+        member: usize,
+        /// Whether only the plan is made.
+        dry_run: bool,
+        /// Whether writes that only this member has may be given up.
+        accepts_loss: bool,
+        /// How long to wait for the kubelet to start etcd, in seconds.
+        timeout_s: u64,
+    },
 }
 
 /// How a task depends on [`Request::config`] and [`Request::location`].
@@ -181,7 +196,9 @@ impl Task {
     /// How the task depends on the backups and their credentials.
     pub fn source_use(&self) -> SourceUse {
         match self {
-            Self::Plan | Self::Stage(_) | Self::Verify { .. } => SourceUse::Required,
+            Self::Plan | Self::Stage(_) | Self::Verify { .. } | Self::Replace { .. } => {
+                SourceUse::Required
+            }
             Self::Activate(0) | Self::Reinstate(_) => SourceUse::Optional,
             Self::Activate(_) | Self::Deactivate(_) => SourceUse::Unused,
         }
@@ -203,6 +220,18 @@ pub enum Outcome {
     },
     /// The result of [`Task::Stage`].
     Staged(Restored),
+    /// The result of a dry run of [`Task::Replace`].
+    ReplacementPlanned {
+        /// The steps, in order.
+        steps: Vec<String>,
+        /// Sentences about what will be lost, and other consequences.
+        warnings: Vec<String>,
+    },
+    /// [`Task::Replace`] is impossible, because the other members have no quorum.
+    NoQuorum {
+        /// The reason.
+        message: String,
+    },
     /// Any other task succeeded.
     Done,
     /// The task failed.

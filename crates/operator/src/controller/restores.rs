@@ -208,8 +208,8 @@ impl Executor {
 
     async fn source(&self, restore: &EtcdRestore) -> Result<Source, String> {
         let configurations = self.watched.configurations();
-        let name = &restore.spec.source.configuration;
-        let configuration = configurations.iter().find(|it| it.name_any() == *name);
+        let name = restore.spec.configuration();
+        let configuration = configurations.iter().find(|it| it.name_any() == name);
         let specs = json!([restore.spec, configuration.map(|it| &it.spec)]);
         self.watched.fetch_secrets(&self.client, NamedSecret::all_in(&specs)).await;
         source::resolve(&restore.spec, configuration.map(|it| &**it), &self.watched.secrets())

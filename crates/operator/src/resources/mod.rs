@@ -21,8 +21,8 @@ pub use configuration::{
 pub use pod_template::PodTemplate;
 pub use restore::{
     EtcdRestore, EtcdRestoreSpec, MemberOverride, PlannedMember, RestoreEtcd, RestoreJob,
-    RestoreOverrides, RestorePhase, RestorePlan, RestorePoint, RestoreSource, RestoreStatus,
-    RestoreTask, RestoredData, StatefulSetRef,
+    RestoreMember, RestoreOverrides, RestorePhase, RestorePlan, RestorePoint, RestoreSource,
+    RestoreStatus, RestoreTask, RestoredData, StatefulSetRef,
 };
 pub use runs::{EtcdBackup, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunStatus};
 pub use secret::NamedSecret;

@@ -23,9 +23,10 @@ use serde_json::Value;
     category = "rekindle",
     status = "RestoreStatus",
     derive = "PartialEq",
-    doc = "Replaces the data of the etcd cluster in a StatefulSet with a backup. Nothing changes \
-           until spec.confirm is set to status.plan.id. Old data is renamed, never deleted. \
-           Deleting this resource rolls back a restore that has not finished.",
+    doc = "Replaces the data of the etcd cluster in a StatefulSet with a backup, or one member \
+           with a copy from the others. Nothing changes until spec.confirm is set to \
+           status.plan.id. Old data is renamed, never deleted. Deleting this resource rolls back a \
+           restore from a backup that has not finished.",
     printcolumn(name = "StatefulSet", type_ = "string", json_path = ".spec.statefulSet.name"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Plan", type_ = "string", json_path = ".status.plan.id"),
@@ -36,18 +37,29 @@ use serde_json::Value;
 #[x_kube(validation = ("self.statefulSet == oldSelf.statefulSet && self.source == oldSelf.source \
     && self.startTimeoutSeconds == oldSelf.startTimeoutSeconds \
     && (has(self.point) ? has(oldSelf.point) && self.point == oldSelf.point : !has(oldSelf.point)) \
+    && (has(self.member) ? has(oldSelf.member) && self.member == oldSelf.member : !has(oldSelf.member)) \
     && (has(self.overrides) ? has(oldSelf.overrides) && self.overrides == oldSelf.overrides : !has(oldSelf.overrides)) \
     && (has(self.etcd) ? has(oldSelf.etcd) && self.etcd == oldSelf.etcd : !has(oldSelf.etcd)) \
     && (has(self.identitySecretRef) ? has(oldSelf.identitySecretRef) && self.identitySecretRef == oldSelf.identitySecretRef : !has(oldSelf.identitySecretRef))",
     "the spec is immutable, except for confirm, allowLiveCluster, allowPreStopHook, ownerPaused and resetRootPassword: create a new EtcdRestore"))]
 #[x_kube(validation = ("!has(self.point) || !has(self.source.snapshot)",
     "point cannot be used with source.snapshot, because a snapshot holds only one revision"))]
+#[x_kube(validation = ("has(self.member) == (size(self.source.configuration) == 0)",
+    "set either source.configuration, to restore all members, or member, to replace one"))]
+#[x_kube(validation = ("!has(self.member) || !(has(self.point) || has(self.source.snapshot) || has(self.source.storage))",
+    "member cannot be used with point or source, because no backup is read"))]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdRestoreSpec {
     /// The StatefulSet whose etcd data is replaced.
     pub stateful_set: StatefulSetRef,
-    /// The backups to restore from.
+    /// The backups to restore from. Omit it with `member`.
+    // With `member`, this names no configuration. An older CRD rejects that, and an older operator
+    // refuses it, so neither can ignore `member` and restore the whole set.
+    #[serde(default)]
     pub source: RestoreSource,
+    /// The one member to replace, while the others keep serving. No backup is read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<RestoreMember>,
     /// The restore point. If omitted, the latest restore point at the time of planning is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub point: Option<RestorePoint>,
@@ -98,6 +110,7 @@ impl Default for EtcdRestoreSpec {
         Self {
             stateful_set: StatefulSetRef::default(),
             source: RestoreSource::default(),
+            member: None,
             point: None,
             overrides: None,
             etcd: None,
@@ -110,6 +123,28 @@ impl Default for EtcdRestoreSpec {
             confirm: None,
         }
     }
+}
+
+impl EtcdRestoreSpec {
+    /// Returns the name of the EtcdBackupConfiguration that the Jobs use.
+    pub fn configuration(&self) -> &str {
+        self.member.as_ref().map_or(&self.source.configuration, |member| &member.configuration)
+    }
+}
+
+/// The member that is replaced.
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreMember {
+    /// Name of the member's pod.
+    #[schemars(length(min = 1, max = 253), regex(pattern = r"^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$"))]
+    pub pod: String,
+    /// Name of the EtcdBackupConfiguration that has etcd's credentials and the settings for pods.
+    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"))]
+    pub configuration: String,
+    /// If true, the member is replaced even if it has writes that the cluster lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 
 impl EtcdRestore {
@@ -142,8 +177,8 @@ pub struct StatefulSetRef {
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
-    /// Name of an EtcdBackupConfiguration with remote storage.
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"))]
+    /// Name of an EtcdBackupConfiguration with remote storage. Empty if `member` is set.
+    #[schemars(length(max = 63), regex(pattern = r"^([a-z0-9]([a-z0-9-]*[a-z0-9])?)?$"))]
     pub configuration: String,
     /// Storage location of the configuration: `s3`, `gcs`, `azure`, or a name in
     /// `moreRemoteStorage`. The default is the first one.
@@ -343,7 +378,8 @@ pub enum RestorePhase {
     Stopping,
     /// Jobs fence each data directory and build the new one beside it.
     Staging,
-    /// Jobs replace each fence with the new data directory.
+    /// Jobs replace each fence with the new data directory. With `spec.member`, one Job replaces
+    /// that member.
     Activating,
     /// The StatefulSet is scaled up.
     Starting,
@@ -395,7 +431,7 @@ pub struct RestorePlan {
     /// Whether the cluster had quorum when it was last checked. Omitted if that is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_quorum: Option<bool>,
-    /// Members of the restored cluster.
+    /// Members of the restored cluster, or the one member that is replaced.
     #[serde(default)]
     pub members: Vec<PlannedMember>,
     /// Data directory that will be replaced on each member.
@@ -406,6 +442,9 @@ pub struct RestorePlan {
     /// True if the user `root` will get the present password instead of the one in the backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub resets_root_password: bool,
+    /// The steps that replace `spec.member`. Such a plan has no source and no revision.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<String>,
     /// What will be lost, and other consequences of the restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

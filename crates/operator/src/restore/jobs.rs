@@ -21,6 +21,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{LocalObjectReference, Pod, Secret};
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
+use rekindle_os::url::EtcdUrl;
 use rekindle_protocol::restore_job::{
     Member, OUTCOME_PATH, REQUEST_VARIABLE, Request, SourceUse, Task,
 };
@@ -111,6 +112,12 @@ pub fn job(context: &JobContext<'_>, order: &JobOrder, source: Option<&Source>) 
         more.retain(|secret| !secrets.contains(secret));
         secrets.extend(more);
     }
+    if let Some(node) = &order.node {
+        // A ReadWriteOnce volume can be shared only on one node, and so can etcd's file locks.
+        pod["nodeName"] = json!(node);
+        pod["affinity"] = json!({});
+        pod["nodeSelector"] = json!({});
+    }
     let mut pod = json!({"metadata": pod_metadata(&uid, &order.name), "spec": pod});
     own_settings(&order.target.pod_template, &template, data).apply(&mut pod);
     json!({
@@ -158,10 +165,16 @@ fn pod_metadata(uid: &str, job: &str) -> Value {
 }
 
 fn request(context: &JobContext<'_>, order: &JobOrder, source: Option<&Source>) -> Request {
+    let replaced = order.target.replaced.and_then(|index| order.target.members.get(index));
+    let url = |member: &TargetMember| match replaced {
+        // The pod may be replaced while the Job runs, and get another address.
+        Some(replaced) if replaced == member => peer_host_url(member),
+        _ => pod_url(member, context.pods),
+    };
     let member = |member: &TargetMember| Member {
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
-        client_url: member.client_url.clone().or_else(|| pod_url(member, context.pods)),
+        client_url: member.client_url.clone().or_else(|| url(member)),
     };
     let overrides = context.restore.spec.overrides.clone().unwrap_or_default();
     Request {
@@ -194,13 +207,20 @@ fn pod_url(member: &TargetMember, pods: &[Pod]) -> Option<String> {
     Some(format!("{}://{}", member.client_scheme, SocketAddr::new(address, member.client_port)))
 }
 
+/// Returns a member's client URL with the host of its peer URL.
+fn peer_host_url(member: &TargetMember) -> Option<String> {
+    let peer = EtcdUrl::parse(member.peer_urls.first()?)?;
+    Some(EtcdUrl { scheme: &member.client_scheme, port: member.client_port, ..peer }.to_string())
+}
+
 fn data_volumes(order: &JobOrder) -> &[MemberVolume] {
     match order.task {
         Task::Plan | Task::Verify { .. } => &[],
         Task::Stage(index)
         | Task::Activate(index)
         | Task::Deactivate(index)
-        | Task::Reinstate(index) => {
+        | Task::Reinstate(index)
+        | Task::Replace { member: index, .. } => {
             order.target.members.get(index).map_or(&[], |member| &member.volumes)
         }
     }

@@ -10,11 +10,13 @@
 //! - Old and new data never run together: no member is activated until all are fenced and no pod
 //!   exists, and none is reinstated until all are fenced again and no pod exists.
 //! - No rollback Job starts while a Job of an earlier phase runs.
+//! - The replacement of one member never scales the StatefulSet, and touches no other pod.
 //! - A confirmation starts at most one attempt, and every wait has a deadline.
 
 mod completion;
 mod deadline;
 mod jobs;
+mod one_member;
 mod planning;
 mod pods;
 mod rollback;
@@ -108,6 +110,8 @@ pub struct JobOrder {
     pub target: Target,
     /// The resolved restore point, or `None` if this Job resolves it.
     pub backup: Option<Backup>,
+    /// The node on which the Job must run.
+    pub node: Option<String>,
     /// The Job's `activeDeadlineSeconds`.
     pub deadline_seconds: i64,
 }
@@ -202,6 +206,9 @@ impl Machine<'_> {
             self.status.message = format!("The restore cannot continue: {reason}{hint}");
             return;
         }
+        if self.restore.spec.member.is_some() {
+            return self.replace_member();
+        }
         let frozen = self.status.target.clone().map(serde_json::from_value::<Target>);
         let Some(Ok(target)) = frozen else {
             return self.fail("status.target is missing or invalid", None);
@@ -295,6 +302,7 @@ impl Machine<'_> {
         self.clean_up();
         // A deletion that could not roll back keeps the resource, so that its message is seen.
         let is_held = self.status.phase == RestorePhase::Failed
+            && self.restore.spec.member.is_none()
             && self.has_original_set()
             && (self.restore.metadata.deletion_timestamp.as_ref())
                 .is_some_and(|deleted| self.status.completion_time >= Some(deleted.0));

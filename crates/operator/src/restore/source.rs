@@ -11,11 +11,12 @@ use crate::desired::CONFIG_KEY;
 use crate::resources::{
     Capture, ConfigurationSpec, EncryptedSnapshots, Encryption, Etcd, EtcdBackupConfiguration,
     EtcdRestoreSpec, FurtherStorage, NamedSecret, PodTemplate, RemoteStorage, RestorePoint,
+    RestoreSource,
 };
 use crate::url_policy;
 use kube::ResourceExt;
 use rekindle_os::provider::Provider;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Schedule of the snapshot job, which must have one although it never runs.
@@ -47,7 +48,7 @@ pub fn resolve(
     configuration: Option<&EtcdBackupConfiguration>,
     secrets: &Secrets,
 ) -> Result<Source, String> {
-    let name = &spec.source.configuration;
+    let name = spec.configuration();
     let Some(configuration) = configuration else {
         return Err(format!(
             "EtcdBackupConfiguration {name} not found in the operator's namespace: list the \
@@ -55,6 +56,9 @@ pub fn resolve(
         ));
     };
     let ConfigurationSpec { etcd, capture, encryption, pod_template, .. } = &configuration.spec;
+    if spec.member.is_some() {
+        return without_backups(spec, configuration, secrets);
+    }
     let storage = select_storage(spec, &storages(&configuration.spec))?;
     let etcd = etcd.as_ref().ok_or_else(|| {
         format!(
@@ -86,15 +90,48 @@ pub fn resolve(
     };
     let identity = plan.cluster["archives"][0]["identities"][0].as_str().map(str::to_owned);
     let config = json!({"state": STATE_DIR, "clusters": [plan.cluster]}).to_string();
-    let version_of = |secret: &NamedSecret| secrets.get(&secret.id())?.resource_version();
-    let versions: Vec<_> =
-        NamedSecret::all_in(&json!(reduced.spec)).iter().map(version_of).collect();
-    let version = format!("{config} {versions:?}");
+    let version = version(&config, &json!(reduced.spec), secrets);
     let pod_template = pod_template.clone().unwrap_or_default();
     let mut files = plan.files;
     files.remove(&pod_template_file(name));
     files.insert(CONFIG_KEY.to_owned(), config.into_bytes());
     Ok(Source { files, identity, location, point, pod_template, version })
+}
+
+/// The source for the replacement of one member: etcd's credentials, and none for the backups.
+fn without_backups(
+    spec: &EtcdRestoreSpec,
+    configuration: &EtcdBackupConfiguration,
+    secrets: &Secrets,
+) -> Result<Source, String> {
+    let name = spec.configuration();
+    if spec.source != RestoreSource::default() || spec.point.is_some() || spec.reset_root_password {
+        return Err("spec.member reads no backup: create a new EtcdRestore without source, point \
+                    and resetRootPassword"
+            .to_owned());
+    }
+    let etcd = configuration.spec.etcd.as_ref().ok_or_else(|| {
+        format!("configuration {name} has no spec.etcd: name the configuration of this cluster")
+    })?;
+    let etcd = connection(spec, etcd)?;
+    let plan = ClusterPlan::without_backups(configuration, &etcd, secrets).map_err(|errors| {
+        errors.iter().map(|error| describe(error, spec)).collect::<Vec<_>>().join("; ")
+    })?;
+    let config = json!({"state": STATE_DIR, "clusters": [plan.cluster]}).to_string();
+    let version = version(&config, &json!(etcd), secrets);
+    let mut files = plan.files;
+    files.remove(&pod_template_file(name));
+    files.insert(CONFIG_KEY.to_owned(), config.into_bytes());
+    let pod_template = configuration.spec.pod_template.clone().unwrap_or_default();
+    let (location, point) = Default::default();
+    Ok(Source { files, identity: None, location, point, pod_template, version })
+}
+
+/// See [`Source::version`]. `spec` names the Secrets.
+fn version(config: &str, spec: &Value, secrets: &Secrets) -> String {
+    let version_of = |secret: &NamedSecret| secrets.get(&secret.id())?.resource_version();
+    let versions: Vec<_> = NamedSecret::all_in(spec).iter().map(version_of).collect();
+    format!("{config} {versions:?}")
 }
 
 /// Lists the remote storage locations by name, each as a configuration with only that location.
@@ -239,7 +276,7 @@ fn describe(error: &FieldError, spec: &EtcdRestoreSpec) -> String {
     };
     match own_field {
         Some(field) => format!("cannot use spec.{field}: {message}"),
-        None => format!("cannot use configuration {}: {error}", spec.source.configuration),
+        None => format!("cannot use configuration {}: {error}", spec.configuration()),
     }
 }
 
@@ -248,7 +285,6 @@ mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::Secret;
     use rekindle_config::Config;
-    use serde_json::Value;
     use std::sync::Arc;
 
     fn secrets(version: &str) -> Secrets {
@@ -291,6 +327,18 @@ mod tests {
 
     fn source(field: &str, value: &str) -> Value {
         json!({"source": {"configuration": "prod", field: value}})
+    }
+
+    #[test]
+    fn one_member_gets_no_credentials_for_the_backups() {
+        let member = json!({"pod": "etcd-1", "configuration": "prod"});
+        let restore = json!({"member": member, "source": {"configuration": ""}});
+        let source = resolved(&json!({}), &restore, "1").unwrap();
+        let config = Config::parse(str::from_utf8(&source.files[CONFIG_KEY]).unwrap()).unwrap();
+        let cluster = config.cluster(None).unwrap();
+        assert!(cluster.archives.is_empty() && !source.version.contains("s3://"));
+        assert_eq!(source.files.len(), 2, "{:?}", source.files.keys());
+        assert!(resolved(&json!({}), &json!({"member": member}), "1").is_err());
     }
 
     #[test]

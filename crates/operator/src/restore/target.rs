@@ -2,6 +2,7 @@
 
 mod hazards;
 mod launch;
+mod one_member;
 mod owner;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,9 @@ pub struct EnvSources {
 pub struct Target {
     /// One member for each pod, in the order of the ordinals.
     pub members: Vec<TargetMember>,
+    /// The index of the member in `spec.member`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<usize>,
     /// What a member does if it loses its volume.
     #[schemars(skip)]
     pub empty_start: EmptyStart,
@@ -139,15 +143,26 @@ pub fn resolve(
     let mut warnings = Vec::new();
     let count = member_count(set_spec, &first, overrides.members.len(), &mut warnings)?;
     let launches = (start..).take(count).map(read).collect::<Result<Vec<_>, _>>()?;
-    hazards::check(set_spec, &launches)?;
-    if !spec.owner_paused {
-        hazards::check_owner(set)?;
-    }
-    if count > 1 && !spec.allow_pre_stop_hook {
-        hazards::check_hook(container, &launches)?;
-        hazards::check_pods(set, pods, &container.name, sources)?;
-    }
-    warnings.extend(hazards::warnings(&first, spec));
+    let replaced = match &spec.member {
+        Some(member) => {
+            let index = one_member::find(&launches, &member.pod)?;
+            // The other warnings concern the scaling.
+            warnings = one_member::check(set, pods, container, &launches[index], spec, sources)?;
+            Some(index)
+        }
+        None => {
+            hazards::check(set_spec, &launches)?;
+            if !spec.owner_paused {
+                hazards::check_owner(set)?;
+            }
+            if count > 1 && !spec.allow_pre_stop_hook {
+                hazards::check_hook(container, &launches)?;
+                hazards::check_pods(set, pods, &container.name, sources)?;
+            }
+            warnings.extend(hazards::warnings(&first, spec));
+            None
+        }
+    };
 
     let mut members = members(&launches, &overrides.members)?;
     let data_dir = directory(&launches, "dataDir", overrides.data_dir.as_deref(), data_dir_of)?
@@ -173,7 +188,11 @@ pub fn resolve(
     let quota = quota.and_then(|text| text.parse().ok());
     let quota = overrides.quota_bytes.map(i64::unsigned_abs).or(quota);
     Ok(Target {
-        empty_start: empty_start(&launches, &members),
+        replaced,
+        empty_start: match replaced {
+            Some(index) if only_joins(&launches[index]) => EmptyStart::Joins,
+            _ => empty_start(&launches, &members),
+        },
         resets_root_password: spec.reset_root_password,
         members,
         data_dir,
@@ -237,14 +256,15 @@ fn empty_start(launches: &[Launch], members: &[TargetMember]) -> EmptyStart {
         (is_listed && !discovers).then(|| token.unwrap_or_else(|| DEFAULT_TOKEN.to_owned()))
     };
     let mut tokens: BTreeSet<_> = launches.iter().zip(members).map(token).collect();
-    let joins = |launch: &Launch| {
-        launch.effective("initial-cluster-state").is_ok_and(|it| it.as_deref() == Some("existing"))
-    };
     match tokens.pop_first().flatten() {
         Some(token) if tokens.is_empty() => EmptyStart::Token(token),
-        _ if launches.iter().all(joins) => EmptyStart::Joins,
+        _ if launches.iter().all(only_joins) => EmptyStart::Joins,
         _ => EmptyStart::Unknown,
     }
+}
+
+fn only_joins(launch: &Launch) -> bool {
+    launch.effective("initial-cluster-state").is_ok_and(|it| it.as_deref() == Some("existing"))
 }
 
 /// The number of members. `overridden` is the length of `spec.overrides.members`.

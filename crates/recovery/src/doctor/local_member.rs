@@ -115,7 +115,7 @@ fn inspect_data_dir(
             .filter(|_| !has_member && !is_running),
         held_manifests: match &local.host {
             ServiceManager::StaticPod { manifest } => held_manifests(manifest),
-            ServiceManager::Command { .. } | ServiceManager::Systemd { .. } => Vec::new(),
+            _ => Vec::new(),
         }
         .iter()
         .map(|path| path.display().to_string())

@@ -24,7 +24,7 @@ pub use options::{
     DataOptions, HostOptions, InterruptedOptions, LostMemberOptions, OfflineOptions, RecoverOptions,
 };
 use plan::{NoPlan, Objection, Outcome, Plan, PlanReport, Reason, Refusal};
-pub(crate) use real::{RealWorld, probe_hosts, recall, with_other_members};
+pub(crate) use real::{NotReplaced, PodVolume, RealWorld, probe_hosts, recall, with_other_members};
 pub use rebuild::{RebuildOptions, RebuildReport, rebuild};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
@@ -44,6 +44,13 @@ pub struct RecoveryReport {
     plan: Option<PlanReport>,
     /// `None` in a dry run.
     outcome: Option<Outcome>,
+}
+
+impl RecoveryReport {
+    /// See [`PlanReport::sentences`].
+    pub(crate) fn plan_sentences(&self) -> (Vec<String>, Vec<String>) {
+        self.plan.as_ref().map(PlanReport::sentences).unwrap_or_default()
+    }
 }
 
 impl Report for RecoveryReport {

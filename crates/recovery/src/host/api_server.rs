@@ -65,7 +65,7 @@ pub(crate) fn wait_until_ready(
 ) -> Result<Readiness, Failure> {
     let etcd = match host {
         ServiceManager::StaticPod { manifest } => manifest,
-        ServiceManager::Command { .. } | ServiceManager::Systemd { .. } => Path::new(KUBEADM_PATH),
+        _ => Path::new(KUBEADM_PATH),
     };
     let manifest = current_manifest_path(&etcd.with_file_name("kube-apiserver.yaml"));
     if !manifest.exists() {

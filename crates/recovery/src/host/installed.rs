@@ -24,6 +24,7 @@ impl ServiceManager {
                 let (_, tag) = manifest.image()?.split('@').next()?.rsplit_once(':')?;
                 Version::parse(tag).filter(|version| version.major == 3)
             }
+            Self::Pod { version, .. } => *version,
             Self::Systemd { unit } => version_among(&systemd::load(unit).ok()?.words()),
             Self::Command { start, .. } => {
                 version_among(&Vec::from_iter(words(&StartCommand::read(start).0)))

@@ -28,10 +28,12 @@ pub(crate) use static_pod::{KubeletState, held_manifests, kubelet_state, restart
 pub(crate) use unit::is_missing;
 
 use rekindle_config::static_pod::held_path;
+use rekindle_etcd::Version;
 use rekindle_ops::local_etcd::hold::{SAVED_DROP_IN, drop_in_dir, original_path};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::restore_job::EmptyStart;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -58,6 +60,13 @@ pub enum ServiceManager {
     StaticPod {
         /// Path of the pod's manifest in the kubelet's directory.
         manifest: PathBuf,
+    },
+    /// A pod of a StatefulSet. The kubelet keeps restarting etcd, so only a fence holds it.
+    Pod {
+        /// The version in the image's tag.
+        version: Option<Version>,
+        /// What the pod template makes of an empty data directory.
+        empty_start: EmptyStart,
     },
 }
 
@@ -114,14 +123,14 @@ impl ServiceManager {
     pub(crate) fn ensure_startable(&self, data_dir: &Path) -> Result<(), HostError> {
         match self {
             Self::Systemd { unit } => systemd::ensure_startable(unit, data_dir),
-            Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
+            Self::Command { .. } | Self::StaticPod { .. } | Self::Pod { .. } => Ok(()),
         }
     }
 
     /// Whether the unit or the start command may provide a file that the host lacks now.
     pub(crate) fn may_supply(&self, path: &Path) -> bool {
         match self {
-            Self::Command { .. } => true,
+            Self::Command { .. } | Self::Pod { .. } => true,
             Self::Systemd { unit } => systemd::may_supply(unit, path),
             Self::StaticPod { .. } => false,
         }
@@ -131,7 +140,7 @@ impl ServiceManager {
     pub(crate) fn unit_state(&self) -> Option<String> {
         match self {
             Self::Systemd { unit } => systemd::describe_state(unit),
-            Self::Command { .. } | Self::StaticPod { .. } => None,
+            Self::Command { .. } | Self::StaticPod { .. } | Self::Pod { .. } => None,
         }
     }
 
@@ -139,7 +148,7 @@ impl ServiceManager {
     pub(crate) fn with_unit_state(&self, message: String) -> String {
         match self {
             Self::Systemd { unit } => format!("{message}\n{}", log_advice(unit, self.unit_state())),
-            Self::Command { .. } | Self::StaticPod { .. } => message,
+            Self::Command { .. } | Self::StaticPod { .. } | Self::Pod { .. } => message,
         }
     }
 
@@ -147,7 +156,7 @@ impl ServiceManager {
     pub(crate) fn written_directories(&self, settings: &StartSettings) -> Vec<PathBuf> {
         let parent = |path: &Path| path.parent().map(Path::to_owned);
         match self {
-            Self::Command { .. } => Vec::new(),
+            Self::Command { .. } | Self::Pod { .. } => Vec::new(),
             Self::Systemd { unit } => {
                 let plan = (!settings.is_empty()).then(|| systemd::plan_join(unit, settings).ok());
                 let files = plan.flatten().unwrap_or_default().files.into_keys();
@@ -175,6 +184,8 @@ impl ServiceManager {
             ),
             Self::Systemd { unit } => systemd::stop(unit),
             Self::StaticPod { manifest } => static_pod::stop(manifest),
+            // The operator deletes the pod if etcd does not exit by itself.
+            Self::Pod { .. } => Ok(()),
         }
     }
 
@@ -190,6 +201,7 @@ impl ServiceManager {
             }
             Self::Systemd { unit } => systemd::start(unit, settings),
             Self::StaticPod { manifest } => static_pod::start(manifest, settings),
+            Self::Pod { .. } => Ok(()),
         }
     }
 
@@ -199,7 +211,7 @@ impl ServiceManager {
     /// Fails if the settings cannot be applied, in which case [`Self::start`] would fail too.
     pub(crate) fn settings_diff(&self, settings: &StartSettings) -> Result<Vec<String>, HostError> {
         match self {
-            Self::Command { .. } => Ok(Vec::new()),
+            Self::Command { .. } | Self::Pod { .. } => Ok(Vec::new()),
             Self::Systemd { .. } if settings.is_empty() => Ok(Vec::new()),
             Self::Systemd { unit } => Ok(systemd::plan_join(unit, settings)?.summary),
             Self::StaticPod { manifest } => static_pod::settings_diff(manifest, settings),
@@ -212,6 +224,7 @@ impl ServiceManager {
             Self::Command { start, .. } => StartCommand::read(start).settings_barrier(),
             Self::Systemd { unit } => systemd::settings_barrier(unit, settings),
             Self::StaticPod { .. } => None,
+            Self::Pod { .. } => Some("the pod template is not edited".to_owned()),
         }
     }
 
@@ -222,7 +235,7 @@ impl ServiceManager {
     /// Fails if `systemctl` fails.
     pub(crate) fn should_be_running(&self) -> Result<Option<bool>, HostError> {
         match self {
-            Self::Command { .. } => Ok(None),
+            Self::Command { .. } | Self::Pod { .. } => Ok(None),
             Self::Systemd { unit } => systemd::should_be_running(unit).map(Some),
             Self::StaticPod { manifest } => Ok(Some(manifest.exists())),
         }
@@ -234,7 +247,7 @@ impl ServiceManager {
     /// Fails if `systemctl` fails.
     pub(crate) fn is_stopped_manually(&self) -> Result<bool, HostError> {
         match self {
-            Self::Command { .. } => Ok(false),
+            Self::Command { .. } | Self::Pod { .. } => Ok(false),
             Self::Systemd { unit } => systemd::is_stopped_manually(unit),
             Self::StaticPod { manifest } => Ok(!manifest.exists()),
         }
@@ -247,7 +260,7 @@ impl ServiceManager {
     pub(crate) fn chown_to_etcd(&self, directory: &Path) -> Result<(), HostError> {
         match self {
             Self::Systemd { unit } => systemd::chown_to_etcd(unit, directory),
-            Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
+            Self::Command { .. } | Self::StaticPod { .. } | Self::Pod { .. } => Ok(()),
         }
     }
 
@@ -257,7 +270,7 @@ impl ServiceManager {
     /// Fails if the unit's drop-in or the manifest cannot be read or written.
     pub(crate) fn restore_settings(&self) -> Result<(), HostError> {
         match self {
-            Self::Command { .. } => Ok(()),
+            Self::Command { .. } | Self::Pod { .. } => Ok(()),
             Self::Systemd { unit } => systemd::restore_settings(unit),
             Self::StaticPod { manifest } => static_pod::restore_settings(manifest),
         }
@@ -271,7 +284,7 @@ impl ServiceManager {
         match self {
             Self::Systemd { unit } => systemd::unblock_start(unit),
             // Moving the manifest back would start etcd.
-            Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
+            Self::Command { .. } | Self::StaticPod { .. } | Self::Pod { .. } => Ok(()),
         }
     }
 
@@ -282,7 +295,7 @@ impl ServiceManager {
     /// Fails if a command or file operation fails, or if a static pod does not start in time.
     pub fn finish(&self) -> Result<(), HostError> {
         match self {
-            Self::Command { .. } => Ok(()),
+            Self::Command { .. } | Self::Pod { .. } => Ok(()),
             Self::Systemd { unit } => systemd::finish(unit),
             Self::StaticPod { manifest } => static_pod::finish(manifest),
         }
@@ -296,7 +309,7 @@ impl ServiceManager {
     /// When [`Self::stop`] was first called, if there was no later [`Self::finish`].
     pub(crate) fn unfinished_since(&self) -> Option<SystemTime> {
         let saved_settings = match self {
-            Self::Command { .. } => return None,
+            Self::Command { .. } | Self::Pod { .. } => return None,
             Self::Systemd { unit } => drop_in_dir(unit).join(SAVED_DROP_IN),
             Self::StaticPod { manifest } => original_path(manifest),
         };
@@ -312,6 +325,9 @@ impl ServiceManager {
     pub(crate) fn describe_actions(&self) -> (String, String) {
         match self {
             Self::Command { start, stop } => (stop.clone(), start.clone()),
+            Self::Pod { .. } => {
+                ("the operator deletes the pod".to_owned(), "the kubelet restarts it".to_owned())
+            }
             Self::Systemd { unit } => (
                 format!(
                     "{}, with a drop-in that blocks restarts",

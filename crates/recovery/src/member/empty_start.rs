@@ -18,6 +18,9 @@ impl LocalMember {
         if matches!(self.host, ServiceManager::StaticPod { .. }) {
             return EmptyStart::Joins;
         }
+        if let ServiceManager::Pod { empty_start, .. } = &self.host {
+            return empty_start.clone();
+        }
         let Some(etcd) = &self.etcd else { return EmptyStart::Unknown };
         let joins = etcd.setting("initial-cluster-state").is_ok_and(|it| it == Some("existing"));
         match self.founding_token(etcd) {

@@ -7,9 +7,7 @@ use super::failed_join::FENCE_SUFFIX;
 use super::steps::existing_cluster_settings;
 use super::{LocalMember, MemberIdentity, data_dir};
 use rekindle_datadir::{Fence, RealDisk, assemble_learner};
-use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::wal::Record;
-use rekindle_etcd::{ClusterId, MemberId};
 use rekindle_ops::runtime::error::Failure;
 
 /// What a learner has added to the WAL that it was given.
@@ -48,8 +46,7 @@ impl LocalMember {
         fence: &Fence<'_>,
         ids: MemberIdentity,
     ) -> Result<(), Failure> {
-        let ids = Metadata { member: MemberId(ids.member), cluster: ClusterId(ids.cluster) };
-        assemble_learner(&RealDisk, fence, ids)?;
+        assemble_learner(&RealDisk, fence, ids.into())?;
         fence.guess_staged_owner(&RealDisk)?;
         self.chown_staged(fence)?;
         fence.open(&RealDisk)?;

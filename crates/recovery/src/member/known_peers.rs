@@ -38,7 +38,7 @@ pub(crate) fn earlier_lists(
 pub(crate) fn apiserver_endpoints(context: &Context, local: &LocalMember) -> Vec<String> {
     let beside = match &local.host {
         ServiceManager::StaticPod { manifest } => manifest,
-        ServiceManager::Systemd { .. } | ServiceManager::Command { .. } => Path::new(KUBEADM_PATH),
+        _ => Path::new(KUBEADM_PATH),
     };
     let path = current_manifest_path(&beside.with_file_name("kube-apiserver.yaml"));
     let Some(path) = path.to_str().filter(|_| path.exists()) else { return Vec::new() };

@@ -344,7 +344,7 @@ pub(crate) fn inspect_host(
         fault,
         unit: match &local.host {
             ServiceManager::Systemd { unit } => Some(unit.clone()),
-            ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => None,
+            _ => None,
         },
         restored_cluster: local.identity().filter(|_| opened).map(|member| member.cluster),
         evidence: own.as_ref().and_then(|(data, wal)| evidence::of_data_dir(data, wal.as_deref())),

@@ -4,6 +4,7 @@
 use super::{LocalMember, MemberOptions};
 use crate::host::ServiceManager;
 use crate::remedy::{Action, input};
+use rekindle_datadir::Place;
 use rekindle_ops::local_etcd::{self, LocalEtcd, Purpose, Selector, Supervisor};
 use rekindle_ops::restore::data_dir::{real_path, resolve_directories};
 use rekindle_ops::runtime::context::Context;
@@ -188,6 +189,18 @@ impl MemberOptions {
 }
 
 impl LocalMember {
+    /// A member whose settings the caller has read elsewhere.
+    pub(crate) fn described(
+        name: &str,
+        peer_urls: &[String],
+        paths: Place,
+        host: ServiceManager,
+    ) -> Self {
+        let (name, mut peer_urls) = (name.to_owned(), peer_urls.to_vec());
+        peer_urls.sort();
+        Self { name, peer_urls, paths, host, etcd: None, record_directory: None }
+    }
+
     /// Prints where the member's settings were found.
     pub(crate) fn print_source(&self, context: &Context) {
         if let Some(etcd) = &self.etcd {

@@ -9,8 +9,8 @@ use crate::host::{
     ServiceManager, StartSettings, forces_new_cluster, passes_flag, source_of_force_new_cluster,
 };
 use rekindle_client::{AtPeerUrl, Timeouts, TlsFiles, at_peer_url};
-use rekindle_etcd::InitialCluster;
 use rekindle_etcd::raft::Metadata;
+use rekindle_etcd::{ClusterId, InitialCluster, MemberId};
 use rekindle_ops::local_etcd::manifest::Manifest;
 use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, Selector, selected};
@@ -43,6 +43,12 @@ impl From<Metadata> for MemberIdentity {
     }
 }
 
+impl From<MemberIdentity> for Metadata {
+    fn from(ids: MemberIdentity) -> Self {
+        Self { member: MemberId(ids.member), cluster: ClusterId(ids.cluster) }
+    }
+}
+
 impl fmt::Display for MemberIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "member {:x} of cluster {:x}", self.member, self.cluster)
@@ -60,7 +66,7 @@ impl LocalMember {
     /// those that it does not pass as flags, as that of a member that once joined often does.
     pub(crate) fn settings_with_data(&self, mut settings: StartSettings) -> StartSettings {
         match &self.host {
-            ServiceManager::Systemd { .. } => settings.clear(),
+            ServiceManager::Systemd { .. } | ServiceManager::Pod { .. } => settings.clear(),
             ServiceManager::Command { start, .. } => {
                 settings.retain(|flag, _| !passes_flag(start, flag));
             }
@@ -79,7 +85,7 @@ impl LocalMember {
         let configured = self.configured_flags().filter(|it| forces_new_cluster(&it.flags));
         configured.map(|it| it.description).or_else(|| match &self.host {
             ServiceManager::Command { start, .. } => source_of_force_new_cluster(start),
-            ServiceManager::Systemd { .. } | ServiceManager::StaticPod { .. } => None,
+            _ => None,
         })
     }
 
@@ -102,7 +108,7 @@ impl LocalMember {
             ServiceManager::StaticPod { manifest } => {
                 reread(Selector { from_manifest: Some(manifest), ..Selector::default() })
             }
-            ServiceManager::Command { .. } => None,
+            ServiceManager::Command { .. } | ServiceManager::Pod { .. } => None,
         };
         let current = Self { etcd: etcd.or_else(|| self.etcd.clone()), ..self.clone() };
         match current.forces_new_cluster() {
@@ -203,6 +209,7 @@ impl LocalMember {
 
     pub(super) fn stop_after_failure(&self, failure: Failure) -> Failure {
         match self.host.stop() {
+            Ok(()) if matches!(self.host, ServiceManager::Pod { .. }) => failure,
             Ok(()) => {
                 self.wait_for_peer_urls_closed();
                 failure.append("etcd was stopped again, so that no client can use it")

@@ -19,9 +19,9 @@ impl RunbookFacts<'_> {
             .flag("--target-namespace", namespace)
             .flag("--configuration", "CONFIGURATION");
         Some(format!(
-            "\n## One member is lost, and the others are healthy\n\nThe members are pods. Replace \
-             the member as its chart describes. No backup is needed. To find the pod:\n\n    \
-             {list}\n\n## The quorum is lost, or the data is wrong\n\nRestore the StatefulSet \
+            "\n## One member is lost, and the others are healthy\n\nThe members are pods. No \
+             backup is needed. Find the pod, and replace its member with the operator:\n\n    \
+             {list}\n    {restore} --member POD\n\n## The quorum is lost, or the data is wrong\n\nRestore the StatefulSet \
              with the operator. Fill in its name, and that of the EtcdBackupConfiguration:\n\n    \
              {restore}\n\nThe command shows its plan first, and verifies every member. Add \
              `--point` to choose a restore point, and `--allow-live-cluster` if the cluster still \

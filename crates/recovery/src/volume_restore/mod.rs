@@ -8,9 +8,11 @@ mod history;
 mod login;
 mod member_id;
 mod plan;
+mod replace;
 mod verify;
 mod volume;
 
+use crate::engine::RecoverOptions;
 use rekindle_archive::UsersSource;
 use rekindle_client::Client;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
@@ -36,7 +38,12 @@ const USER_REMEDY: &str = "create a new EtcdRestore with spec.etcd.userSecretRef
 /// # Errors
 /// The request is invalid, or the task failed.
 pub fn run(context: &Context, request: &Request) -> Result<Outcome, Failure> {
-    run_task(context, request).map_err(advice::for_resource)
+    let result = run_task(context, request);
+    match request.task {
+        // Its advice does not concern a backup.
+        Task::Replace { .. } => result,
+        _ => result.map_err(advice::for_resource),
+    }
 }
 
 fn run_task(context: &Context, request: &Request) -> Result<Outcome, Failure> {
@@ -55,6 +62,13 @@ fn run_task(context: &Context, request: &Request) -> Result<Outcome, Failure> {
         }
         Task::Verify { expected, timeout_s } => {
             verify::verify(&configured()?, request, expected, Duration::from_secs(timeout_s))?;
+        }
+        Task::Replace { member, dry_run, accepts_loss, timeout_s } => {
+            let ready_timeout = Duration::from_secs(timeout_s);
+            let mut options =
+                RecoverOptions { dry_run, ready_timeout, ..RecoverOptions::default() };
+            options.data.accept_loss = accepts_loss;
+            return replace::replace(&configured()?, request, member, options);
         }
         Task::Deactivate(index) => volume(index)?.deactivate(context)?,
         Task::Reinstate(index) => {

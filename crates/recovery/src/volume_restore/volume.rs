@@ -5,8 +5,10 @@ use super::login::root_password_hash;
 use super::member_id::MemberIdFile;
 use super::plan::changed_backup_error;
 use super::restore_options;
+use crate::member::REPLACE_FENCE_PREFIX;
 use crate::member::evidence::of_data_dir;
-use rekindle_datadir::{Error, Fence, Fenced, Place, RealDisk};
+use rekindle_datadir::{Error, Fence, Fenced, Place, RealDisk, assemble_learner, fence_at};
+use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::{HashRequest, MemberId, Revision, TombstonesAtCompaction, Version};
 use rekindle_ops::restore::data_dir::{resolve_directories, restore};
 use rekindle_ops::runtime::context::Context;
@@ -45,6 +47,11 @@ impl<'a> Volume<'a> {
             .as_ref()
             .ok_or_else(|| Failure::usage("invalid request: it names no backup to restore"))?;
         let root_password_hash = root_password_hash(context, self.request)?;
+        // The replacement of one member cannot finish without a quorum.
+        let replacement = fence_at(&RealDisk, &self.place)?;
+        if let Some(id) = replacement.filter(|id| id.starts_with(REPLACE_FENCE_PREFIX)) {
+            Fence::locate(&RealDisk, &self.place, &id)?.undo(&RealDisk)?;
+        }
         if self.fence()?.state(&RealDisk).map_err(explain)? == Fenced::No {
             // Otherwise a rollback would take the restored data for the original data.
             self.create_missing(&self.place.data_dir)?;
@@ -72,27 +79,59 @@ impl<'a> Volume<'a> {
             fence.clear_staged(&RealDisk)?;
             return Err(changed_backup_error(backup));
         }
-        staged_dirs(&fence).try_for_each(|directory| self.give_to_etcd(&directory))?;
+        self.finish_staged(&fence, member_id)?;
+        Ok(restored)
+    }
+
+    /// Gives the staged directories their owner, and the files that a start script reads.
+    fn finish_staged(&self, fence: &Fence<'_>, member_id: MemberId) -> Result<(), Failure> {
+        staged_dirs(fence).try_for_each(|directory| self.give_to_etcd(&directory))?;
         let is_whole = fence.exchanged() == self.place.data_dir;
         let old_dir = if is_whole { fence.set_aside() } else { self.place.data_dir.clone() };
-        self.with_member_id(|file| file.stage(&old_dir, &fence.staged_data_dir(), member_id))?;
-        Ok(restored)
+        self.with_member_id(|file| file.stage(&old_dir, &fence.staged_data_dir(), member_id))
+    }
+
+    pub(super) fn into_place(self) -> Place {
+        self.place
+    }
+
+    /// Readies the volume for a fence beside a running pod. It creates no empty data directory.
+    pub(super) fn prepare_fence(&self) -> Result<(), Failure> {
+        self.retire_removal_log()?;
+        let wal = self.place.wal.iter().map(|wal| &wal.wal_dir);
+        let mut parents = wal.chain([&self.place.data_dir]).filter_map(|path| path.parent());
+        parents.try_for_each(|parent| self.create_missing(parent))
+    }
+
+    /// Replaces the fence `id` with a directory for a learner. It is never empty in between.
+    pub(super) fn open_as_learner(&self, id: &str, ids: Metadata) -> Result<(), Failure> {
+        let fence = Fence::locate(&RealDisk, &self.place, id)?;
+        assemble_learner(&RealDisk, &fence, ids)?;
+        self.finish_staged(&fence, ids.member)?;
+        if !self.is_owner_known() {
+            fence.guess_staged_owner(&RealDisk)?;
+        }
+        self.open(&fence)?;
+        Ok(fence.remove_staged(&RealDisk)?)
     }
 
     /// Replaces the fence with the new data directory.
     pub(super) fn activate(&self, context: &Context) -> Result<(), Failure> {
-        let fence = self.fence()?;
+        self.open(&self.fence()?)?;
+        context.info(format!("{}: the restored data is in place", self.name));
+        Ok(())
+    }
+
+    fn open(&self, fence: &Fence<'_>) -> Result<(), Failure> {
         self.retire_removal_log()?;
         if fence.exchanged() != self.place.data_dir {
             self.with_member_id(|file| file.activate(&fence.staged_data_dir()))?;
         }
         // The old directory's owner is only a guess at etcd's user, and only root can apply it.
         match self.is_owner_known() {
-            true => fence.open_keeping_owner(&RealDisk).map_err(explain)?,
-            false => fence.open(&RealDisk).map_err(explain)?,
+            true => fence.open_keeping_owner(&RealDisk).map_err(explain),
+            false => fence.open(&RealDisk).map_err(explain),
         }
-        context.info(format!("{}: the restored data is in place", self.name));
-        Ok(())
     }
 
     /// Older Bitnami images erase the data directory at start if this file records that the member

@@ -13,6 +13,7 @@ mod resources;
 mod statefulset;
 mod statefulset_cluster;
 mod statefulset_faults;
+mod statefulset_member;
 mod statefulset_obstacles;
 mod steps;
 mod storage;
@@ -64,6 +65,10 @@ The test:
                     rollback     the restored members cannot form a cluster, and the old data is put back
                     clone        the backup is restored into a new, empty StatefulSet
                     ordered      an OrderedReady StatefulSet without quorum is restored
+                    member       single members are replaced: a corrupt, an emptied and a new volume, and a removed member
+                    plain-member a removed member of a plain template returns; without quorum, the advice is run
+                    older-crd    the previous release's CRD rejects the request for one member
+                    charts       a member is replaced in the templates of the other tested charts
   --upgrade FILE  Instead of the test, upgrade an installation of the earlier release's binary FILE
   --from STEP     With --statefulset, skip the steps before this one
   --keep          After a failure, print the node's directory and keep the node running until Ctrl-C

@@ -11,11 +11,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::node::output_of;
-use super::statefulset_cluster::{Cluster, DATA, MEMBERS, NAMESPACE, PASSWORD, Shape, USER};
+use super::statefulset_cluster::{CHART, Cluster, DATA, MEMBERS, NAMESPACE, PASSWORD, Shape, USER};
 use super::steps::{Trial, WITHIN};
 use super::storage;
 
-const ADMIN: &str = "/etc/kubernetes/admin.conf";
+pub const ADMIN: &str = "/etc/kubernetes/admin.conf";
 /// Makes replies between pods pass through iptables, which Services need. Each network namespace
 /// has its own value.
 const BRIDGE_NETFILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
@@ -47,6 +47,10 @@ const SCENARIOS: &[(&str, Step)] = &[
     ("rollback", |test| test.roll_back()),
     ("clone", |test| test.restore_clone()),
     ("ordered", |test| test.restore_ordered()),
+    ("member", |test| test.replace_members()),
+    ("plain-member", |test| test.replace_plain_member()),
+    ("older-crd", |test| test.reject_member_with_older_crd()),
+    ("charts", |test| test.replace_in_charts()),
 ];
 
 /// Returns the position of a step that `--from` can name.
@@ -58,7 +62,7 @@ pub fn scenario(name: &str) -> Result<usize> {
 
 /// Runs the setup and the scenarios from position `from`, and prints the result of each.
 pub fn run(trial: &Trial, from: usize) -> Result<()> {
-    let cluster = Cluster { trial, name: "kv", shape: Shape::Bitnami, first_address: 20 };
+    let cluster = Cluster { trial, name: "kv", shape: Shape::Bitnami(CHART), first_address: 20 };
     let mut test = Restores { trial, cluster, time: String::new(), keys: Vec::new() };
     for (name, step) in SETUP.iter().chain(&SCENARIOS[from..]) {
         trial.interrupt.check()?;
@@ -324,7 +328,7 @@ impl Restores<'_> {
 
     /// Runs `kubectl rekindle restore` on the node, and returns its output.
     pub fn kubectl_restore(&self, cluster: Cluster, flags: &[&str]) -> Result<String> {
-        let script = "export PATH=\"$0:$PATH\"; exec timeout 180 kubectl rekindle restore \"$@\"";
+        let script = "export PATH=\"$0:$PATH\"; exec timeout 300 kubectl rekindle restore \"$@\"";
         let shell = ["sh", "-c", script, &self.path("plugins"), cluster.name];
         let source = ["--configuration", "etcd", "--target-namespace", NAMESPACE];
         let words = [&shell[..], &source, &["--kubeconfig", ADMIN], flags].concat();
@@ -413,7 +417,7 @@ pub fn message(status: &Value) -> String {
 }
 
 /// Returns the path of the file with this inode number, relative to `volume`.
-fn find_inode(volume: &Path, inode: u64) -> Result<PathBuf> {
+pub fn find_inode(volume: &Path, inode: u64) -> Result<PathBuf> {
     let mut find = Command::new("find");
     find.arg(volume).args(["-inum", &inode.to_string(), "-name", "db", "-printf", "%P"]);
     let path = output_of(&mut find)?;

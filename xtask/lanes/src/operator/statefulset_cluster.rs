@@ -6,6 +6,7 @@
 use std::fs;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -24,15 +25,17 @@ pub const DATA: &str = "data";
 const IMAGE: &str = "registry.k8s.io/etcd:pinned";
 const MOUNT_PATH: &str = "/var/lib/etcd";
 /// The default rendering of Bitnami's chart for a release named `kv`.
-const CHART: &str = include_str!("../../../../crates/operator/tests/charts/bitnami-12.yaml");
+pub const CHART: &str = include_str!("../../../../crates/operator/tests/charts/bitnami-12.yaml");
 /// The password of the user root.
 pub const PASSWORD: &str = "trial-password";
 
 /// The kind of StatefulSet.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Shape {
-    /// [`CHART`], with a stand-in for its image.
-    Bitnami,
+    /// A rendering of Bitnami's chart, such as [`CHART`], with a stand-in for its image.
+    Bitnami(&'static str),
+    /// A rendering of Kamaji's chart, which uses TLS.
+    Kamaji(&'static str),
     /// Flags in the command, and this `podManagementPolicy`.
     Plain(&'static str),
 }
@@ -74,8 +77,11 @@ impl Cluster<'_> {
     /// Returns the host name in a member's peer URL.
     pub fn host(&self, member: usize) -> String {
         match self.shape {
-            Shape::Bitnami => {
-                format!("{}.kv-headless.{NAMESPACE}.svc.cluster.local", self.pod(member))
+            Shape::Bitnami(_) => {
+                format!("{}.{}-headless.{NAMESPACE}.svc.cluster.local", self.pod(member), self.name)
+            }
+            Shape::Kamaji(_) => {
+                format!("{}.{}.{NAMESPACE}.svc.cluster.local", self.pod(member), self.name)
             }
             Shape::Plain(_) => format!("{}.{}.{NAMESPACE}.svc", self.pod(member), self.name),
         }
@@ -87,7 +93,8 @@ impl Cluster<'_> {
 
     /// Returns the client URL of a member's Service.
     pub fn endpoint(&self, member: usize) -> String {
-        format!("http://{}:2379", self.address(member))
+        let scheme = if matches!(self.shape, Shape::Kamaji(_)) { "https" } else { "http" };
+        format!("{scheme}://{}:2379", self.address(member))
     }
 
     /// Creates the Services, the volumes and the StatefulSet.
@@ -97,7 +104,8 @@ impl Cluster<'_> {
             self.offer_volume(member, &self.pod(member))?;
         }
         let mut set = match self.shape {
-            Shape::Bitnami => self.chart()?,
+            Shape::Bitnami(chart) => self.chart(chart)?,
+            Shape::Kamaji(chart) => self.tls_chart(chart)?,
             Shape::Plain(policy) => self.stateful_set(policy),
         };
         let aliases =
@@ -110,21 +118,63 @@ impl Cluster<'_> {
     }
 
     /// Creates the other objects of the chart, and returns its StatefulSet with faster probes.
-    fn chart(&self) -> Result<Value> {
+    fn chart(&self, chart: &str) -> Result<Value> {
         let password = format!("--from-literal=etcd-root-password={PASSWORD}");
         let key = "--from-file=jwt-token.pem=/etc/kubernetes/pki/sa.key";
-        self.kubectl(&["create", "serviceaccount", "kv"])?;
-        self.kubectl(&["create", "secret", "generic", "kv", &password])?;
-        self.kubectl(&["create", "secret", "generic", "kv-jwt-token", key])?;
-        let mut set: Value = serde_saphyr::from_str(CHART)?;
+        let name = self.name;
+        self.kubectl(&["create", "serviceaccount", name])?;
+        self.kubectl(&["create", "secret", "generic", name, &password])?;
+        self.kubectl(&["create", "secret", "generic", &format!("{name}-jwt-token"), key])?;
+        let mut set: Value = serde_saphyr::from_str(&chart.replace("kv", name))?;
         let container = &mut set["spec"]["template"]["spec"]["containers"][0];
         container["image"] = super::image::BITNAMI.into();
+        // The node has room for the requests of only one such cluster.
+        container["resources"]["requests"] = json!({"cpu": "10m"});
         for (field, value) in
             [("initialDelaySeconds", 0), ("periodSeconds", 3), ("failureThreshold", 2)]
         {
             container["readinessProbe"][field] = value.into();
         }
         Ok(set)
+    }
+
+    /// Creates one certificate for all members and clients, and returns the chart's StatefulSet.
+    fn tls_chart(&self, chart: &str) -> Result<Value> {
+        let [cert, key] = self.tls_files();
+        // A peer must connect from an address that its certificate has.
+        let pods = (1..255).map(|pod| format!("IP:10.244.0.{pod}"));
+        let members =
+            (0..MEMBERS).map(|it| format!("DNS:{},IP:{}", self.host(it), self.address(it)));
+        let names = format!("subjectAltName={}", Vec::from_iter(pods.chain(members)).join(","));
+        let mut openssl = Command::new("openssl");
+        openssl.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=etcd"]);
+        output_of(openssl.args(["-addext", &names, "-out", &cert, "-keyout", &key]))?;
+        let create =
+            ["create", "secret", "generic", &format!("{}-certs", self.name)].map(String::from);
+        let files = [
+            ("ca.crt", &cert),
+            ("server.pem", &cert),
+            ("peer.pem", &cert),
+            ("tls.crt", &cert),
+            ("server-key.pem", &key),
+            ("peer-key.pem", &key),
+            ("tls.key", &key),
+        ];
+        let files = files.map(|(name, path)| format!("--from-file={name}={path}"));
+        let words: Vec<_> = create.iter().chain(&files).map(String::as_str).collect();
+        self.kubectl(&words)?;
+        self.trial.kubectl(&words)?;
+        let mut set: Value = serde_saphyr::from_str(&chart.replace("kv", self.name))?;
+        let pod = &mut set["spec"]["template"]["spec"];
+        pod["containers"][0]["image"] = IMAGE.into();
+        pod["containers"][0]["command"][0] = "/usr/local/bin/etcd".into();
+        Ok(set)
+    }
+
+    /// The paths of the certificate and the key of a cluster with TLS.
+    fn tls_files(&self) -> [String; 2] {
+        let path = |end| self.trial.node.path(&format!("{}.{end}", self.name));
+        ["crt", "key"].map(|end| path(end).display().to_string())
     }
 
     /// Waits until exactly `count` pods are ready.
@@ -250,13 +300,20 @@ impl Cluster<'_> {
 
     /// Runs `etcdctl` on the node against one member, and returns its JSON output.
     pub fn etcdctl(&self, member: usize, words: &[&str]) -> Result<Value> {
+        Ok(serde_json::from_str(&output_of(&mut self.etcdctl_command(member, words))?)?)
+    }
+
+    pub fn etcdctl_command(&self, member: usize, words: &[&str]) -> Command {
         let endpoint = self.endpoint(member);
         let user = format!("--user=root:{PASSWORD}");
         let program =
             ["etcdctl", "--endpoints", &endpoint, &user, "--command-timeout=3s", "-w", "json"];
-        Ok(serde_json::from_str(&output_of(
-            &mut self.trial.node.enter([&program, words].concat()),
-        )?)?)
+        let mut command = self.trial.node.enter([&program, words].concat());
+        if let Shape::Kamaji(_) = self.shape {
+            let [cert, key] = self.tls_files();
+            command.args(["--cacert", &cert, "--cert", &cert, "--key", &key]);
+        }
+        command
     }
 
     /// Writes a key. The write is repeated if it fails, as it does during an election.

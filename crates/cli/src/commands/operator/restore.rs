@@ -12,8 +12,8 @@ use rekindle_archive::points::Position;
 use rekindle_config::parse_duration;
 use rekindle_operator::released_text::{RefusalPart, StoredRefusal};
 use rekindle_operator::resources::{
-    EtcdRestore, EtcdRestoreSpec, RestorePhase, RestorePlan, RestorePoint, RestoreSource,
-    RestoreStatus, StatefulSetRef,
+    EtcdRestore, EtcdRestoreSpec, RestoreMember, RestorePhase, RestorePlan, RestorePoint,
+    RestoreSource, RestoreStatus, StatefulSetRef,
 };
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
@@ -41,6 +41,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Creates an EtcdRestore, prints its plan and asks for confirmation. The operator then stops the
 /// pods, restores every member's volume and starts the pods. Old data is renamed, never deleted.
 /// After confirmation, Ctrl-C does not stop the restore; delete the EtcdRestore to roll it back.
+///
+/// With --member, only that member is replaced. The others keep serving, and no backup is read.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RestoreArgs {
     /// Name of the StatefulSet.
@@ -49,6 +51,12 @@ pub(crate) struct RestoreArgs {
     /// Name of the EtcdBackupConfiguration whose backups are restored.
     #[arg(long, value_name = "NAME")]
     pub configuration: String,
+    /// Replace only the member of this pod, with a copy of the data from the other members.
+    #[arg(long, value_name = "POD", conflicts_with_all = ["to_time", "to_revision", "latest", "point", "storage", "snapshot", "allow_live_cluster", "reset_root_password"])]
+    pub member: Option<String>,
+    /// Replace the member even if it has writes that the cluster lacks.
+    #[arg(long, requires = "member")]
+    pub accept_loss: bool,
     /// Namespace of the StatefulSet [default: that of --namespace]
     #[arg(long, value_name = "NAME")]
     pub target_namespace: Option<String>,
@@ -102,7 +110,14 @@ pub(super) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> 
     let calls = CallRunner::new(stop_flag()?)?;
     let client = calls.wait(kube_client(args.kubeconfig.as_deref()))?;
     let api: Api<EtcdRestore> = Api::namespaced(client, &args.namespace);
-    let name = request(&calls, api.create(&PostParams::default(), &restore))?.name_any();
+    let created = request(&calls, api.create(&PostParams::default(), &restore));
+    let name = created.map_err(|failure| match (&args.member, failure.code) {
+        (Some(_), Code::Usage) => failure.remedy(
+            "check the names. If the error is about spec.source, upgrade the operator and its CRDs",
+        ),
+        _ => failure,
+    })?;
+    let name = name.name_any();
     let mut session = Session { args, calls, api, name, last_line: String::new() };
     let plan_id = match session.review(context) {
         Ok(Some(plan_id)) => plan_id,
@@ -114,11 +129,15 @@ pub(super) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> 
         Err(failure) if failure.code == Code::Refused => Err(session.abandon(failure)),
         Err(failure) if failure.code == Code::Interrupted => {
             let message = "interrupted: stopped following the restore, which was not cancelled";
+            let (phrase, purpose) = match args.member {
+                Some(_) => (", or stop it with ", "stop the replacement"),
+                None => (", or roll it back with ", "roll back the restore"),
+            };
             Err(Failure::new(Code::Interrupted, message).remedy(advice!(
                 "check it with ",
                 session.kubectl("get").purpose("show the state of the restore"),
-                ", or roll it back with ",
-                session.kubectl("delete").purpose("roll back the restore")
+                phrase,
+                session.kubectl("delete").purpose(purpose)
             )))
         }
         Err(failure) => Err(failure.remedy(advice!(
@@ -152,6 +171,14 @@ fn restore_point(args: &RestoreArgs) -> Result<Option<RestorePoint>, Failure> {
 }
 
 fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
+    let configuration = args.configuration.clone();
+    let (member, configuration) = match args.member.clone() {
+        Some(pod) => (
+            Some(RestoreMember { pod, configuration, accept_loss: args.accept_loss }),
+            String::new(),
+        ),
+        None => (None, configuration),
+    };
     Ok(EtcdRestoreSpec {
         stateful_set: StatefulSetRef {
             name: args.stateful_set.clone(),
@@ -159,10 +186,11 @@ fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
             container: args.container.clone(),
         },
         source: RestoreSource {
-            configuration: args.configuration.clone(),
+            configuration,
             storage: args.storage.clone(),
             snapshot: args.snapshot.clone(),
         },
+        member,
         point: restore_point(args)?,
         allow_live_cluster: args.allow_live_cluster,
         owner_paused: args.owner_paused,
@@ -240,9 +268,10 @@ impl Session<'_> {
             return Ok(None);
         }
         if !self.args.yes {
-            context.confirm(
-                "The pods will be stopped, and the data of every member will be replaced.",
-            )?;
+            context.confirm(match self.args.member {
+                Some(_) => "The member will be replaced.",
+                None => "The pods will be stopped, and the data of every member will be replaced.",
+            })?;
         }
         self.calls.check_interrupted()?;
         Ok(Some(plan.id.clone()))
@@ -363,6 +392,7 @@ fn for_command_line(part: RefusalPart<'_>) -> &str {
             SpecAdvice::Choices => "run the command again with one of these:",
             SpecAdvice::Point => "--point",
             SpecAdvice::Snapshot => "--snapshot",
+            SpecAdvice::AcceptLoss => "pass --accept-loss",
         },
     }
 }
@@ -406,12 +436,16 @@ fn render_plan(args: &RestoreArgs, plan: &RestorePlan) -> String {
     let mut rows = vec![
         ("StatefulSet", format!("{namespace}/{}", args.stateful_set)),
         ("Quorum", quorum.to_owned()),
-        ("Source", plan.source.clone()),
-        ("Revision", revision),
-        ("Time", plan.time.clone().unwrap_or_else(|| "unknown".to_owned())),
-        ("Data loss", lost),
-        ("Data directory", plan.data_dir.clone()),
     ];
+    if args.member.is_none() {
+        rows.extend([
+            ("Source", plan.source.clone()),
+            ("Revision", revision),
+            ("Time", plan.time.clone().unwrap_or_else(|| "unknown".to_owned())),
+            ("Data loss", lost),
+        ]);
+    }
+    rows.push(("Data directory", plan.data_dir.clone()));
     rows.extend(plan.wal_dir.clone().map(|path| ("WAL directory", path)));
     if plan.resets_root_password {
         rows.push((
@@ -423,6 +457,7 @@ fn render_plan(args: &RestoreArgs, plan: &RestorePlan) -> String {
         let (urls, claims) = (member.peer_urls.join(","), member.claims.join(", "));
         ("Member", format!("{}={urls} (pod {}, on {claims})", member.name, member.pod))
     }));
+    rows.extend(plan.steps.iter().map(|step| ("Step", step.clone())));
     rows.extend(plan.warnings.iter().map(|warning| ("Warning", warning.clone())));
     let rows = rows.iter().map(|(label, text)| format!("  {label:<16}{}\n", escape_controls(text)));
     format!("Plan {}\n{}", escape_controls(&plan.id), rows.collect::<String>())

@@ -106,7 +106,8 @@ fn encode(mut outcome: Outcome) -> String {
             let kept = text.char_indices().map(|(at, _)| at).find(|at| *at >= text.len() * 3 / 4);
             text.truncate(kept.unwrap_or_default());
             text.push('…');
-        } else if let Outcome::Planned { warnings, .. } = &mut outcome
+        } else if let Outcome::Planned { warnings, .. }
+        | Outcome::ReplacementPlanned { warnings, .. } = &mut outcome
             && !warnings.is_empty()
         {
             warnings.pop();
@@ -118,8 +119,12 @@ fn encode(mut outcome: Outcome) -> String {
 
 fn texts(outcome: &mut Outcome) -> &mut [String] {
     match outcome {
-        Outcome::Planned { warnings, .. } => warnings,
-        Outcome::Failed { message } => std::slice::from_mut(message),
+        Outcome::Planned { warnings, .. } | Outcome::ReplacementPlanned { warnings, .. } => {
+            warnings
+        }
+        Outcome::Failed { message } | Outcome::NoQuorum { message } => {
+            std::slice::from_mut(message)
+        }
         Outcome::Staged(_) | Outcome::Done => &mut [],
     }
 }

@@ -3,7 +3,7 @@
 use crate::compatibility::golden::{self, Release, for_each_release};
 use crate::compatibility::schema::{add_schema, elements, fields};
 use rekindle_operator::resources::{
-    EtcdBackup, EtcdBackupConfiguration, EtcdDrill, EtcdRestore, definitions,
+    EtcdBackup, EtcdBackupConfiguration, EtcdDrill, EtcdRestore, EtcdRestoreSpec, definitions,
 };
 use rekindle_protocol::restore_job::{Outcome, Request};
 use serde::Serialize;
@@ -88,6 +88,23 @@ fn released_restore_job_messages_are_read_without_loss() {
     for message in releases.iter().flat_map(|release| release.list("restore-job-messages.json")) {
         assert_round_trip::<Request>(&message["request"]);
         assert_round_trip::<Outcome>(&message["outcome"]);
+    }
+}
+
+/// A released CRD prunes `spec.member`. It must then reject the rest, which would mean the whole set.
+#[test]
+fn released_crds_reject_the_request_for_one_member() {
+    let spec = serde_json::json!({
+        "statefulSet": {"name": "etcd"}, "member": {"pod": "etcd-1", "configuration": "prod"},
+    });
+    let spec: EtcdRestoreSpec = serde_json::from_value(spec).unwrap();
+    assert_eq!(spec.source.configuration, "");
+    for release in [Release::THIRD, Release::FOURTH, Release::FIFTH] {
+        let crds = release.list("crds.json");
+        let crd = crds.iter().find(|crd| crd["spec"]["names"]["kind"] == "EtcdRestore").unwrap();
+        let released = &schema_of(&crd["spec"])["properties"]["spec"];
+        assert!(elements(&released["required"]).contains(&"source".into()));
+        assert_eq!(released["properties"]["source"]["properties"]["configuration"]["minLength"], 1);
     }
 }
 

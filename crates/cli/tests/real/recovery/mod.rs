@@ -39,6 +39,7 @@ mod reconfigure;
 mod recover;
 mod rehearsals;
 mod replace;
+mod replace_job;
 mod restore_job;
 mod restored;
 mod returned;

@@ -1,6 +1,7 @@
 //! Tests the tasks of an EtcdRestore, in the order in which the operator runs them.
 
 use crate::harness::{done, rekindle};
+use rekindle_datadir::{Fence, Place, RealDisk};
 use rekindle_protocol::restore_job::{
     EmptyStart, Member, Outcome, REQUEST_VARIABLE, Request, Restored, Task,
 };
@@ -125,6 +126,16 @@ impl Jobs {
         let rest = text.split("  user:").next().unwrap();
         fs::write(config, format!("{rest}  user: {user}\n  password: {password}\n")).unwrap();
     }
+}
+
+#[test]
+fn a_restore_takes_over_the_fence_of_an_unfinished_replacement() {
+    let mut jobs = Jobs::new();
+    jobs.kill();
+    let place = Place::new(jobs.cluster.member(1).data_dir(), None, &[]);
+    Fence::locate(&RealDisk, &place, "replace-one").unwrap().put(&RealDisk, "test").unwrap();
+    jobs.restore("restore-1");
+    assert!(place.data_dir.with_added_extension("fenced-restore-1").join("member").is_dir());
 }
 
 #[test]

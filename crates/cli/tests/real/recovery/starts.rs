@@ -66,11 +66,14 @@ fn replace_leaves_no_empty_cluster_at_the_clients_address() {
     let yaml = "kind: Pod\nspec:\n  containers:\n  - command:\n    - etcd\n    - --config-file=/etcd.yml\n";
     fs::write(&manifest, yaml).unwrap();
     let how = format!("--from-manifest={manifest}");
-    ends_with(4, command(&scene, first, &["replace", "--dry-run"], &[&how]));
+    // Such a manifest takes no flags, so the member would join with unchanged settings.
+    ends_with(0, command(&scene, first, &["replace", "--dry-run"], &[&how]));
 
-    // It starts as it did when it founded the cluster, and so gets the same cluster ID.
+    // The command seems to use the variables. But etcd starts as it did when it founded the cluster, and
+    // so gets the same cluster ID.
     let founding = format!(
-        "--start-command=ETCD_INITIAL_CLUSTER={} ETCD_INITIAL_CLUSTER_STATE=new {}",
+        "--start-command=: $ETCD_INITIAL_CLUSTER $ETCD_INITIAL_CLUSTER_STATE; \
+         ETCD_INITIAL_CLUSTER={} ETCD_INITIAL_CLUSTER_STATE=new {}",
         first.initial(),
         first.start
     );

@@ -37,8 +37,14 @@ impl Executor {
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         let create = async |task: Task| {
             let name = format!("rekindle-restore-{}-dry-run", restore_id(restore));
-            let order =
-                JobOrder { name, task, target: target.clone(), backup: None, deadline_seconds: 1 };
+            let order = JobOrder {
+                name,
+                task,
+                target: target.clone(),
+                backup: None,
+                node: None,
+                deadline_seconds: 1,
+            };
             let job = self.job_manifest(restore, observed, &order, Some(source)).await?;
             let job = self.api::<Job>(restore).create(&dry_run, &job).await?;
             let template = job.spec.unwrap_or_default().template;
@@ -47,11 +53,16 @@ impl Executor {
             let pod = Pod { metadata, spec: template.spec, status: None };
             self.api::<Pod>(restore).create(&dry_run, &pod).await.map(drop)
         };
-        for task in TASKS {
+        let replace =
+            |member| Task::Replace { member, dry_run: true, accepts_loss: false, timeout_s: 1 };
+        for task in target.replaced.map_or(TASKS.to_vec(), |member| vec![replace(member)]) {
             let remedy = "Create what is missing, or change the configuration's spec.podTemplate. To run as another user, create a new EtcdRestore with spec.overrides.user";
             if let Some(reason) = self.reason(restore, create(task).await, remedy)? {
                 return Ok(Some(format!("a Job of the restore would be rejected: {reason}")));
             }
+        }
+        if target.replaced.is_some() {
+            return Ok(None);
         }
         let scaled = self.scale(restore, observed, 0, &PatchParams::default().dry_run()).await;
         let reason = self.reason(restore, scaled, "Let the operator scale the StatefulSet")?;

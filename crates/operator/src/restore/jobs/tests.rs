@@ -64,7 +64,14 @@ fn pod_template_for(task: Task, target: Target) -> Value {
         version: String::new(),
     });
     let target = Target { members: vec![member], ..target };
-    let order = JobOrder { name: "j".to_owned(), task, target, backup: None, deadline_seconds: 9 };
+    let order = JobOrder {
+        name: "j".to_owned(),
+        task,
+        target,
+        backup: None,
+        node: None,
+        deadline_seconds: 9,
+    };
     let context = JobContext {
         restore: &EtcdRestore::new("r", EtcdRestoreSpec::default()),
         stateful_set: Some(&stateful_set()),

@@ -56,7 +56,9 @@ impl Machine<'_> {
             return;
         }
         let reason = self.timeout_reason();
-        if self.status.phase.is_changing() {
+        if self.status.phase.is_changing() && self.restore.spec.member.is_some() {
+            self.fail_member(&reason);
+        } else if self.status.phase.is_changing() {
             self.abort(reason);
         } else {
             self.actions.clear();

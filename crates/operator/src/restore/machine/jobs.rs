@@ -7,7 +7,7 @@ use rekindle_protocol::restore_job::{Outcome, Task};
 
 /// Maximum number of attempts for a rollback Job, or for a Job that was interrupted by pods.
 pub(super) const ATTEMPTS_MAX: i32 = 4;
-/// Deadline of a Job that reads a backup, in seconds.
+/// Deadline of a Job that reads a backup or waits for a learner, in seconds.
 const READ_DEADLINE_S: i64 = 2 * 3600;
 /// Deadline of any other Job, in seconds. A Verify Job gets its timeout in addition.
 const DEADLINE_S: i64 = 600;
@@ -134,6 +134,9 @@ impl<'a> Machine<'a> {
     pub(super) fn create_job(&mut self, name: String, task: &Task, target: &Target) {
         let deadline_seconds = match task {
             Task::Plan | Task::Stage(_) => READ_DEADLINE_S,
+            Task::Replace { dry_run: false, timeout_s, .. } => {
+                READ_DEADLINE_S.saturating_add_unsigned(*timeout_s)
+            }
             Task::Verify { .. } => {
                 DEADLINE_S.saturating_add(self.restore.spec.start_timeout_seconds)
             }
@@ -142,8 +145,9 @@ impl<'a> Machine<'a> {
         // The phase must give up first. A pod that its Job deletes counts as one that may have run.
         let deadline_seconds = deadline_seconds.saturating_add(self.timeout().unwrap_or_default());
         let backup = self.status.plan.as_ref().map(RestorePlan::backup);
+        let node = self.node_of_replaced(target);
         let (task, target) = (task.clone(), target.clone());
-        let order = JobOrder { name, task, target, backup, deadline_seconds };
+        let order = JobOrder { name, task, target, backup, node, deadline_seconds };
         self.actions.push(Action::CreateJob(Box::new(order)));
     }
 
@@ -168,6 +172,7 @@ impl<'a> Machine<'a> {
         pod: Option<&str>,
         interrupted: bool,
     ) {
+        let whole_restore = self.whole_restore_advice();
         let mut records = self.status.jobs.iter_mut().filter(|job| job.succeeded.is_none());
         let Some(record) = records.find(|job| job.task == kind && job.pod.as_deref() == pod) else {
             return;
@@ -179,6 +184,10 @@ impl<'a> Machine<'a> {
         let Some(outcome) = &job.outcome else { return };
         match (kind, outcome) {
             (_, Outcome::Failed { message }) => record.error = Some(message.clone()),
+            (_, Outcome::NoQuorum { message }) => {
+                record.error = Some(format!("{message}. {whole_restore}"));
+            }
+            (RestoreTask::Plan | RestoreTask::Check, Outcome::ReplacementPlanned { .. }) => {}
             (RestoreTask::Stage, Outcome::Staged(data)) => record.restored = Some((*data).into()),
             (RestoreTask::Plan | RestoreTask::Check, Outcome::Planned { .. }) => {}
             (RestoreTask::Activate | RestoreTask::Verify, Outcome::Done) => {}
@@ -217,6 +226,7 @@ pub(super) fn member_of(task: &Task) -> Option<usize> {
         | Task::Activate(index)
         | Task::Deactivate(index)
         | Task::Reinstate(index) => Some(index),
+        Task::Replace { member, dry_run, .. } => (!dry_run).then_some(member),
         Task::Plan | Task::Verify { .. } => None,
     }
 }

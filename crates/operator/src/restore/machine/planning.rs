@@ -11,7 +11,7 @@ use crate::settings::RESTORE_LABEL;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::ResourceExt;
 use rekindle_protocol::failure_kind::FailureKind;
-use rekindle_protocol::restore_job::{Backup, Outcome, Task};
+use rekindle_protocol::restore_job::{Backup, ClusterState, Outcome, Task};
 use serde_json::json;
 
 /// What a plan is computed from.
@@ -82,6 +82,9 @@ impl<'a> Machine<'a> {
         if let Some(rejection) = &observed.rejection {
             return Err(rejection.clone().into());
         }
+        if let Some(index) = target.replaced {
+            self.ensure_job_can_run_beside(&target.members[index])?;
+        }
         let versions = (self.restore.metadata.generation, set.metadata.generation);
         let hash = short_hash(&json!([versions, set.metadata.uid, target, source]).to_string());
         Ok(Inputs { set, target, hash })
@@ -91,7 +94,18 @@ impl<'a> Machine<'a> {
     fn begin(&mut self, kind: RestoreTask, inputs: &Inputs) {
         self.status.inputs_hash = Some(inputs.hash.clone());
         self.status.phase_time = Some(self.observed.now);
-        self.new_attempt(kind, &Task::Plan, inputs.target);
+        self.new_attempt(kind, &self.plan_task(inputs.target), inputs.target);
+    }
+
+    fn plan_task(&self, target: &Target) -> Task {
+        target.replaced.map_or(Task::Plan, |member| self.replace_task(member, true))
+    }
+
+    /// Whether the stored plan is still that of `target`.
+    pub(super) fn is_planned(&self, set: &StatefulSet, target: &Target) -> bool {
+        let inputs = Inputs { set, target, hash: String::new() };
+        let plan = self.status.plan.as_ref();
+        plan.is_some_and(|plan| split_id(&plan.id).0 == self.plan_hash(&plan.backup(), &inputs))
     }
 
     fn plan(&mut self, inputs: &Inputs) {
@@ -106,7 +120,7 @@ impl<'a> Machine<'a> {
             return self.await_confirmation();
         }
         self.begin(RestoreTask::Check, inputs);
-        self.enter(RestorePhase::Checking, "Checking the quorum and the backup again.");
+        self.enter(RestorePhase::Checking, "Checking the plan again.");
     }
 
     fn check(&mut self, inputs: &Inputs) {
@@ -118,8 +132,12 @@ impl<'a> Machine<'a> {
         if self.restore.spec.confirm.as_ref() != Some(&plan.id) {
             return self.await_confirmation();
         }
-        self.status.target = serde_json::to_value(inputs.target).ok();
         self.status.stateful_set_uid = inputs.set.uid();
+        if let Some(member) = &self.restore.spec.member {
+            // An older operator would continue with `status.target` as a restore of the whole set.
+            return self.enter(RestorePhase::Activating, format!("Replacing {}.", member.pod));
+        }
+        self.status.target = serde_json::to_value(inputs.target).ok();
         self.status.original_replicas = Some(self.replicas());
         self.enter(RestorePhase::Stopping, format!("Stopping {}.", self.set_name()));
     }
@@ -137,18 +155,28 @@ impl<'a> Machine<'a> {
         }
         let Some(job) = self.job(&record.name) else {
             self.status.message = format!("Creating Job {}.", record.name);
-            self.create_job(record.name, &Task::Plan, inputs.target);
+            self.create_job(record.name, &self.plan_task(inputs.target), inputs.target);
             return None;
         };
-        let Some(Outcome::Planned { backup, cluster, warnings }) = &job.outcome else {
-            let state = waiting::describe_job(job);
-            self.status.message = format!("Waiting for the {kind:?} Job: {state}.");
-            return None;
+        let serving = ClusterState { has_quorum: Some(true), ..ClusterState::default() };
+        let (backup, cluster, steps, warnings) = match &job.outcome {
+            Some(Outcome::Planned { backup, cluster, warnings }) => {
+                (backup, cluster, &[][..], warnings)
+            }
+            Some(Outcome::ReplacementPlanned { steps, warnings }) => {
+                (&Backup::default(), &serving, &steps[..], warnings)
+            }
+            _ => {
+                let state = waiting::describe_job(job);
+                self.status.message = format!("Waiting for the {kind:?} Job: {state}.");
+                return None;
+            }
         };
         // The restore point is resolved once, so that `latest` cannot move after it was shown.
         let backup = self.status.plan.as_ref().map_or_else(|| backup.clone(), RestorePlan::backup);
         let target = inputs.target;
-        let members = target.members.iter().map(|member| {
+        let changed = target.replaced.map_or(&target.members[..], |at| &target.members[at..=at]);
+        let members = changed.iter().map(|member| {
             let mut claims: Vec<_> = member.volumes.iter().map(|it| it.claim.clone()).collect();
             claims.dedup();
             let (pod, name) = (member.pod.clone(), member.name.clone());
@@ -174,6 +202,7 @@ impl<'a> Machine<'a> {
             data_dir: target.data_dir.clone(),
             wal_dir: target.wal_dir.clone(),
             resets_root_password: target.resets_root_password,
+            steps: steps.to_vec(),
             warnings: warnings.iter().chain(&target.warnings).cloned().collect(),
         };
         self.status.plan = Some(plan.clone());
@@ -197,6 +226,7 @@ impl<'a> Machine<'a> {
     fn quorum_refusal(&self, has_quorum: Option<bool>, unreached: &[String]) -> Option<Refusal> {
         let reason = match has_quorum {
             _ if self.restore.spec.allow_live_cluster => return None,
+            _ if self.restore.spec.member.is_some() => return None,
             Some(false) if unreached.is_empty() => return None,
             Some(false) => format!(
                 "The cluster may still have quorum: the Job cannot reach ready pods ({}). In any \

@@ -95,14 +95,7 @@ pub(super) fn check_pods(
     name: &str,
     sources: &EnvSources,
 ) -> Result<(), String> {
-    let ordinal_if_hooked = |pod: &Pod| {
-        let ordinal = pod.name_any().rsplit_once('-')?.1.parse().ok()?;
-        let container = pod.spec.as_ref()?.containers.iter().find(|it| it.name == name)?;
-        let template =
-            &PodTemplateSpec { metadata: Some(pod.metadata.clone()), spec: pod.spec.clone() };
-        let launch = Launch::read(&launch::Pod { set, template, container, ordinal }, sources);
-        removes_member(container, launch.as_ref().ok()).then_some(ordinal)
-    };
+    let ordinal_if_hooked = |pod| ordinal_if_hooked(set, pod, name, sources);
     // A rollout begins at the highest ordinal. A lower pod may return with the old template.
     let Some(ordinal) = pods.iter().filter_map(ordinal_if_hooked).max() else { return Ok(()) };
     let pod = format!("{}-{ordinal}", set.name_any());
@@ -115,9 +108,24 @@ pub(super) fn check_pods(
     ))
 }
 
+/// The ordinal of an existing pod, if its container `name` has a hook that removes its member.
+pub(super) fn ordinal_if_hooked(
+    set: &StatefulSet,
+    pod: &Pod,
+    name: &str,
+    sources: &EnvSources,
+) -> Option<i64> {
+    let ordinal = pod.name_any().rsplit_once('-')?.1.parse().ok()?;
+    let container = pod.spec.as_ref()?.containers.iter().find(|it| it.name == name)?;
+    let template =
+        &PodTemplateSpec { metadata: Some(pod.metadata.clone()), spec: pod.spec.clone() };
+    let launch = Launch::read(&launch::Pod { set, template, container, ordinal }, sources);
+    removes_member(container, launch.as_ref().ok()).then_some(ordinal)
+}
+
 /// Whether stopping the container removes its member. Bitnami's hook also leaves a log that makes
 /// the next start delete the data directory.
-fn removes_member(container: &Container, launch: Option<&Launch>) -> bool {
+pub(super) fn removes_member(container: &Container, launch: Option<&Launch>) -> bool {
     let hook = pre_stop_command(container).unwrap_or_default();
     (hook.contains("prestop") || hook.contains("member remove"))
         && launch.is_none_or(|launch| launch.is_on("disable-prestop") != Ok(true))

@@ -7,6 +7,8 @@ use crate::share::{IS, share_with_verb};
 use rekindle_archive::position::Relation;
 use serde::Serialize;
 
+const START_CLIENTS: &str = "startClients";
+
 /// A plan in the output of `-w json`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -73,6 +75,19 @@ struct MemberReport {
     is_serving: bool,
 }
 
+impl PlanReport {
+    /// The steps that concern etcd, and the warnings with the losses.
+    pub(crate) fn sentences(&self) -> (Vec<String>, Vec<String>) {
+        let steps = self.steps.iter().filter(|step| step.step != START_CLIENTS);
+        let losses = self.losses.iter().map(|loss| {
+            let has = if loss.last_revision.is_some() { "has" } else { "may have" };
+            format!("{} {has} writes that the cluster lacks", loss.copy)
+        });
+        let warnings = losses.chain(self.warnings.iter().cloned());
+        (steps.map(|step| step.description.clone()).collect(), warnings.collect())
+    }
+}
+
 impl Outcome {
     /// The cluster's ID. If etcd requires a login to tell it, that of the `plan`.
     pub(crate) fn cluster(&self, plan: &PlanReport) -> Option<u64> {
@@ -125,7 +140,7 @@ impl Planner<'_> {
                 Step::Release(at) => {
                     ("release", at.iter().map(|it| hosts[it.0].name.clone()).collect())
                 }
-                Step::StartClients(at) => ("startClients", names(at)),
+                Step::StartClients(at) => (START_CLIENTS, names(at)),
                 Step::RestartKubelets(at) => ("restartKubelets", names(at)),
                 Step::Start(at) => ("start", names(&[*at])),
                 Step::UpdatePeerUrls(at) => ("updatePeerUrls", names(&[*at])),

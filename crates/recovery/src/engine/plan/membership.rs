@@ -337,6 +337,10 @@ impl Planner<'_> {
 
 /// Whether the host has the data of `learner`, and etcd runs or can start with it.
 fn has_data_of(host: &SurveyedHost, learner: &Voter) -> bool {
+    // With fixed settings, the learner has no database until its first start, which may come at any moment.
+    let is_waiting = host.fixed_settings.is_some()
+        && matches!(host.fault_kind(), Some(FailureKind::NotFound | FailureKind::DataDirInUse));
+    let can_start = host.fault.is_none() || is_waiting;
     host.contents == Some(DataDirState::Member(learner.id))
-        && (host.is_running || (host.fault.is_none() && !host.has_exited() && !host.is_left_out))
+        && (host.is_running || (can_start && !host.has_exited() && !host.is_left_out))
 }

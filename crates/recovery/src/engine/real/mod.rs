@@ -8,6 +8,7 @@ mod deadlines;
 mod interrupts;
 mod new_hosts;
 mod peers;
+mod pod;
 mod record;
 mod routes;
 mod setup;
@@ -15,6 +16,8 @@ mod transport;
 
 use super::backup::Backup;
 use super::execute::Permit;
+use super::goal::Statement;
+use super::plan::{Objection, Reason};
 use super::world::{Archived, DataCopy, Fetch, Host, HostChange, Note, OnInterrupt, Target, World};
 use super::{Goal, RecoverOptions};
 use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
@@ -34,6 +37,7 @@ use crate::member::{
 use crate::remedy::Remedy;
 use parking_lot::Mutex;
 pub(crate) use peers::with_other_members;
+pub(crate) use pod::{NotReplaced, PodVolume};
 pub(crate) use record::recall;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
@@ -80,6 +84,10 @@ pub(crate) struct RealWorld {
     observed: Mutex<ObservedCluster>,
     /// The ID with which the plan has named the directory for the old data, until that is moved there.
     replacement_id: Mutex<Option<String>>,
+    /// The member's volume, if the member is a pod.
+    volume: Option<Box<dyn PodVolume>>,
+    /// The first objection of the last refusal.
+    first_objection: Mutex<Option<(Reason, Option<Statement>)>>,
     began: Instant,
     announcer: interrupts::Announcer,
 }
@@ -224,6 +232,7 @@ impl World for RealWorld {
             HostChange::Step(step, input) => return self.transport(host).run(&step, input),
             HostChange::Replace(client_urls) => self.replace_on(host, &client_urls)?,
             HostChange::SetAside => {
+                self.volume.iter().try_for_each(|volume| volume.prepare_fence())?;
                 self.own_member()?.set_aside(&self.replacement_id()?)?;
                 self.replacement_id.lock().take();
             }
@@ -231,6 +240,7 @@ impl World for RealWorld {
                 // This may fail, so it runs before the fence is lifted. Without the fence, etcd could start on
                 // an empty directory.
                 auto_recovery::record_join(&self.context, self.own_member()?)?;
+                self.open_pod_volume(member)?;
                 joiner()?.join(member, &initial_cluster)?;
             }
             HostChange::PutBack(member) => joiner()?.put_back(member)?,
@@ -439,6 +449,11 @@ impl World for RealWorld {
         };
         let health = evaluate(observed);
         health_text(observed, &health, &advisor.report(&health.findings, false), None)
+    }
+
+    fn on_objections(&self, objections: &[Objection]) {
+        *self.first_objection.lock() =
+            objections.first().map(|it| (it.reason, it.statement.clone()));
     }
 
     fn now(&self) -> Moment {

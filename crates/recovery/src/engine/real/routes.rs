@@ -268,7 +268,7 @@ fn remote_commands(
         ServiceManager::StaticPod { manifest } => {
             Some(format!("--from-manifest={}", manifest.display()))
         }
-        ServiceManager::Command { .. } => None,
+        ServiceManager::Command { .. } | ServiceManager::Pod { .. } => None,
     });
     if same_place.is_some() && forwarded.is_none() {
         let any = &[Code::NotFound, Code::Usage, Code::Failed, Code::Refused];

@@ -46,6 +46,8 @@ impl RealWorld {
             is_rebuild: false,
             observed: Default::default(),
             replacement_id: Default::default(),
+            volume: None,
+            first_objection: Default::default(),
             began: Instant::now(),
             announcer: Default::default(),
         })

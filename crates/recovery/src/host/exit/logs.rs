@@ -40,6 +40,7 @@ pub(super) fn of(manager: &ServiceManager) -> Vec<Log> {
             files.into_iter().chain([Log::Journal(unit.clone())]).collect()
         }
         ServiceManager::StaticPod { manifest } => Vec::from_iter(pod_log(manifest).map(Log::Pod)),
+        ServiceManager::Pod { .. } => Vec::new(),
         ServiceManager::Command { start, .. } => {
             let is_own = |path: &PathBuf| {
                 let user = rustix::process::geteuid().as_raw();

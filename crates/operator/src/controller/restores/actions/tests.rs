@@ -78,7 +78,8 @@ async fn create_job(task: Task, obstacle: Obstacle) -> Result<(Vec<Value>, bool)
     let mut seen = executor.observe(&restore, &[], &source).await.unwrap();
     seen.secret_holder = (obstacle == Obstacle::SecretIsHeld).then(|| "other".to_owned());
     let (target, backup) = (Target::default(), Some(Backup::default()));
-    let order = JobOrder { name: "j".to_owned(), task, target, backup, deadline_seconds: 9 };
+    let order =
+        JobOrder { name: "j".to_owned(), task, target, backup, node: None, deadline_seconds: 9 };
     let mut memory = Memory { is_secret_deleted: true, ..Memory::default() };
     let action = Action::CreateJob(Box::new(order));
     executor.execute(&action, &restore, &seen, &source, &mut memory).await?;

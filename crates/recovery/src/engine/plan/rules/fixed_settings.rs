@@ -5,6 +5,7 @@
 use super::super::{Draft, Objection, Planner, Reason, Stop};
 use crate::engine::survey::{Answer, Question, SurveyedHost};
 use crate::etcd_calls::MemberView;
+use crate::member::InstalledEtcd;
 use rekindle_etcd::{Line, Version};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
@@ -89,7 +90,7 @@ impl<'a> Planner<'a> {
         let mut warnings = Vec::new();
         for host in self.with_fixed_settings(draft) {
             let name = escape_controls(&host.name);
-            let own = host.installed.as_ref().and_then(|installed| installed.line());
+            let own = host.installed.as_ref().and_then(InstalledEtcd::line);
             if let Some(line) = own.max(cluster).filter(|line| *line > NEWEST_CONFIRMED) {
                 warnings.push(format!(
                     "a join with unchanged settings is not tested with etcd {line}. If it fails, \

@@ -1,0 +1,167 @@
+//! Tests the task of an EtcdRestore for one member, beside an etcd that is restarted with fixed settings.
+
+use crate::harness::{Logged, done, rekindle};
+use rekindle_protocol::restore_job::{Outcome, REQUEST_VARIABLE, SpecAdvice};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Host, Hosts, Members};
+use serde_json::json;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+struct Pods {
+    hosts: Hosts,
+    directory: tempfile::TempDir,
+}
+
+impl Pods {
+    fn new() -> Self {
+        let hosts = Hosts::start(Version::LATEST, Members(3), false);
+        hosts.put("key", "value");
+        let pods = Self { hosts, directory: tempfile::tempdir().unwrap() };
+        let unused =
+            json!({"name": "unused", "schedule": "@daily", "to": [pods.path("state/unused.db")]});
+        let endpoints = [&pods.hosts.host(0).client_url];
+        let cluster = json!({"name": "test", "endpoints": endpoints, "snapshots": [unused]});
+        let config = json!({"stateDir": pods.path("state"), "clusters": [cluster]});
+        fs::write(pods.path("config.yaml"), config.to_string()).unwrap();
+        pods
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Restarts a stopped member for ever, as the kubelet does. Each start on an empty directory
+    /// leaves a mark, because a start script would then change the membership.
+    fn keep_starting(&self, member: usize) {
+        let host = self.hosts.host(member);
+        let (data, mark) = (host.data_dir.display(), self.path("seen-empty"));
+        let at = host.data_dir.parent().unwrap().display();
+        let start = format!(
+            "while [ ! -e {at}/held ]; do sleep 0.2; [ -n \"$(ls -A {data})\" ] || touch {}; \
+             sh -c 'echo $$ > {at}/child; exec \"$@\"' - ",
+            mark.display()
+        );
+        host.edit_start("exec ", &start);
+        host.edit_start("--backend-batch-interval 2s", "--backend-batch-interval 2s; done #");
+        host.begin_as(&self.hosts.initial_cluster(), "new");
+    }
+
+    fn command(&self, member: usize, dry_run: bool, accepts_loss: bool) -> Command {
+        let members = self.hosts.iter().map(|host| {
+            json!({"name": host.name, "peerUrls": [host.peer_url], "clientUrl": host.client_url})
+        });
+        let task = json!({
+            "member": member, "dry_run": dry_run, "accepts_loss": accepts_loss, "timeout_s": 120,
+        });
+        let request = json!({
+            "id": "one", "task": {"replace": task}, "config": self.path("config.yaml"),
+            "location": "", "point": "", "members": Vec::from_iter(members),
+            "dataDir": self.hosts.host(member).data_dir,
+        });
+        let mut command = rekindle(["operator", "restore-job", "--outcome-file"]);
+        command.arg(self.path("outcome.json")).env(REQUEST_VARIABLE, request.to_string());
+        command
+    }
+
+    fn run(&self, command: Command) -> Outcome {
+        done(command);
+        serde_json::from_slice(&fs::read(self.path("outcome.json")).unwrap()).unwrap()
+    }
+
+    fn plan(&self, member: usize) -> Outcome {
+        self.run(self.command(member, true, false))
+    }
+
+    #[track_caller]
+    fn replace(&self, member: usize) {
+        assert_eq!(self.run(self.command(member, false, false)), Outcome::Done);
+        assert_eq!(self.hosts.voters(), ["m0", "m1", "m2"]);
+        let url = &self.hosts.host(member).client_url;
+        let value = self.hosts.try_etcdctl_at(url, &["get", "key", "--print-value-only"]);
+        assert_eq!(value.unwrap().trim(), "value");
+    }
+}
+
+#[test]
+fn a_corrupt_member_keeps_its_old_data_and_never_looks_empty() {
+    let pods = Pods::new();
+    assert!(matches!(pods.plan(0), Outcome::Failed { .. }));
+    let (host, old) = (pods.hosts.host(0), pods.hosts.member_id(0));
+    pods.hosts.take_down(0, Host::end);
+    fs::write(host.data_dir.join("member/snap/db"), "not a database").unwrap();
+    fs::write(host.data_dir.join("member_id"), &old).unwrap();
+    pods.keep_starting(0);
+    let planned = pods.plan(0);
+    assert!(
+        matches!(&planned, Outcome::ReplacementPlanned { steps, .. } if steps.len() == 5),
+        "{planned:?}"
+    );
+    assert_eq!(pods.hosts.member_id(0), old);
+    pods.replace(0);
+    // A Job whose outcome was lost is repeated.
+    pods.replace(0);
+    let kept = host.data_dir.join("member.fenced-replace-one/snap/db");
+    assert_eq!(fs::read_to_string(kept).unwrap(), "not a database");
+    let id = fs::read_to_string(host.data_dir.join("member_id")).unwrap();
+    assert_eq!(id.trim(), pods.hosts.member_id(0));
+    assert!(!pods.path("seen-empty").exists());
+}
+
+#[test]
+fn a_removed_member_with_a_new_volume_is_added_by_a_job_that_was_killed() {
+    let pods = Pods::new();
+    let id = pods.hosts.member_id(2);
+    pods.hosts.take_down(2, Host::lose);
+    pods.hosts.etcdctl(&["member", "remove", &id]);
+    let mut first = Logged::start(pods.command(2, false, false));
+    first.wait_for("step in progress: write the learner");
+    first.kill();
+    pods.keep_starting(2);
+    pods.replace(2);
+    assert!(!pods.path("seen-empty").exists());
+}
+
+#[test]
+fn an_emptied_member_is_replaced_only_with_a_quorum() {
+    let pods = Pods::new();
+    pods.hosts.take_down(1, Host::lose);
+    pods.keep_starting(1);
+    pods.hosts.host(2).end();
+    let refused = pods.plan(1);
+    assert!(matches!(refused, Outcome::NoQuorum { .. }), "{refused:?}");
+    pods.hosts.host(2).begin();
+    pods.hosts.wait_until_serving(&["m0", "m2"]);
+    pods.replace(1);
+}
+
+/// The Job waits until the operator has deleted the pod.
+#[test]
+fn a_member_that_serves_its_own_writes_needs_consent_and_a_stop() {
+    let pods = Pods::new();
+    let host = pods.hosts.host(0);
+    pods.hosts.take_down(0, Host::lose);
+    host.begin_new();
+    pods.hosts.wait_until_serving(&["m0"]);
+    for _ in 0..5 {
+        pods.hosts.try_etcdctl_at(&host.client_url, &["put", "own", "write"]).unwrap();
+    }
+    host.end_cleanly();
+    host.begin();
+    pods.hosts.wait_until_serving(&["m0"]);
+    let refused = pods.plan(0);
+    let advice = SpecAdvice::AcceptLoss.phrase();
+    assert!(
+        matches!(&refused, Outcome::Failed { message } if message.contains(advice)),
+        "{refused:?}"
+    );
+    let mut job = Logged::start(pods.command(0, false, true));
+    job.wait_for("step in progress: stop etcd");
+    host.end();
+    job.wait_for("step in progress: remove member");
+    pods.keep_starting(0);
+    job.wait_for("step in progress: wait for the learner");
+    job.kill();
+    pods.replace(0);
+}
