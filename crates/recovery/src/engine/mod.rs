@@ -25,7 +25,7 @@ pub use options::{
     DataOptions, HostOptions, InterruptedOptions, LostMemberOptions, OfflineOptions, RecoverOptions,
 };
 use plan::{NoPlan, Objection, Outcome, Plan, PlanReport, Reason, Refusal};
-pub(crate) use real::{RealWorld, probe_hosts, recall, with_other_members};
+pub(crate) use real::{NotReplaced, PodVolume, RealWorld, probe_hosts, recall, with_other_members};
 pub(crate) use rebuild::replace_host;
 pub use rebuild::{NewHostOptions, RebuildOptions, RebuildReport, rebuild};
 use rekindle_ops::runtime::context::Context;
@@ -46,6 +46,13 @@ pub struct RecoveryReport {
     plan: Option<PlanReport>,
     /// `None` in a dry run.
     outcome: Option<Outcome>,
+}
+
+impl RecoveryReport {
+    /// See [`PlanReport::sentences`].
+    pub(crate) fn plan_sentences(&self) -> (Vec<String>, Vec<String>) {
+        self.plan.as_ref().map(PlanReport::sentences).unwrap_or_default()
+    }
 }
 
 impl Report for RecoveryReport {

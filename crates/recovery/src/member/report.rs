@@ -187,6 +187,9 @@ pub struct HostReport {
     /// The rebuild that has set up this host. Version 0.3.0 reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rebuild: Option<RebuildRecord>,
+    /// Why a new member joins with unchanged settings, if it does. Releases before 0.4 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fixed_settings: Option<String>,
 }
 
 impl HostReport {
@@ -345,7 +348,7 @@ pub(crate) fn inspect_host(
         fault,
         unit: match &local.host {
             ServiceManager::Systemd { unit } => Some(unit.clone()),
-            ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => None,
+            _ => None,
         },
         restored_cluster: local.identity().filter(|_| opened).map(|member| member.cluster),
         evidence: own.as_ref().and_then(|(data, wal)| evidence::of_data_dir(data, wal.as_deref())),
@@ -360,6 +363,7 @@ pub(crate) fn inspect_host(
         writes,
         deletions,
         rebuild: RebuildRecord::read(Some(&local.paths.data_dir)),
+        fixed_settings: local.fixed_settings(),
         is_disk_full: super::built::is_disk_full(local),
         chosen_backup: record.chosen.map(BackupLabel::from),
         participants: record.participants,

@@ -43,7 +43,7 @@ impl ServiceManager {
                         log.purpose("show the kubelet's log")
                     ))
             }
-            Self::StaticPod { .. } | Self::Command { .. } => failure,
+            Self::StaticPod { .. } | Self::Command { .. } | Self::Pod { .. } => failure,
         }
     }
 }
