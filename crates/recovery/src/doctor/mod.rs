@@ -187,7 +187,6 @@ pub fn diagnose(
     }
     examination.check_host_files(context, &options.keys);
     examination.check_reset(context, &options.keys, &observed);
-    examination.offer_new_hosts(context, &observed);
     examination.check_rebuild(&observed);
     let findings = &mut examination.findings;
     // Corrupt data is the cause of the other findings.
@@ -406,7 +405,10 @@ impl Examination {
         procedure: Option<&Procedure>,
     ) -> Diagnosis {
         let is_only_member = observed.is_unreachable() && self.is_only_member();
-        let Verdict { summary, cause } = conclude(&mut self.findings, observed, is_only_member);
+        let Verdict { summary, mut cause } = conclude(&mut self.findings, observed, is_only_member);
+        if procedure.is_none() {
+            self.offer_new_hosts(cause.as_mut(), context, observed);
+        }
         let problems = self.findings.len();
         self.findings.append(&mut self.locked);
         let snapshot = options.last_snapshot.as_ref().map(|(file, _)| &**file);

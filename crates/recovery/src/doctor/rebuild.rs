@@ -8,7 +8,12 @@ use rekindle_ops::runtime::context::Context;
 
 impl Examination {
     /// Adds `replace --host` to the advice for each other member that is down, if it has what that command needs.
-    pub(super) fn offer_new_hosts(&mut self, context: &Context, observed: &ObservedCluster) {
+    pub(super) fn offer_new_hosts(
+        &mut self,
+        cause: Option<&mut Finding>,
+        context: &Context,
+        observed: &ObservedCluster,
+    ) {
         let mut archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
         if !archives.any(|archive| archive.host_files.is_some())
             || !observed.members.iter().any(ObservedMember::is_serving)
@@ -16,7 +21,9 @@ impl Examination {
             return;
         }
         let own = self.local.as_ref().map(|local| &local.name);
-        for finding in self.findings.iter_mut().filter(|it| it.kind == FindingKind::Down) {
+        for finding in
+            self.findings.iter_mut().chain(cause).filter(|it| it.kind == FindingKind::Down)
+        {
             let name = finding.member.as_ref().filter(|name| Some(*name) != own);
             if observed.members.iter().any(|it| it.is_listed() && Some(&it.name) == name) {
                 let offer = remedy![

@@ -8,11 +8,13 @@ use crate::engine::world::Host;
 use crate::engine::{Goal, RecoverOptions};
 use crate::etcd_calls::{self, ClusterView, Query, Reply};
 use crate::member::rebuild::{Facts, Greeting, Progress, Questions, Request};
-use rekindle_client::{Client, Config};
+use rekindle_client::{Client, Config, Keys, Range};
+use rekindle_ops::local_etcd::{Selector, discover};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_protocol::exit::Code;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl RealWorld {
@@ -42,9 +44,24 @@ impl RealWorld {
         goal: &mut Goal,
     ) -> Result<Self, Failure> {
         let client = connect_to_members(context, &goal.options)?;
-        goal.etcdctl = Some(etcdctl_for(context, &client, &goal.options.connect, None));
+        let etcd = discover(context, Selector::default()).ok().flatten();
+        goal.etcdctl = Some(etcdctl_for(context, &client, &goal.options.connect, etcd.as_ref()));
         let world = Self::of_new_hosts(context, goal)?;
         Ok(Self { client: Arc::new(client).into(), is_rebuild: false, ..world })
+    }
+
+    /// Whether this host gives etcd a user and a password.
+    pub(in crate::engine) fn has_login(&self) -> bool {
+        self.client.lock().credentials().is_some()
+    }
+
+    /// The names of the Nodes that an API server with this key prefix has now.
+    pub(in crate::engine) fn node_names(&self, prefix: &str) -> Result<BTreeSet<String>, Failure> {
+        let (client, prefix) = (Arc::clone(&self.client.lock()), format!("{prefix}/minions/"));
+        let range = Range::new(Keys::prefix(prefix.clone())).keys_only().serializable();
+        let found = self.calls.wait(async { Ok::<_, Failure>(client.range(range).await?) })?;
+        let names = found.kvs.iter().filter_map(|pair| pair.key.strip_prefix(prefix.as_bytes()));
+        Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
     }
 
     /// This machine can ask etcd only if it is one of the new hosts.

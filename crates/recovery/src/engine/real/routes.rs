@@ -39,6 +39,8 @@ pub(super) struct Routes {
     connect_timeout: Duration,
     /// The etcd user for the hosts that have no configuration.
     pub login: Option<Credentials>,
+    /// Whether every host gets that user, because its configuration may be an outdated one from a backup.
+    pub always_logs_in: bool,
     /// The value of `--ready-timeout`, which extends the deadlines of the steps.
     pub ready_timeout: Duration,
 }
@@ -97,6 +99,7 @@ impl Routes {
             commands,
             connect_timeout: Duration::from_secs(15),
             login: None,
+            always_logs_in: false,
             ready_timeout: Duration::ZERO,
         })
     }
@@ -183,7 +186,7 @@ impl Routes {
             target: target.to_owned(),
             command: command.program.clone(),
             args: command.args.clone(),
-            login: self.login.clone().filter(|_| command.lacks_config),
+            login: self.login.clone().filter(|_| command.lacks_config || self.always_logs_in),
         };
         self.commands.iter().map(|command| (route(command), command.skipped_on)).collect()
     }

@@ -81,6 +81,7 @@ impl RealWorld {
             refusal.filter(|it| it.code == Code::Refused).unwrap_or(failure)
         })?;
         routes.login = client.credentials().cloned();
+        routes.always_logs_in = goal.is_rebuild;
         let knows_only_itself = client.members().len() == 1;
         let is_stopped = |local: &&LocalMember| !data_dir::is_running(&local.paths).unwrap_or(true);
         if let Some(local) = local.as_ref().filter(|_| knows_only_itself).filter(is_stopped) {

@@ -137,12 +137,7 @@ impl Updater<'_> {
         let Self { old, here, .. } = *self;
         let path = manifest_path(API_SERVER);
         let Some((saved, present)) = old.manifest(&path).zip(here.manifest(&path)) else {
-            if old.etcd_prefix().is_some() && here.etcd_prefix().is_none() {
-                let warning = "this host has no API server, so the saved one was not compared";
-                self.update.warnings.push(warning.to_owned());
-            } else if encryption_files(here).next().is_some()
-                && encryption_files(old).next().is_none()
-            {
+            if encryption_files(here).next().is_some() && encryption_files(old).next().is_none() {
                 self.update.faults.extend(old.named().filter(|it| names_api_server(old, it)).map(
                     |path| Fault {
                         why: format!(

@@ -11,7 +11,7 @@ use crate::engine::options::DEFAULT_REMOTE_COMMAND;
 use crate::engine::{Goal, Intent, RecoverOptions};
 use crate::member::rebuild::{Choices, LostMember, Placement, Progress, Stage};
 use rekindle_config::static_pod::KUBEADM_PATH;
-use rekindle_ops::backup::host_files::Kubeadm;
+use rekindle_ops::backup::host_files::{Kubeadm, OldHost};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
@@ -175,6 +175,17 @@ impl Plan<'_> {
         };
         let alive = |sign| format!("the old {subject} may be running: {sign}");
         object(survey.signs_of_life.iter().map(alive).collect(), advice!(remedy));
+        let has_api_server = |host: &OldHost| host.etcd_prefix().is_some();
+        if survey.survivors.as_ref().is_some_and(|left| !left.here.iter().any(has_api_server))
+            && survey.old.site.hosts.iter().any(has_api_server)
+        {
+            let reason = "this host runs no API server of the cluster, so it cannot tell whether \
+                          the saved keys for encryption at rest are still the right ones";
+            object(
+                vec![reason.to_owned()],
+                "run the command on a control-plane host that is left".into(),
+            );
+        }
         for failure in &survey.unchecked {
             object(
                 vec![failure.message.clone()],
@@ -302,7 +313,17 @@ impl Plan<'_> {
         let is_taken = others.any(|other| other.name == place.name)
             || self.node_names(false).contains(&place.name)
             || self.survey.replacement().is_some_and(|(lost, left)| {
-                left.others(lost).any(|it| it.identity.name == place.name)
+                let is_own = self.node_names(true).contains(&place.name)
+                    || (lost.id.is_some()
+                        && self
+                            .survey
+                            .old
+                            .site
+                            .hosts
+                            .iter()
+                            .any(|old| old.node_name() == place.name));
+                (left.nodes.contains(&place.name) && !is_own)
+                    || left.others(lost).any(|it| it.identity.name == place.name)
             });
         (is_taken && self.survey.old.kubeadm.is_some())
             .then(|| format!("another node has the name {} too. Change the host name", place.name))
@@ -344,6 +365,7 @@ impl Plan<'_> {
         options.hosts.targets = hosts.iter().map(|new| new.host.target.clone()).collect();
         if options.hosts.remote_command == super::options::PROGRAM
             && self.agents_have_client_certificate()
+            && self.survey.survivors.as_ref().is_none_or(|left| !left.has_login)
         {
             DEFAULT_REMOTE_COMMAND.clone_into(&mut options.hosts.remote_command);
         }

@@ -32,6 +32,10 @@ pub(crate) struct Survivors {
     pub(super) secrets: BTreeMap<PathBuf, String>,
     /// The private key with which this host's agent reads the archive.
     pub(super) identity: Option<PathBuf>,
+    /// Whether this host gives etcd a user and a password. The new host then gets them too.
+    pub(super) has_login: bool,
+    /// The names of the Nodes now. The archive may lack the newest.
+    pub(super) nodes: BTreeSet<String>,
     /// What the lost host's files have taken from this host's.
     pub(super) update: Update,
     /// The peer URLs of the other members that accept connections from this host.
@@ -67,7 +71,11 @@ impl Survivors {
         }
         let archive = context.cluster().and_then(|it| it.archive(location));
         let mut identities = archive.into_iter().flat_map(|it| &it.identities);
+        // Without a quorum, the planner refuses.
+        let prefix = here.etcd_prefix().filter(|_| is_member && cluster.has_quorum());
         Ok(Self {
+            has_login: world.has_login(),
+            nodes: prefix.map(|prefix| world.node_names(prefix)).transpose()?.unwrap_or_default(),
             identity: identities.find(|path| secrets.contains_key(*path)).cloned(),
             here: is_member.then_some(here),
             cluster,

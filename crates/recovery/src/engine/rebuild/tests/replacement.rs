@@ -249,3 +249,19 @@ fn a_rebuild_does_not_take_the_record_of_a_replacement_for_its_own() {
     site.hosts[1].progress = Some(progress);
     assert!(!site.is_restored());
 }
+
+#[test]
+fn an_api_server_is_started_only_after_a_comparison_with_a_present_one() {
+    let mut survey = Site::kubeadm().survey();
+    survey.survivors.as_mut().unwrap().here = None;
+    assert_refused(&survey, &[]);
+}
+
+#[test]
+fn a_node_that_the_archive_lacks_keeps_its_name() {
+    let mut survey = Site::kubeadm().survey();
+    survey.survivors.as_mut().unwrap().nodes = ["cp2".to_owned(), "new2".to_owned()].into();
+    assert_refused(&survey, &["new2"]);
+    survey.hosts[0].facts.hostname = "cp2".into();
+    assert!(plan(&survey, &RebuildOptions::default()).is_ok());
+}
