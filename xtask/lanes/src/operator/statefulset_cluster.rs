@@ -128,8 +128,9 @@ impl Cluster<'_> {
         let mut set: Value = serde_saphyr::from_str(&chart.replace("kv", name))?;
         let container = &mut set["spec"]["template"]["spec"]["containers"][0];
         container["image"] = super::image::BITNAMI.into();
-        // The node has room for the requests of only one such cluster.
-        container["resources"]["requests"] = json!({"cpu": "10m"});
+        // The node has room for the chart's requests only once, and logins exceed its CPU limit.
+        let cpu = if chart == CHART { "250m" } else { "100m" };
+        container["resources"] = json!({"requests": {"cpu": cpu}});
         for (field, value) in
             [("initialDelaySeconds", 0), ("periodSeconds", 3), ("failureThreshold", 2)]
         {

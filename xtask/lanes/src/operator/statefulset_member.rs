@@ -106,7 +106,7 @@ impl Restores<'_> {
                     let mut command = Command::new(put.get_program());
                     output_of(command.args(put.get_args()).args([&key, "value"]))?;
                     count += 1;
-                    thread::sleep(std::time::Duration::from_millis(500));
+                    thread::sleep(std::time::Duration::from_secs(2));
                 }
                 anyhow::Ok(count)
             });
@@ -147,7 +147,8 @@ impl Restores<'_> {
 
     pub fn replace_members(&self) -> Result<String> {
         let cluster = self.cluster;
-        self.refused(cluster, 0)?;
+        let printed = self.refused(cluster, 0)?;
+        ensure!(printed.contains("is healthy"), "{printed}");
         let database = cluster.corrupt(0)?;
         let mut writes = self.replace(cluster, 0, &[])?;
         let old = find_inode(&cluster.volume(0)?, database)?;

@@ -138,10 +138,11 @@ fn an_emptied_member_is_replaced_only_with_a_quorum() {
 
 /// The Job waits until the operator has deleted the pod.
 #[test]
-fn a_member_that_serves_its_own_writes_needs_consent_and_a_stop() {
+fn a_removed_member_that_serves_its_own_writes_needs_consent_and_a_stop() {
     let pods = Pods::new();
-    let host = pods.hosts.host(0);
+    let (host, id) = (pods.hosts.host(0), pods.hosts.member_id(0));
     pods.hosts.take_down(0, Host::lose);
+    pods.hosts.etcdctl(&["member", "remove", &id]);
     host.begin_new();
     pods.hosts.wait_until_serving(&["m0"]);
     for _ in 0..5 {
@@ -159,7 +160,7 @@ fn a_member_that_serves_its_own_writes_needs_consent_and_a_stop() {
     let mut job = Logged::start(pods.command(0, false, true));
     job.wait_for("step in progress: stop etcd");
     host.end();
-    job.wait_for("step in progress: remove member");
+    job.wait_for("step in progress: add");
     pods.keep_starting(0);
     job.wait_for("step in progress: wait for the learner");
     job.kill();

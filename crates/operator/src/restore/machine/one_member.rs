@@ -81,7 +81,9 @@ impl<'a> Machine<'a> {
             .flag("--target-namespace", self.restore.target_namespace())
             .optional_flag("--container", spec.stateful_set.container.as_ref())
             .optional_flag("--namespace", self.restore.namespace());
-        format!("If the other members cannot regain a quorum, restore all members with `{command}`")
+        format!(
+            "If the others have lost their quorum for good, restore all members with `{command}`"
+        )
     }
 
     /// Advances a confirmed replacement.

@@ -9,6 +9,11 @@ use rekindle_ops::access::discovery::single_cluster_client;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Number of runs that must find no quorum, and the pause between two of them.
+const QUORUM_ATTEMPTS: usize = 3;
+const QUORUM_PAUSE: Duration = Duration::from_secs(2);
 
 /// The files that a pod's start script reads, and their owner.
 pub(crate) trait PodVolume: Send + Sync {
@@ -41,20 +46,29 @@ impl RealWorld {
         let world = || {
             let client = connect(context, &goal.options.connect)?.client;
             let client = context.calls()?.wait(single_cluster_client(context, client))?;
-            Self::new(context, &goal, Some(local), client)
+            Self::new(context, &goal, Some(local), client.disconnected())
         };
         let mut world = world().map_err(NotReplaced::Other)?;
         world.replacement_id = volume.fence_id().into();
         world.volume = Some(volume);
-        engine::run(&world, context, goal).map_err(|failure| {
-            Box::new(match world.first_objection.lock().take() {
-                Some((Reason::MemberIsHealthy, _)) => NotReplaced::Healthy(failure),
-                Some((Reason::NoQuorum | Reason::NoMemberList, _)) => {
-                    NotReplaced::NoQuorum(failure)
-                }
-                Some((_, Some(Statement::AcceptLoss))) => NotReplaced::WouldLose(failure),
-                _ => NotReplaced::Other(failure),
-            })
+        let run = || engine::run(&world, context, goal.clone()).map_err(|it| world.classify(it));
+        // An election or a slow login looks like a lost quorum, for which the advice is drastic.
+        for _ in 1..QUORUM_ATTEMPTS {
+            match run() {
+                Err(refusal) if matches!(*refusal, NotReplaced::NoQuorum(_)) => {}
+                result => return result,
+            }
+            world.calls.sleep(QUORUM_PAUSE).map_err(NotReplaced::Other)?;
+        }
+        run()
+    }
+
+    fn classify(&self, failure: Failure) -> Box<NotReplaced> {
+        Box::new(match self.first_objection.lock().take() {
+            Some((Reason::MemberIsHealthy, _)) => NotReplaced::Healthy(failure),
+            Some((Reason::NoQuorum | Reason::NoMemberList, _)) => NotReplaced::NoQuorum(failure),
+            Some((_, Some(Statement::AcceptLoss))) => NotReplaced::WouldLose(failure),
+            _ => NotReplaced::Other(failure),
         })
     }
 
