@@ -168,6 +168,7 @@ impl Cluster<'_> {
         let mut set: Value = serde_saphyr::from_str(&chart.replace("kv", self.name))?;
         let pod = &mut set["spec"]["template"]["spec"];
         pod["containers"][0]["image"] = IMAGE.into();
+        pod["containers"][0]["resources"] = json!({"requests": {"cpu": "100m"}});
         pod["containers"][0]["command"][0] = "/usr/local/bin/etcd".into();
         Ok(set)
     }
@@ -292,6 +293,8 @@ impl Cluster<'_> {
             ],
             "env": [field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP")],
             "readinessProbe": {"httpGet": {"path": "/readyz", "port": 2379}, "periodSeconds": 1},
+            // A pod without requests gets no CPU time on a busy node.
+            "resources": {"requests": {"cpu": "100m"}},
             "securityContext": {
                 "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
             },
