@@ -183,7 +183,7 @@ impl Restores<'_> {
         (1..MEMBERS).try_for_each(|member| cluster.corrupt(member).map(drop))?;
         cluster.until_ready(0)?;
         let printed = self.refused(cluster, 1)?;
-        let advice = printed.split('`').find(|part| part.starts_with("kubectl rekindle restore"));
+        let advice = printed.split('`').nth(1);
         let advice = advice.with_context(|| format!("no command in: {printed}"))?;
         let plugins = self.path("plugins");
         let script = format!("PATH={plugins}:$PATH KUBECONFIG={ADMIN} timeout 300 {advice} --yes");
