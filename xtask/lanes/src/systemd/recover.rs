@@ -168,10 +168,27 @@ impl Trial {
         let printed = self.typed(site, &format!("{replace} --yes"))?;
         ensure!(printed.contains("+ --initial-cluster=m"), "{printed}");
         self.wait_for_member(site)?;
+        self.is_as_it_was(site)?;
+        self.joins_with_unchanged_settings(site, replace)
+    }
+
+    /// A drop-in that systemd reads after Rekindle's sets the command, so no flag can be changed.
+    fn joins_with_unchanged_settings(&self, site: &Site, replace: &str) -> Result<()> {
+        let unit = format!("/etc/systemd/system/{}", unit_of(site));
+        let command = self.machine.run(&["grep", "^ExecStart=", &unit])?;
+        let path = format!("{unit}.d/zzzz.conf");
+        self.machine.write(&path, &format!("[Service]\nExecStart=\n{command}\n"))?;
+        self.machine.run(&["systemctl", "daemon-reload"])?;
+        self.machine.run(&["systemctl", "stop", &unit_of(site)])?;
+        fs::remove_dir_all(self.machine.path(&data_of(site)).join("member"))?;
+        self.typed(site, &format!("{replace} --yes"))?;
+        self.wait_for_member(site)?;
+        fs::remove_file(self.machine.path(&path))?;
+        self.machine.run(&["systemctl", "daemon-reload"])?;
         self.is_as_it_was(site)
     }
 
-    /// `replace` exits with 4 and leaves the member in the cluster, if its unit would not start etcd with the flags.
+    /// `replace` exits with 4 and leaves the member in the cluster, if its unit would not start etcd.
     fn refuses_units_that_cannot_join(
         &self,
         other: &Site,
@@ -180,16 +197,15 @@ impl Trial {
     ) -> Result<()> {
         let members = self.etcdctl(other, &["member", "list"])?;
         let command = |line: &str| format!("ExecStart=\nExecStart={line}");
-        for (file, text) in [
-            ("10-own.conf", command("/missing/bin/etcd")),
-            ("10-own.conf", "User=no-such-user".to_owned()),
-            ("10-own.conf", "EnvironmentFile=/etc/missing.env".to_owned()),
-            ("10-own.conf", command("/usr/local/bin/etcd --config-file /etc/missing.yml")),
-            ("10-own.conf", "Environment=ETCD_CONFIG_FILE=/etc/missing.yml".to_owned()),
-            ("10-own.conf", command("/usr/local/bin/k3s server")),
-            ("zzzz.conf", command("/usr/local/bin/etcd")),
+        for text in [
+            command("/missing/bin/etcd"),
+            "User=no-such-user".to_owned(),
+            "EnvironmentFile=/etc/missing.env".to_owned(),
+            command("/usr/local/bin/etcd --config-file /etc/missing.yml"),
+            "Environment=ETCD_CONFIG_FILE=/etc/missing.yml".to_owned(),
+            command("/usr/local/bin/k3s server"),
         ] {
-            let path = format!("/etc/systemd/system/{}.d/{file}", unit_of(site));
+            let path = format!("/etc/systemd/system/{}.d/10-own.conf", unit_of(site));
             self.machine.write(&path, &format!("[Service]\n{text}\n"))?;
             self.machine.run(&["systemctl", "daemon-reload"])?;
             self.typed(site, &format!("{replace} --yes; test $? = 4"))
