@@ -2,7 +2,7 @@
 
 use super::checks::{Checks, minor_version};
 use super::kubeadm::value_after;
-use rekindle_ops::backup::host_files::{KUBELET_CONFIG, OldHost};
+use rekindle_ops::backup::host_files::{KUBELET_CONFIG, Kubeadm, OldHost};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -74,7 +74,7 @@ impl Checks<'_> {
     fn old_kubelet(self) -> Option<String> {
         let node = self.survey.old.node(&self.survey.old_host(self.new).node_name());
         let reported = node.and_then(|node| node["status"]["nodeInfo"]["kubeletVersion"].as_str());
-        reported.or(self.survey.old.kubeadm.as_ref().map(|it| it.version())).map(str::to_owned)
+        reported.or(self.survey.old.kubeadm.as_ref().map(Kubeadm::version)).map(str::to_owned)
     }
 
     fn new_kubelet(self) -> Option<(u32, u32)> {

@@ -154,16 +154,9 @@ impl Plan<'_> {
         hosts.map(|(new, place)| Checks { survey: self.survey, new, place })
     }
 
-    fn ensure_no_objection(&self) -> Result<(), Failure> {
+    /// Calls `object` with the reasons that concern no new host, and their remedy.
+    fn object_to_site(&self, object: &mut impl FnMut(Vec<String>, Advice)) {
         let survey = self.survey;
-        let (mut reasons, mut remedies) = (Vec::new(), Vec::<Advice>::new());
-        let mut object = |found: Vec<String>, remedy: Advice| {
-            if !found.is_empty() && !remedies.iter().any(|it| it.to_string() == remedy.to_string())
-            {
-                remedies.push(remedy);
-            }
-            reasons.extend(found);
-        };
         let (subject, remedy) = match self.lost() {
             Some(_) => ("host", NOT_LOST),
             None => (
@@ -186,6 +179,19 @@ impl Plan<'_> {
                 "run the command on a control-plane host that is left".into(),
             );
         }
+    }
+
+    fn ensure_no_objection(&self) -> Result<(), Failure> {
+        let survey = self.survey;
+        let (mut reasons, mut remedies) = (Vec::new(), Vec::<Advice>::new());
+        let mut object = |found: Vec<String>, remedy: Advice| {
+            if !found.is_empty() && !remedies.iter().any(|it| it.to_string() == remedy.to_string())
+            {
+                remedies.push(remedy);
+            }
+            reasons.extend(found);
+        };
+        self.object_to_site(&mut object);
         for failure in &survey.unchecked {
             object(
                 vec![failure.message.clone()],

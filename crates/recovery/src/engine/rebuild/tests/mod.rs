@@ -349,7 +349,7 @@ fn a_host_that_can_run_no_pod_is_refused() {
         ("/run/containerd/containerd.sock", |facts| facts.serves_cri = Some(false)),
         ("--gone", |facts| facts.unknown_kubelet_flag = Some("--gone".into())),
         ("/etc/own-resolv.conf", |facts| {
-            _ = facts.existing.remove(Path::new("/etc/own-resolv.conf"))
+            _ = facts.existing.remove(Path::new("/etc/own-resolv.conf"));
         }),
         ("/opt/bin/ecr", |facts| _ = facts.existing.remove(Path::new("/opt/bin/ecr"))),
     ];
