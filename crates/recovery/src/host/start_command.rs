@@ -31,6 +31,10 @@ impl StartCommand {
         let lines = self.0.lines().filter(|line| !line.trim_start().starts_with('#'));
         let code = Vec::from_iter(lines).join("\n");
         let all: Vec<_> = words(&code).collect();
+        // `rekindle reconfigure` supplies the settings itself.
+        if all.contains(&"reconfigure") {
+            return None;
+        }
         let is_passed = |flag: &str| uses(&code, &env_var_name(flag)).any(|next| next != Some('='));
         let is_set = |flag: &str| {
             let spellings = [format!("--{flag}"), format!("{flag}:"), env_var_name(flag)];
@@ -116,6 +120,7 @@ mod tests {
             ("echo $ETCD_INITIAL_CLUSTER_STATE >/opt/state; docker start etcd", false),
             ("ETCD_INITIAL_CLUSTER_STATE=existing docker start etcd", true),
             ("systemctl start docker; docker compose up -d etcd", true),
+            ("rekindle reconfigure --env-file e && docker start etcd", false),
             ("docker ps && systemctl start etcd", true),
             ("# true; docker start etcd\netcd &", false),
         ] {

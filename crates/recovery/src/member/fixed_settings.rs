@@ -54,6 +54,11 @@ impl LocalMember {
         Ok(fence.remove_staged(&RealDisk)?)
     }
 
+    /// The IDs in a WAL that etcd has not written to yet.
+    pub(crate) fn waiting_learner(&self) -> Option<MemberIdentity> {
+        self.identity().filter(|_| self.contact() == Contact::Waiting)
+    }
+
     pub(super) fn contact(&self) -> Contact {
         let first =
             data_dir::find_in_first_segment(&data_dir::wal_directory(&self.paths), |record| {

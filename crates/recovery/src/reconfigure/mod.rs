@@ -137,6 +137,7 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
     let archives = options.archives(context, Rendezvous::new(&cluster).map_err(invalid)?);
     let local_data = inspect_data_dir(&local)?;
     let answer = compare_with_cluster(context, options, &local, &local_data)?;
+    let local_data = prepared_learner(&local, &local_data, &answer).unwrap_or(local_data);
     let needs_archives = (&local_data, &answer) == (&LocalData::Empty, &ClusterAnswer::Unavailable);
     let (archive_state, point) = match needs_archives {
         // The archives do not affect the decision in this case.
@@ -224,6 +225,20 @@ fn member_of_unit(context: &Context, member: &MemberOptions) -> MemberOptions {
         cgroup.split(['/', '\n']).rfind(|name| name.ends_with(".service") && name.contains("etcd"));
     let unit = member.unit.clone().or(own.filter(|_| configured.is_none()).map(str::to_owned));
     MemberOptions { unit, ..member.clone() }
+}
+
+/// The data that a replacement has prepared for a listed learner. It has no database yet.
+fn prepared_learner(
+    local: &LocalMember,
+    data: &LocalData,
+    answer: &ClusterAnswer,
+) -> Option<LocalData> {
+    let (LocalData::Unreadable, ClusterAnswer::Serving { members, .. }) = (data, answer) else {
+        return None;
+    };
+    let ids = local.waiting_learner()?;
+    let is_learner = members.iter().any(|it| it.id == ids.member && !it.is_voter);
+    is_learner.then_some(LocalData::Member { cluster: ids.cluster, id: ids.member, revision: None })
 }
 
 fn inspect_data_dir(local: &LocalMember) -> Result<LocalData, Failure> {

@@ -134,3 +134,28 @@ fn needs_sshd_a_removed_member_comes_back_but_no_host_is_replaced_without_a_quor
     assert_eq!((first.members(), first.etcd_pid()), (members, process));
     assert!(new.is_fresh());
 }
+
+/// The lost host's saved configuration has no user, and the hosts' certificates may not change the membership.
+#[test]
+fn needs_sshd_the_new_host_joins_with_the_password_of_the_command() {
+    let site = Site::new();
+    let hosts = site.cluster::<3>();
+    site.back_up(&hosts);
+    let [first, second, third] = hosts;
+    let etcdctl = |line: &str| done(first.etcdctl(&Vec::from_iter(line.split(' '))));
+    etcdctl("role add keys");
+    etcdctl("role grant-permission keys --prefix readwrite /");
+    for user in ["cp1", "cp3", "new2"] {
+        etcdctl(&format!("user add {user} --no-password"));
+        etcdctl(&format!("user grant-role {user} keys"));
+    }
+    etcdctl("user add root:password");
+    etcdctl("user grant-role root root");
+    etcdctl("auth enable");
+    site.lose(second);
+    [&first, &third].into_iter().for_each(Host::wait_until_healthy);
+
+    let new = site.fresh_host("new2", 22);
+    first.report(0, &format!("{} --user=root:password", replace_args("cp2", &new)));
+    check_cluster(&[&first, &new, &third], &first.records(DATA));
+}

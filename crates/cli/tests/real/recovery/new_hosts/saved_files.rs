@@ -30,6 +30,12 @@ fn needs_sshd_the_routine_check_and_rebuild_report_an_unsaved_configuration() {
     host.run(&format!("rekindle save --config={CONFIG} {ARCHIVE}"));
     let rebuild = format!("rebuild {ARCHIVE} --identity={RECOVERY_KEY}");
     assert_eq!(site.workstation.report(0, &rebuild)["gaps"], json!([message]));
+
+    host.run(&format!(
+        "echo http://127.0.0.1:9093/chat >/etc/rekindle/chat; chmod 600 /etc/rekindle/chat
+         sed -i 's|http://127.0.0.1:9093/chat|file:/etc/rekindle/chat|' {CONFIG}"
+    ));
+    assert_eq!(gaps(host.report(0, &save)), [Value::Null; 0]);
 }
 
 /// No package enables such a unit, so etcd would not start at the next boot.

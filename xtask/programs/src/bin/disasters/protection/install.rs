@@ -40,9 +40,12 @@ pub fn install(
     let accepts_warning = check.status.code() != Some(INVALID_CONFIGURATION);
     log(format!("the agent knows alerts.accept: {accepts_warning}"));
     for host in 0..HOSTS {
-        edit_config(world.node(host), |config| {
-            config["webhooks"] = json!([{"format": "slack", "url": receivers.chat_url(host)}]);
-            config["heartbeat"] = json!({"url": receivers.heartbeat_url(host)});
+        let node = world.node(host);
+        let chat = secret_file(node, "chat-url", &receivers.chat_url(host));
+        let heartbeat = secret_file(node, "heartbeat-url", &receivers.heartbeat_url(host));
+        edit_config(node, |config| {
+            config["webhooks"] = json!([{"format": "slack", "url": chat}]);
+            config["heartbeat"] = json!({"url": heartbeat});
             config["alerts"] =
                 if accepts_warning { json!({"accept": [EXPECTED_WARNING]}) } else { json!({}) };
             shorten_intervals(config);
@@ -63,6 +66,14 @@ fn run_init(world: &World, node: &Node, variables: &[(String, String)]) {
     for command in output.lines().map(str::trim).filter(|line| line.starts_with("chown ")) {
         node.run(command);
     }
+}
+
+/// Writes a secret to a file of its own. A configuration that contains one is not saved with the host's files.
+fn secret_file(node: &Node, name: &str, value: &str) -> Value {
+    let path = format!("/etc/rekindle/{name}");
+    node.write(&path, value);
+    node.run(&format!("chmod 600 {path} && chown --reference={IDENTITY} {path}"));
+    json!(format!("file:{path}"))
 }
 
 fn edit_config(node: &Node, edit: impl FnOnce(&mut Value)) {
