@@ -102,7 +102,7 @@ impl Gap {
             GapKind::Expired => format!("on host {host}, renew the certificate. Then run "),
             GapKind::ConfigNotSaved => format!(
                 "on host {host}, move each password, token and chat URL to a file of its own, and \
-                 write {{file: PATH}} in its place. Then run "
+                 write file:PATH in its place. Then run "
             ),
             GapKind::Corrupt | GapKind::Unknown => format!("on host {host}, run "),
         }

@@ -128,6 +128,8 @@ impl Cluster<'_> {
         let mut set: Value = serde_saphyr::from_str(&chart.replace("kv", name))?;
         let container = &mut set["spec"]["template"]["spec"]["containers"][0];
         container["image"] = super::image::BITNAMI.into();
+        // Bitnami's image has this user, but the lane's image has none.
+        container["securityContext"]["runAsUser"] = USER.into();
         // The node has room for the chart's requests only once, and logins exceed its CPU limit.
         let cpu = if chart == CHART { "250m" } else { "100m" };
         container["resources"] = json!({"requests": {"cpu": cpu}});
@@ -215,7 +217,7 @@ impl Cluster<'_> {
             "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name},
             "spec": {
                 "accessModes": ["ReadWriteOnce"],
-                "capacity": {"storage": "8Gi"},
+                "capacity": {"storage": "100Gi"},
                 "claimRef": {"namespace": NAMESPACE, "name": self.claim(member)},
                 "hostPath": {"path": path, "type": "Directory"},
             },

@@ -142,6 +142,8 @@ fn needs_sshd_the_new_host_joins_with_the_password_of_the_command() {
     let hosts = site.cluster::<3>();
     site.back_up(&hosts);
     let [first, second, third] = hosts;
+    site.lose(second);
+    [&first, &third].into_iter().for_each(Host::wait_until_healthy);
     let etcdctl = |line: &str| done(first.etcdctl(&Vec::from_iter(line.split(' '))));
     etcdctl("role add keys");
     etcdctl("role grant-permission keys --prefix readwrite /");
@@ -152,10 +154,11 @@ fn needs_sshd_the_new_host_joins_with_the_password_of_the_command() {
     etcdctl("user add root:password");
     etcdctl("user grant-role root root");
     etcdctl("auth enable");
-    site.lose(second);
-    [&first, &third].into_iter().for_each(Host::wait_until_healthy);
 
     let new = site.fresh_host("new2", 22);
-    first.report(0, &format!("{} --user=root:password", replace_args("cp2", &new)));
+    // The stand-in for the API server cannot log in to etcd, so the later steps cannot succeed.
+    let replace = replace_args("cp2", &new);
+    first.run(&format!("setsid -f rekindle {replace} --user=root:password >/var/log/replace 2>&1"));
+    new.wait_for("grep -q '\"restored\"' /var/lib/rekindle-rebuild.json");
     check_cluster(&[&first, &new, &third], &first.records(DATA));
 }
