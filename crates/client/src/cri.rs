@@ -1,4 +1,4 @@
-//! Asks a container runtime whether it serves Kubernetes's container runtime interface (CRI).
+//! Checks whether a container runtime implements Kubernetes's container runtime interface (CRI).
 
 use std::path::Path;
 use std::time::Duration;

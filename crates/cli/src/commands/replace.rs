@@ -15,7 +15,7 @@ use rekindle_recovery::replace::{ReplaceOptions, replace, replace_host};
 ///
 /// For a lost host, run the command on a host that is left, with --name and --host. It writes the lost
 /// host's saved files to a fresh host, replaces the member and its Kubernetes Node, and starts the agent.
-/// This also brings back a former member.
+/// It can also add a former member again.
 ///
 /// If the command is interrupted, run it again to resume. It also continues with a learner that was
 /// added by other means.

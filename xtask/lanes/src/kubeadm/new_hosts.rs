@@ -1,4 +1,4 @@
-//! Scenarios in which `rekindle replace --host` adds a fresh host to a cluster that serves clients.
+//! Scenarios in which `rekindle replace --host` adds a fresh host to a running cluster.
 
 use std::collections::BTreeMap;
 

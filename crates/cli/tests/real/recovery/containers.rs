@@ -9,6 +9,7 @@ use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -186,4 +187,26 @@ fn etcd_3_6_joins_with_fixed_settings() {
 #[test]
 fn etcd_3_7_joins_with_fixed_settings() {
     joins_with_fixed_settings(Version::V3_7);
+}
+
+/// A restarted member has only the entries after its last raft snapshot, so the leader must send a snapshot.
+#[test]
+fn a_member_with_fixed_settings_joins_from_a_snapshot() {
+    for version in Version::OLDEST_AND_LATEST {
+        let hosts = Hosts::with(version, Members(3)).flag("--snapshot-count=5").start();
+        let scene = Scene::of(hosts, None);
+        scene.fill(0, 20);
+        for number in [1, 2] {
+            scene.hosts.take_down(number, Host::end_cleanly);
+            scene.hosts.host(number).begin();
+            scene.hosts.wait_until_they_serve();
+        }
+        scene.hosts.take_down(0, Host::lose);
+        start_with(&scene, &fixed_start(&scene, ""));
+        done(replace(&scene, &[]));
+        is_whole(&scene, 20);
+        let log = Path::new(&scene.hosts.host(0).start).with_file_name("log");
+        let log = fs::read_to_string(log).unwrap();
+        assert!(log.contains("received and saved database snapshot"), "{version:?}");
+    }
 }
