@@ -71,7 +71,7 @@ spec:
                       write are lost in a disaster (RPO).
                     maxLength: 20
                     nullable: true
-                    pattern: ^([0-9]+(ms|s|m|h))+$
+                    pattern: ^([0-9]+(ms|s|m|h))*[0-9]+(\.[0-9]+)?(ms|s|m|h)$
                     type: string
                 type: object
               drill:
@@ -1052,7 +1052,7 @@ spec:
                       if other rules are set.
                     maxLength: 20
                     nullable: true
-                    pattern: ^([0-9]+(s|m|h|d))+$
+                    pattern: ^([0-9]+[smhd])*[0-9]+(\.[0-9]+)?[smhd]$
                     type: string
                   monthly:
                     description: 'Number of monthly backups to keep: the newest backup
@@ -1075,7 +1075,7 @@ spec:
                       such as `36h`.
                     maxLength: 20
                     nullable: true
-                    pattern: ^([0-9]+(s|m|h|d))+$
+                    pattern: ^([0-9]+[smhd])*[0-9]+(\.[0-9]+)?[smhd]$
                     type: string
                 type: object
               schedule:
@@ -1351,7 +1351,7 @@ spec:
                   Duration for which prune keeps the named restore point, such as 30d. If omitted, it is kept
                   until its name is removed.
                 nullable: true
-                pattern: ^([0-9]{1,4}[smhd]){1,4}$
+                pattern: ^([0-9]{1,4}[smhd]){0,3}[0-9]{1,4}(\.[0-9]{1,4})?[smhd]$
                 type: string
               pointName:
                 description: Name of the new restore point in each archive. ARCHIVE@NAME

@@ -37,7 +37,9 @@ pub use point_name::parse_point_name;
 pub use reference::{reference, schema};
 pub use retention::EffectiveRetention;
 pub use store::{Sse, Store, VariableKind, is_same_location};
-pub use units::{Bytes, Period, Secret, parse_bytes, parse_duration};
+pub use units::{
+    Bytes, Period, Secret, parse_bytes, parse_bytes_or_zero, parse_duration, parse_seconds,
+};
 
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -13,8 +13,8 @@ const INTRODUCTION: &str = "\
 
 | Value | Format |
 |---|---|
-| duration | `500ms`, `5s`, `1m30s`, `36h`, `7d`, or `6mo` for six months of 30 days |
-| size | `512KiB`, `50MiB`, `2GiB` or a number of bytes |
+| duration | `500ms`, `5s`, `1m30s`, `36h`, `1.5d`, or `6mo` for six months of 30 days |
+| size | `512KiB`, `50MB`, `1.5GiB`, `2Gi` or a number of bytes |
 | secret | The value itself, `${NAME}` for an environment variable, or `file:PATH` for the first line of a file |
 | schedule | A cron expression with five fields (six with seconds), a shortcut such as `@daily`, or an interval such as `@every 1m`. Cron expressions use UTC unless `timeZone` is set. |
 ";

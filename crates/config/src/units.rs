@@ -9,51 +9,98 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// Parses a duration in Go's syntax (`500ms`, `5s`, `1m30s`), with days of 24 hours (`7d`), weeks,
-/// months of 30 days (`6mo`) and years of 365 days. `0` needs no unit.
+/// months of 30 days (`6mo`) and years of 365 days. The last unit may have a fraction (`1.5d`). `0`
+/// needs no unit.
 ///
 /// # Errors
 /// The text is not a non-negative duration. The message shows valid examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || {
-        format!("invalid duration \"{text}\": expected a value such as 500ms, 5s, 1m30s, 7d or 6mo")
-    };
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    let span: Span = text.parse().map_err(|_| wrong())?;
+    parse_span(text).or_else(|| parse_fractional_span(text)).ok_or_else(|| {
+        format!("invalid duration \"{text}\": expected a value such as 500ms, 5s, 1m30s, 7d or 6mo")
+    })
+}
+
+fn parse_span(text: &str) -> Option<Duration> {
+    let span: Span = text.parse().ok()?;
     // ISO 8601 stays without months, because a restore point may be named `p1m`.
     let span = if text.starts_with(|it: char| it.is_ascii_digit()) {
         let days = i32::from(span.get_years()) * 365 + span.get_months() * 30 + span.get_days();
-        span.years(0).months(0).try_days(days).map_err(|_| wrong())?
+        span.years(0).months(0).try_days(days).ok()?
     } else {
         span
     };
-    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
-    Duration::try_from(duration).map_err(|_| wrong())
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
-/// Parses a positive size in bytes, such as `50MiB`.
+/// A span with a fraction of a day or of a longer unit, which jiff does not accept.
+fn parse_fractional_span(text: &str) -> Option<Duration> {
+    let is_digit = |it: char| it.is_ascii_digit();
+    let number = text.trim_end_matches(char::is_alphabetic).trim_end();
+    let unit = text.strip_prefix(number)?;
+    let (whole, fraction) = number.split_once('.')?;
+    if !whole.starts_with(is_digit) || !whole.ends_with(is_digit) {
+        return None;
+    }
+    let nanoseconds = fraction_of(parse_span(&format!("1{unit}"))?.as_nanos(), fraction)?;
+    parse_span(&format!("{whole}{unit}"))?.checked_add(Duration::from_nanos(nanoseconds))
+}
+
+/// The part of `unit` that the `digits` after a decimal point stand for, rounded up.
+fn fraction_of(unit: u128, digits: &str) -> Option<u64> {
+    let scale = 10_u128.checked_pow(digits.len().try_into().ok()?)?;
+    let fraction: u128 = digits.parse().ok().filter(|_| !digits.starts_with('+'))?;
+    unit.checked_mul(fraction)?.div_ceil(scale).try_into().ok()
+}
+
+/// Parses a number of seconds, or a duration that is one.
+///
+/// # Errors
+/// The text is neither. The message shows valid examples.
+pub fn parse_seconds(text: &str) -> Result<u64, String> {
+    let whole = |duration: Duration| (duration.subsec_nanos() == 0).then_some(duration.as_secs());
+    let seconds = text.parse().ok().or_else(|| whole(parse_duration(text).ok()?));
+    seconds.ok_or_else(|| "expected whole seconds, such as 3600, 36h or 1.5d".to_owned())
+}
+
+/// Parses a size in bytes, such as `50MiB`, `2Gi` or `1.5GB`. As in Kubernetes, a fraction of a byte
+/// is rounded up.
+///
+/// # Errors
+/// The text is not a valid size. The message shows valid examples.
+pub fn parse_bytes_or_zero(text: &str) -> Result<u64, String> {
+    let parse = || {
+        let number = text.trim_end_matches(char::is_alphabetic);
+        let unit = text.strip_prefix(number)?;
+        let unit = unit.strip_suffix('B').unwrap_or(unit);
+        let (base, prefix) = unit.strip_suffix('i').map_or((1000_u64, unit), |it| (1024, it));
+        let unit = base.pow(match prefix {
+            "" if unit.is_empty() => return number.trim().parse().ok(),
+            "K" | "k" => 1,
+            "M" => 2,
+            "G" => 3,
+            "T" => 4,
+            "P" => 5,
+            _ => return None,
+        });
+        let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), "0"));
+        unit.checked_mul(whole.parse().ok()?)?.checked_add(fraction_of(unit.into(), fraction)?)
+    };
+    parse().ok_or_else(|| INVALID_SIZE.to_owned())
+}
+
+/// Like [`parse_bytes_or_zero`], for a size that must be positive.
 ///
 /// # Errors
 /// The text is not a valid size. The message shows valid examples.
 pub fn parse_bytes(text: &str) -> Result<NonZeroU64, String> {
-    const UNITS: &[(&str, u64)] = &[
-        ("KiB", 1 << 10),
-        ("MiB", 1 << 20),
-        ("GiB", 1 << 30),
-        ("KB", 1_000),
-        ("MB", 1_000_000),
-        ("GB", 1_000_000_000),
-        ("B", 1),
-    ];
-    let unit = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, *bytes)));
-    let (number, unit) = unit.unwrap_or((text, 1));
-    let bytes = number.trim().parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    bytes.and_then(NonZeroU64::new).ok_or_else(|| {
-        "invalid size: expected a positive number of bytes, such as 1048576, 512KiB or 50MiB"
-            .to_owned()
-    })
+    NonZeroU64::new(parse_bytes_or_zero(text)?).ok_or_else(|| INVALID_SIZE.to_owned())
 }
+
+const INVALID_SIZE: &str =
+    "invalid size: expected a positive number of bytes, such as 1048576, 512KiB or 50MiB";
 
 /// A duration, such as `5s` or `7d`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -213,6 +260,28 @@ mod tests {
     }
 
     #[test]
+    fn the_last_unit_of_a_duration_may_have_a_fraction() {
+        for (text, same) in [
+            ("1.5d", "36h"),
+            ("0.1 days", "144m"),
+            ("1w0.5d", "180h"),
+            ("1.5w", "252h"),
+            ("0.5mo", "15d"),
+            ("1.2y", "438d"),
+            ("1.5h", "90m"),
+        ] {
+            assert_eq!(parse_duration(text), Ok(parse_duration(same).unwrap()), "{text}");
+        }
+        let long = format!("1.{}d", "9".repeat(38));
+        let bad = ["1.5", "0.5", ".5d", "1.d", "1.+5d", "1.5.5d", "-0.5d", "0.5d ago", "1m.5s"];
+        for bad in bad.into_iter().chain(["p1.5d", "1.5é", "99999999999999999999.5d", &long]) {
+            assert!(parse_duration(bad).is_err(), "{bad}");
+        }
+        let seconds = ["60", "1.5d", "500ms"].map(|text| parse_seconds(text).ok());
+        assert_eq!(seconds, [Some(60), Some(129_600), None]);
+    }
+
+    #[test]
     fn durations_display_as_written() {
         for text in ["5s", "90s", "7d", "36h", "250ms", "0s", "1m"] {
             assert_eq!(Period(parse_duration(text).unwrap()).to_string(), text);
@@ -225,7 +294,17 @@ mod tests {
         assert_eq!(parsed("1000"), Some(1000));
         assert_eq!(parsed("50MiB"), Some(50 << 20));
         assert_eq!(parsed("5 KB"), Some(5000));
-        for bad in ["", "0", "MiB", "-1", "1.5MiB", "99999999999GiB"] {
+        assert_eq!(["2Gi", "1.5GiB", "0.25Ti"].map(parsed), [2 << 30, 3 << 29, 1 << 38].map(Some));
+        assert_eq!(
+            ["1.5 kB", "2M", "1.1Ki", "7B"].map(parsed),
+            [1500, 2_000_000, 1127, 7].map(Some)
+        );
+        // A floating-point number would lose the last digit.
+        assert_eq!(parsed("9.007199254740993PB"), Some((1 << 53) + 1));
+        assert_eq!(parse_bytes_or_zero("0"), Ok(0));
+        let huge = ["99999999999GiB", "16384Pi", "18446.9P"];
+        let bad = ["", "0", "0.0Gi", "MiB", "-1", "1.5", "1.5B", "1.Gi", "1.5.5Gi", "5iB", "500m"];
+        for bad in bad.into_iter().chain(huge) {
             assert_eq!(parsed(bad), None, "{bad}");
         }
         assert_eq!(Bytes(parse_bytes("2048MiB").unwrap()).to_string(), "2GiB");

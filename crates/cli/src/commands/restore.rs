@@ -16,7 +16,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub options: RestoreOptions,
     /// Ignored; accepted for compatibility with etcdutl.
-    #[arg(long, hide = true, value_name = "BYTES")]
+    #[arg(long, hide = true, value_name = "BYTES", value_parser = rekindle_config::parse_bytes_or_zero)]
     pub initial_memory_map_size: Option<u64>,
 }
 

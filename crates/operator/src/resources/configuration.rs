@@ -346,7 +346,10 @@ pub struct Azure {
 pub struct Capture {
     /// How often changes are written to the archive. The default is `5s`. Changes since the last
     /// write are lost in a disaster (RPO).
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(ms|s|m|h))+$"))]
+    #[schemars(
+        length(max = 20),
+        regex(pattern = r"^([0-9]+(ms|s|m|h))*[0-9]+(\.[0-9]+)?(ms|s|m|h)$")
+    )]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flush_interval: Option<String>,
     /// Schedule for base backups. The default is every hour. `auto` takes one a day, and earlier if
@@ -414,11 +417,11 @@ pub struct HostFiles {
 pub struct Retention {
     /// How long archives keep the change log for point-in-time recovery. The default is `7d`, even
     /// if other rules are set.
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(s|m|h|d))+$"))]
+    #[schemars(length(max = 20), regex(pattern = r"^([0-9]+[smhd])*[0-9]+(\.[0-9]+)?[smhd]$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
     /// Keep all backups that are newer than this duration, such as `36h`.
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]+(s|m|h|d))+$"))]
+    #[schemars(length(max = 20), regex(pattern = r"^([0-9]+[smhd])*[0-9]+(\.[0-9]+)?[smhd]$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within: Option<String>,
     /// Number of hourly backups to keep: the newest backup of each hour.

@@ -36,7 +36,7 @@ pub struct EtcdBackupSpec {
     pub point_name: Option<String>,
     /// Duration for which prune keeps the named restore point, such as 30d. If omitted, it is kept
     /// until its name is removed.
-    #[schemars(regex(pattern = r"^([0-9]{1,4}[smhd]){1,4}$"))]
+    #[schemars(regex(pattern = r"^([0-9]{1,4}[smhd]){0,3}[0-9]{1,4}(\.[0-9]{1,4})?[smhd]$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_for: Option<String>,
     /// Seconds after completion until this EtcdBackup is deleted, as for a Job. The backup itself

@@ -11,7 +11,7 @@ use rekindle_archive::{
     Recipient, RetentionMode, RetentionPolicy, ServerSideEncryption, UsersSource,
 };
 use rekindle_config::static_pod::KUBEADM_PATH;
-use rekindle_config::{parse_bytes, parse_duration};
+use rekindle_config::{parse_bytes, parse_duration, parse_seconds};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -368,8 +368,9 @@ pub struct RetentionOptions {
     /// Keep the N newest backups
     #[arg(long, value_name = "N")]
     pub keep_last: Option<usize>,
-    /// Delete backups older than this number of seconds, even if a --keep-* rule selects them
-    #[arg(long, value_name = "SECONDS")]
+    /// Delete backups older than this duration or number of seconds, even if a --keep-* rule selects
+    /// them
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub ttl: Option<u64>,
     /// Keep at most N backups of each cluster, even if --keep-* rules select more
     #[arg(long, value_name = "N")]

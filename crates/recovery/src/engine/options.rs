@@ -57,7 +57,7 @@ pub struct RecoverOptions {
     /// Database size limit that etcd will run with, in bytes. The recovery is refused if the
     /// database is larger. Defaults to the quota in each host's manifest or systemd unit. On a host
     /// that uses a start command, the default is 2 GiB, unless the backup is already larger
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = rekindle_config::parse_bytes_or_zero)]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for all members to become healthy
     #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]

@@ -70,7 +70,7 @@ pub struct ReconfigureOptions {
     /// Database size limit that etcd will run with, in bytes. The restore is refused if the
     /// database is larger. Defaults to the quota in the manifest or systemd unit. If neither sets a
     /// quota, etcd's default of 2 GiB is used, unless the backup is already larger
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = rekindle_config::parse_bytes_or_zero)]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for the responses of the other members
     #[arg(long = "peer-timeout", alias = "answer-within", value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]

@@ -83,16 +83,15 @@ pub(crate) struct VolumeArgs {
     pub agent_storage_class: Option<String>,
 }
 
-/// Validates a volume size early. The API server would reject an invalid size, and the agents would
-/// wait for their volume forever.
+/// Converts a volume size to a Kubernetes quantity. The API server would reject any other form, and
+/// the agents would wait for their volume forever.
 fn parse_size(text: &str) -> Result<String, String> {
-    let digits = text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let is_size = number.parse::<u64>().is_ok_and(|number| number > 0);
-    match is_size && ["", "Ki", "Mi", "Gi", "Ti", "Pi", "k", "M", "G", "T", "P"].contains(&unit) {
-        true => Ok(text.to_owned()),
-        false => Err("expected a size such as 20Gi or 500Mi".to_owned()),
+    let bytes = rekindle_config::Bytes(rekindle_config::parse_bytes(text)?);
+    let unit = text.trim_start_matches(|it: char| it.is_ascii_digit());
+    if ["", "Ki", "Mi", "Gi", "Ti", "Pi", "k", "M", "G", "T", "P"].contains(&unit) {
+        return Ok(text.to_owned());
     }
+    Ok(bytes.to_string().replace('B', ""))
 }
 
 /// Validates the name of a namespace. `kubectl` would apply an empty name to its current namespace.
@@ -309,7 +308,10 @@ mod tests {
         for size in ["20Gi", "500Mi", "1", "3T"] {
             assert_eq!(parse_size(size).as_deref(), Ok(size));
         }
-        for nonsense in ["", "Gi", "0Gi", "20GB", "-1Gi", "20 Gi", "99999999999999999999Gi"] {
+        for (size, quantity) in [("1.5GiB", "1536Mi"), ("20 Gi", "20Gi"), ("5KB", "5000")] {
+            assert_eq!(parse_size(size).as_deref(), Ok(quantity));
+        }
+        for nonsense in ["", "Gi", "0Gi", "20XB", "-1Gi", "99999999999999999999Gi"] {
             assert!(parse_size(nonsense).is_err(), "{nonsense}");
         }
     }

@@ -135,7 +135,7 @@ fn the_chart_rejects_invalid_values() {
     for (values, named) in [
         ("replicaCount=2", "replicaCount"),
         ("image.repository=rekindle:v2", "repository"),
-        ("agentVolume.size=20GB", "size"),
+        ("agentVolume.size=20XB", "size"),
         ("agentVolume.storageClass=fast", "requires agentVolume.size"),
         ("restoreNamespaces={Not_A_Name}", "restoreNamespaces"),
     ] {

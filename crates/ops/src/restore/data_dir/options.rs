@@ -154,7 +154,7 @@ pub struct SafetyCheckOptions {
     /// Database size quota that etcd will run with, in bytes. The restore is refused if the
     /// database is larger; otherwise any NOSPACE alarm is cleared [default: the local etcd's quota,
     /// else etcd's default of 2 GiB unless the backup is larger]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = rekindle_config::parse_bytes_or_zero)]
     pub quota_backend_bytes: Option<u64>,
     /// Restore even if a server is listening at the peer URLs.
     #[arg(long)]

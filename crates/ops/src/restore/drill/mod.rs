@@ -73,7 +73,7 @@ pub struct DrillOptions {
     pub compact: bool,
     /// Database size limit of the cluster, in bytes. The drill fails if the database is larger
     /// [default: the quota in the configured manifest, else no limit]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = rekindle_config::parse_bytes_or_zero)]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for the temporary etcd to start
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
