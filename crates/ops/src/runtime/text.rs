@@ -1,11 +1,16 @@
 //! Formats sizes, numbers and tables for people.
 
 use comfy_table::{CellAlignment, LineStyle, Table, presets};
-use rekindle_os::text::escape_controls_in_lines;
+use rekindle_k8s::ObjectKey;
 pub use rekindle_os::text::{count, format_bytes, group_digits, revision_range};
+use rekindle_os::text::{escape_controls, escape_controls_in_lines};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 /// Maximum number of names that [`name_some`] shows.
 const NAMES_SHOWN_MAX: usize = 5;
+/// Maximum number of resources that [`object_counts`] shows.
+const KINDS_SHOWN_MAX: usize = 6;
 
 /// Lists the first few names, and counts the others.
 pub(crate) fn name_some(names: &[impl AsRef<str>]) -> String {
@@ -13,6 +18,29 @@ pub(crate) fn name_some(names: &[impl AsRef<str>]) -> String {
     match names.len() - shown.len() {
         0 => shown.join(", "),
         more => format!("{} and {} more", shown.join(", "), group_digits(more)),
+    }
+}
+
+/// Summarises counts of Kubernetes objects in one line, with the names that kubectl uses. `kinds` has
+/// the counts by the path of the keys, such as `minions`. The resources in `first` precede the most
+/// numerous ones.
+pub fn object_counts(kinds: &BTreeMap<String, u64>, first: &[&str]) -> String {
+    let named = |(path, objects): (&String, &u64)| {
+        let key = ObjectKey::parse(format!("/{path}/name").as_bytes(), "")?;
+        let group = key.group.as_ref().filter(|_| key.is_custom());
+        let name = group.map_or(key.resource.clone(), |group| format!("{}.{group}", key.resource));
+        let rank = first.iter().position(|it| *it == name).unwrap_or(first.len());
+        (!name.is_empty()).then_some((rank, Reverse(*objects), name))
+    };
+    let mut all: Vec<_> = kinds.iter().filter_map(named).collect();
+    all.sort();
+    let shown = all.iter().take(KINDS_SHOWN_MAX).map(|(_, Reverse(objects), name)| {
+        format!("{} {}", group_digits(*objects), escape_controls(name))
+    });
+    let shown = shown.collect::<Vec<_>>().join(", ");
+    match all.len().saturating_sub(KINDS_SHOWN_MAX) {
+        0 => shown,
+        more => format!("{shown} and {}", count(more, "more kind")),
     }
 }
 
@@ -70,5 +98,16 @@ mod tests {
     fn key_value_lines_are_aligned() {
         let text = key_value_lines(&[("a", "1".to_owned()), ("long", "2\n3".to_owned())]);
         assert_eq!(text, "a     1\nlong  2\n      3\n");
+    }
+
+    #[test]
+    fn object_counts_are_few_and_have_the_names_of_kubectl() {
+        let paths = ["minions", "secrets", "pods", "controllers", "ingress", "services/specs"];
+        let paths = paths.into_iter().chain(["cert-manager.io/issuers", "masterleases", ""]);
+        let kinds = paths.map(str::to_owned).zip(1..).collect();
+        let text = object_counts(&kinds, &["nodes"]);
+        let shown = "1 nodes, 7 issuers.cert-manager.io, 6 services, 5 ingresses, \
+                     4 replicationcontrollers, 3 pods ";
+        assert!(text.starts_with(shown) && !text.contains("secrets"), "{text}");
     }
 }

@@ -14,6 +14,7 @@ use rekindle_os::command::ShellCommand;
 use rekindle_protocol::diagnostics::PointCandidate;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Suggestion;
+use std::collections::BTreeSet;
 
 /// Resolves a selector, and tells the user how it was understood.
 ///
@@ -40,14 +41,7 @@ pub(crate) fn resolve_point(
 fn report_note(context: &Context, location: &str, note: Note) {
     match note {
         Note::ClusterChosen { cluster, others } => {
-            let describe = |span: &ClusterSpan| {
-                let last_seen = format_time(span.last_seen);
-                format!(
-                    "{} (last backed up {last_seen}, at revision {})",
-                    span.cluster, span.last_revision
-                )
-            };
-            let others = others.iter().map(describe).collect::<Vec<_>>().join(", ");
+            let others = summarize_clusters(&others);
             context.info(format!(
                 "using cluster {cluster}; the archive also contains backups of other clusters: {others}"
             ));
@@ -80,6 +74,20 @@ fn report_note(context: &Context, location: &str, note: Note) {
         Note::LaterBaseUnreadable(error) => {
             context.warn(format!("cannot read a later restore point: {error}"));
         }
+    }
+}
+
+/// Names the cluster that was backed up last, and counts the others. Each restore adds one.
+fn summarize_clusters(spans: &[ClusterSpan]) -> String {
+    let Some(last) = spans.iter().max_by_key(|span| span.last_seen) else { return String::new() };
+    let last_seen = format_time(last.last_seen);
+    let named = format!(
+        "{} (last backed up {last_seen}, at revision {})",
+        last.cluster, last.last_revision
+    );
+    match spans.iter().map(|span| span.cluster).collect::<BTreeSet<_>>().len() - 1 {
+        0 => named,
+        more => format!("{named} and {more} more"),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::remedy::Action;
 use crate::share::{IS, share_with_verb};
 use rekindle_ops::restore::data_dir::{RESTART_ADVICE, RESTART_NODES_ADVICE};
 use rekindle_ops::runtime::error::Failure;
-use rekindle_ops::runtime::text::{self, group_digits};
+use rekindle_ops::runtime::text;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
@@ -356,6 +356,10 @@ impl Executor<'_> {
     }
 }
 
+/// The resources by whose counts a user recognises a cluster. The most numerous ones are roles and events.
+const FAMILIAR_RESOURCES: [&str; 6] =
+    ["nodes", "namespaces", "deployments", "pods", "secrets", "persistentvolumes"];
+
 /// Describes the restored data and how many members verified it.
 fn format_restored(staged: &StagedSummary, members: usize, unverified: &[String]) -> String {
     let StagedSummary { revision, hash, kinds, .. } = staged;
@@ -363,16 +367,9 @@ fn format_restored(staged: &StagedSummary, members: usize, unverified: &[String]
     let verified = members.saturating_sub(unverified.len());
     let reporting = share_with_verb(verified, members, "member", ("reports", "report"));
     let mut rows = vec![("restored", format!("{keys}, revision {revision}, HashKV {hash}"))];
+    let objects = text::object_counts(kinds, &FAMILIAR_RESOURCES);
+    rows.extend((!objects.is_empty()).then_some(("objects", objects)));
     rows.extend((members > 0).then(|| ("verified", format!("{reporting} this HashKV"))));
     rows.extend(unverified.iter().map(|why| ("not verified", why.clone())));
-    let mut text = text::key_value_lines(&rows);
-    let kinds: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
-    if !kinds.is_empty() {
-        let rows: Vec<_> = kinds
-            .into_iter()
-            .map(|(kind, count)| vec![kind.clone(), group_digits(*count)])
-            .collect();
-        text = text::table(&["KIND", "OBJECTS"], &rows) + &text;
-    }
-    text
+    text::key_value_lines(&rows)
 }

@@ -6,13 +6,9 @@ use crate::engine::survey::{Answer, Comparison, CopyId, Question, Surplus};
 use crate::member::data_dir::DataDirState;
 use crate::member::{NewerKeyCounts, StateAfterUndo};
 use rekindle_archive::position::Relation;
-use rekindle_ops::runtime::text::group_digits;
+use rekindle_ops::runtime::text::object_counts;
 use rekindle_os::text::escape_controls;
-use std::collections::BTreeMap;
 use std::fmt::Write;
-
-/// Maximum number of Kubernetes kinds to list.
-const KINDS_SHOWN: usize = 6;
 
 /// A copy that the cluster does not continue, compared with the one that it `keeps`.
 #[derive(Clone, Debug)]
@@ -248,7 +244,7 @@ pub(super) fn keys(surplus: &Surplus) -> String {
     let counts = counts.into_iter().filter(|(count, _)| **count > 0);
     let counts: Vec<_> =
         counts.map(|(count, noun)| rekindle_os::text::count(*count, noun)).collect();
-    match (counts.join(", "), top_kinds(kinds)) {
+    match (counts.join(", "), object_counts(kinds, &[])) {
         (counts, _) if counts.is_empty() => counts,
         (counts, kinds) if kinds.is_empty() => {
             format!(" (affected: {counts})")
@@ -257,20 +253,4 @@ pub(super) fn keys(surplus: &Surplus) -> String {
             format!(" (affected: {counts}; Kubernetes objects created or deleted: {kinds})")
         }
     }
-}
-
-/// Lists the kinds that have the most objects.
-fn top_kinds(kinds: &BTreeMap<String, u64>) -> String {
-    let mut most: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
-    most.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-    let shown = most
-        .iter()
-        .take(KINDS_SHOWN)
-        .map(|(kind, count)| format!("{} {}", group_digits(**count), escape_controls(kind)));
-    let mut shown = shown.collect::<Vec<_>>().join(", ");
-    if most.len() > KINDS_SHOWN {
-        let more = rekindle_os::text::count(most.len() - KINDS_SHOWN, "more kind");
-        let _ = write!(shown, " and {more}");
-    }
-    shown
 }
