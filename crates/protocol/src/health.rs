@@ -15,6 +15,11 @@ use std::fmt;
 /// member list.
 pub const STATE_FILE: &str = "health.json";
 
+/// The end of every remedy that renews a certificate. etcd reads its certificate for each connection,
+/// but its CA only at the start.
+pub const AFTER_RENEWAL: &str = ". Then restart the services that use it, such as the API server. \
+                                 etcd needs a restart only for a new CA";
+
 /// Result of one health check.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -21,6 +21,7 @@ use rekindle_os::text::revision_range;
 use rekindle_protocol::capture::MassDeletion;
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::failure_kind::FailureKind;
+use rekindle_protocol::health::AFTER_RENEWAL;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -396,8 +397,8 @@ impl AlertEvaluator<'_> {
             let severity = if left < soon / 4 { Severity::Critical } else { Severity::Warning };
             let word = if left.is_zero() { "expired" } else { "expires" };
             let summary = format!("certificate {} {word} at {}", found.subject, found.not_after);
-            let remedy = "renew the certificate with kubeadm or through its issuer, then \
-                 restart the services that use it";
+            let remedy =
+                &format!("renew the certificate with kubeadm or through its issuer{AFTER_RENEWAL}");
             let since = i64::try_from(soon.as_secs())
                 .ok()
                 .and_then(|soon| found.not_after.checked_sub(SignedDuration::from_secs(soon)).ok());
@@ -770,7 +771,10 @@ mod tests {
             let certificates = &mut state.jobs.get_mut("files-main").unwrap().certificates;
             certificates[0].not_after = at(now + 20 * 86_400);
             agent_state.clusters.insert("a".to_owned(), state);
-            firing_alerts(&agent_state, &config(), files(), at(now))[0].severity
+            let alert = firing_alerts(&agent_state, &config(), files(), at(now)).remove(0);
+            // The health check may report the same certificate, and must not advise otherwise.
+            assert!(format!("{alert:?}").contains(AFTER_RENEWAL), "{alert:?}");
+            alert.severity
         };
         assert_eq!((severity(8), severity(7)), (Severity::Warning, Severity::Critical));
         check(expires(29), now, &[]);

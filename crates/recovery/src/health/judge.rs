@@ -503,7 +503,8 @@ impl Evaluator {
             remedy![
                 "renew the certificate. With kubeadm, run ",
                 Action::RenewCertificates.on(Host::OfMember),
-                ". Otherwise, ask the certificate's issuer. etcd needs no restart"
+                ". Otherwise, ask the certificate's issuer",
+                rekindle_protocol::health::AFTER_RENEWAL
             ]
         };
         // A plain listener answers although the clients that use TLS fail.

@@ -103,7 +103,8 @@ fn check_validity(
         let remedy = remedy![
             "renew the certificate. With kubeadm, run ",
             Action::RenewCertificates,
-            ". Otherwise, ask the certificate's issuer. etcd needs no restart"
+            ". Otherwise, ask the certificate's issuer",
+            rekindle_protocol::health::AFTER_RENEWAL
         ];
         return Some(Finding::new(FindingKind::Expired, message, remedy));
     }
