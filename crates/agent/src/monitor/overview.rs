@@ -230,8 +230,11 @@ pub fn view(
     let known = if awaits_first { Protection::unknown(None) } else { protection };
     let standing = Standing::of(&known, alarms.first().map(|alarm| alarm.severity));
     let drilled = state.jobs.iter().filter(|(name, _)| name.starts_with("drill-"));
-    let drilled =
-        drilled.filter_map(|(_, job)| successful_run(job)).max_by_key(|record| record.ended);
+    let drilled = drilled
+        .filter_map(|(_, job)| successful_run(job))
+        .filter_map(|record| Some((record.ended, record.drills().next()?.seconds)))
+        .chain(state.checks.values().filter_map(|checks| checks.last_drill))
+        .max_by_key(|(at, _)| *at);
     ClusterView {
         name: name.to_owned(),
         standing,
@@ -239,7 +242,7 @@ pub fn view(
         protection,
         newest,
         proofs: proofs(state),
-        restore_seconds: drilled.and_then(|record| Some(record.drills().next()?.seconds)),
+        restore_seconds: drilled.map(|(_, seconds)| seconds),
         destinations,
         members,
         check_failure: health.failure.as_ref().map(|_| health.failure_kind),

@@ -112,6 +112,8 @@ pub struct ClusterState {
 pub struct ArchiveChecks {
     /// Start time of the last passed check of each kind, whoever ran it.
     pub passed: BTreeMap<ArchiveCheck, Timestamp>,
+    /// Start time and duration in seconds of the last passed drill, whoever ran it.
+    pub last_drill: Option<(Timestamp, f64)>,
     /// Time when any restore point last passed a verification, by the kind of that verification.
     pub point_passed: BTreeMap<ArchiveCheck, Timestamp>,
     /// Number of recipients whose private keys are not on this host, if known.

@@ -68,6 +68,8 @@ impl ClusterState {
         let checks = self.checks.entry(archive.place.clone()).or_default();
         checks.passed =
             history.passed.iter().filter_map(|(check, at)| Some((*check, time(*at)?))).collect();
+        checks.last_drill =
+            history.last_drill.and_then(|(at, duration)| Some((time(at)?, duration.as_secs_f64())));
         checks.files_deleted_at = history.files_deleted_at.and_then(time);
         if checks.loss.as_deref() != history.loss.as_ref() {
             checks.loss = history.loss.clone().map(Arc::new);

@@ -20,6 +20,7 @@ use crate::store::StoreErrorKind;
 use rekindle_etcd::Revision;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Maximum size of a verification results file, in bytes. Each restore point takes a few hundred.
 const MAX_RESULTS_BYTES: u64 = 256 << 20;
@@ -48,6 +49,9 @@ struct VerifiedFile {
     /// The last time when deleted small files were written back, in Unix milliseconds.
     #[serde(default, rename = "filesDeletedMs", skip_serializing_if = "Option::is_none")]
     files_deleted_ms: Option<i64>,
+    /// The start time in Unix milliseconds, and the duration in milliseconds, of the last passed drill.
+    #[serde(default, rename = "lastDrillMs", skip_serializing_if = "Option::is_none")]
+    last_drill_ms: Option<(i64, u64)>,
 }
 
 /// A check of an archive whose last success is stored in the archive.
@@ -88,6 +92,8 @@ pub struct VerificationHistory {
     /// The last time when deleted small files were written back. A cleanup by age deletes the data
     /// of earlier backups next.
     pub files_deleted_at: Option<Moment>,
+    /// The start time and the duration of the last passed drill that stored them.
+    pub last_drill: Option<(Moment, Duration)>,
 }
 
 impl VerificationHistory {
@@ -148,6 +154,13 @@ fn last_deletion<'a>(files: impl Iterator<Item = &'a VerifiedFile>) -> Option<Mo
     files.filter_map(|file| file.files_deleted_ms.map(Moment)).filter(|at| *at <= now()).max()
 }
 
+/// The last drill in `files`. A time in the future is ignored until it has come.
+fn last_drill<'a>(files: impl Iterator<Item = &'a VerifiedFile>) -> Option<(Moment, Duration)> {
+    let drills = files.filter_map(|file| file.last_drill_ms);
+    let drills = drills.map(|(at, duration)| (Moment(at), Duration::from_millis(duration)));
+    drills.filter(|(at, _)| *at <= now()).max()
+}
+
 impl PointFile {
     fn parse(&self) -> Option<VerificationRecord> {
         let level = match self.level.as_deref() {
@@ -194,8 +207,14 @@ impl Archive {
         Ok(self.read_verified()?.1)
     }
 
-    /// Stores that a check which started at `started_at` found no problem.
-    pub fn save_passed_check(&self, check: ArchiveCheck, started_at: Moment) -> Result<(), Error> {
+    /// Stores that a check which started at `started_at` found no problem, and how long it took if it
+    /// was a drill.
+    pub fn save_passed_check(
+        &self,
+        check: ArchiveCheck,
+        started_at: Moment,
+        drill_duration: Option<Duration>,
+    ) -> Result<(), Error> {
         // Results of base backups are not rewritten, because a concurrent prune may be removing
         // some. A file that supersedes such results must stay for as long as they do.
         let (mut files, _) = self.read_verified_files()?;
@@ -209,7 +228,9 @@ impl Archive {
         let last = passed.entry(check).or_insert(started_at);
         *last = started_at.max(*last);
         let files_deleted_at = last_deletion(files.values());
-        let history = VerificationHistory { passed, files_deleted_at, ..Default::default() };
+        let last_drill = last_drill(files.values()).max(Some(started_at).zip(drill_duration));
+        let history =
+            VerificationHistory { passed, files_deleted_at, last_drill, ..Default::default() };
         self.write_verified(files.into_keys().collect(), history).map(drop)
     }
 
@@ -353,7 +374,7 @@ impl Archive {
     fn write_verified(
         &self,
         files: Vec<String>,
-        VerificationHistory { points, passed, loss, files_deleted_at }: VerificationHistory,
+        VerificationHistory { points, passed, loss, files_deleted_at, last_drill }: VerificationHistory,
     ) -> Result<String, Error> {
         let point =
             |(name, VerificationRecord { level, at }): (String, VerificationRecord)| {
@@ -373,6 +394,8 @@ impl Archive {
             passed,
             loss,
             files_deleted_ms: files_deleted_at.map(|at| at.0),
+            last_drill_ms: last_drill
+                .and_then(|(at, duration)| Some((at.0, duration.as_millis().try_into().ok()?))),
         };
         let name = names::verified(object::random_id()?);
         let replace = || files.iter().try_for_each(|name| marks::remove(self, name).map(drop));
@@ -420,7 +443,8 @@ impl Archive {
         let loss = losses.max_by_key(Loss::found_at).map(|loss| loss.not_later_than(now));
         let loss = loss.or_else(|| Loss::of_bases(lost.map(|(name, point)| (name, point.at))));
         let files_deleted_at = last_deletion(files.values());
-        let history = VerificationHistory { points, passed, loss, files_deleted_at };
+        let last_drill = last_drill(files.values());
+        let history = VerificationHistory { points, passed, loss, files_deleted_at, last_drill };
         Ok((files.into_keys().collect(), history))
     }
 

@@ -139,7 +139,7 @@ pub(super) fn save_result(
         VerificationLevel::Read => ArchiveCheck::Read,
         VerificationLevel::HashVerified => ArchiveCheck::HashVerified,
     };
-    archive.save_passed_check(check, request.now)
+    archive.save_passed_check(check, request.now, None)
 }
 
 pub(super) fn level_from_flag(level: VerifyLevel) -> VerificationLevel {

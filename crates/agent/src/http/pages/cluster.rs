@@ -90,7 +90,7 @@ fn facts(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     };
     let takes = match view.restore_seconds {
         Some(time) => (format!("{time:.1} s"), "measured by the last drill"),
-        None => ("unknown".to_owned(), "no drill has measured it yet"),
+        None => ("unknown".to_owned(), "no drill has stored it in an archive yet"),
     };
     let members = view.members.map(|it| {
         let serve = html! { (it.serving) " of " (it.voters) " available" };

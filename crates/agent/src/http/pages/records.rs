@@ -132,7 +132,7 @@ pub(in super::super) fn drills(server: &Server, request: &ApiRequest) -> Result<
             p { "A drill is a test restore. It restores the newest restore point and a random one \
                  into a temporary etcd, and checks that the data is complete." }
             @if view.records.is_empty() {
-                p { strong { "No drill has run in the last 31 days." } " Only a drill verifies that a backup \
+                p { strong { "No agent has run a drill in the last 31 days." } " Only a drill verifies that a backup \
                                                                         can really be restored. To run one now, \
                                                                         use this command on the agent's host:" }
                 @if let Some(drill_now) = &drill_now { (command(drill_now)) }

@@ -134,6 +134,27 @@ fn a_manual_verification_ends_the_alerts_of_a_repaired_archive() {
     agent.stop();
 }
 
+/// The archive keeps the duration, also when a verification rewrites its results.
+#[test]
+fn a_manual_drill_measures_the_restore_time() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let fields = "  archives: [{url: HERE/archive}]
+  capture: {enabled: false, baseBackupSchedule: '@every 1000h'}
+";
+    let (config, archive) = (place.configure("agent", &cluster, "", fields), place.path("archive"));
+    cluster.etcdctl(["put", "a", "1"]);
+    done(["save", &archive, "--config", config.to_str().unwrap()]);
+    let etcd = Version::LATEST.binary("etcd");
+    done(["drill", &archive, "--etcd", etcd.to_str().unwrap(), "--spool", &place.path("spool")]);
+    done(["archive", "verify", &archive, "--level=proven"]);
+    let mut agent = Guarding::start(&config);
+    let address = agent.address();
+    Guarding::wait_for_metric(&address, "rekindle_archive_verified_time_seconds{");
+    let view = cluster_view(&address);
+    assert!(view["restoreSeconds"].as_f64() > Some(0.0), "{view:#}");
+    agent.stop();
+}
+
 #[test]
 fn a_mass_deletion_alert_leads_to_undo() {
     let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());

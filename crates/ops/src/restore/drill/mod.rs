@@ -178,7 +178,7 @@ fn restore_and_check(
     let status = ensure_passed(settings.max_duration, probes, &results, total_duration)
         .and_then(|()| decryption::ensure_all_decrypt(&at_rest_keys));
     if status.is_ok() && !options.random {
-        save_success(context, &source, &results, started_at);
+        save_success(context, &source, &results, started_at, total_duration);
     }
     let report = DrillReport {
         source: &source,
@@ -221,12 +221,18 @@ fn prepare_etcd(
 }
 
 /// Stores a passed drill in its archive, where agents find it.
-fn save_success(context: &Context, source: &Source, results: &DrillResults, started_at: Moment) {
+fn save_success(
+    context: &Context,
+    source: &Source,
+    results: &DrillResults,
+    started_at: Moment,
+    duration: Duration,
+) {
     let SourceKind::Base(point) = &source.kind else { return };
     let check =
         if results.has_started_etcd { ArchiveCheck::Drill } else { ArchiveCheck::OfflineDrill };
     if !point.archive.store().is_read_only()
-        && let Err(error) = point.archive.save_passed_check(check, started_at)
+        && let Err(error) = point.archive.save_passed_check(check, started_at, Some(duration))
     {
         context.info(format!("note: cannot store the result of the drill in the archive: {error}"));
     }
