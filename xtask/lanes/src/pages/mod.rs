@@ -27,7 +27,7 @@ Serves 200 simulated clusters and visits every page with Chromium, at phone, lap
 in the light and dark themes. Screenshots are saved in target/pages. The command fails if:
 
 - axe-core finds an accessibility violation, or a control cannot be reached by keyboard
-- a page exceeds 200 KiB, shifts its layout, or overflows
+- a page exceeds 200 KiB, shifts its layout, or overflows, also with a long URL in each of its texts
 - schemathesis gets a response that does not match the OpenAPI description
 
 `cargo xtask bench --only dashboard` measures the speed of the pages and the API.
@@ -382,6 +382,11 @@ impl Visit<'_> {
             browser.look(width, is_dark)?;
             let over = browser.run("return document.documentElement.scrollWidth - innerWidth")?;
             check(over.as_f64() <= Some(0.0), format!("{look}: {over} pixels too wide"));
+            let over = browser.run(WIDTH_WITH_LONG_ERRORS)?;
+            check(
+                over.as_f64() <= Some(0.0),
+                format!("{look}: {over} pixels too wide with long errors"),
+            );
             browser.run(&format!("if (!window.axe) {{ {} }}", self.axe))?;
             for violation in texts(&browser.wait_for(JUDGE)?) {
                 check(false, format!("{look}: {violation}"));
@@ -420,6 +425,16 @@ pub const MEASURE: &str = "
         done({ bytes, paint, jump });
     };
     setTimeout(look, 200);";
+
+/// Script that returns by how many pixels the page overflows while each of its texts ends with a word
+/// that is wider than any screen, such as the URL in a storage error.
+const WIDTH_WITH_LONG_ERRORS: &str = "
+    const added = [...document.querySelectorAll('main :is(h1, h2, p, li, dd, td, summary)')]
+        .filter((it) => getComputedStyle(it).whiteSpace === 'normal')
+        .map((it) => it.appendChild(document.createTextNode(' ' + 'x'.repeat(400))));
+    const over = document.documentElement.scrollWidth - innerWidth;
+    added.forEach((it) => it.remove());
+    return over;";
 
 /// Script that returns axe-core's violations of WCAG 2.2 and of best practices.
 const JUDGE: &str = "
