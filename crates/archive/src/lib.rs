@@ -92,7 +92,7 @@ pub use store::{
     StorageMode, Store, StoreCapability, StoreError, StoreErrorKind, StoreOptions, Traffic, Upload,
 };
 pub use store::{ObjectSettings, RangedObject, ServerSideEncryption, decode_legacy_name};
-pub use store::{endpoint_variables, reads_variable};
+pub use store::{check_credential, endpoint_variables, reads_variable};
 pub use verify::{
     Finding, FindingKind, PointResult, Verdict, Verification, VerificationLevel, VerifyProgress,
     VerifyRequest,

@@ -70,7 +70,13 @@ impl Store {
         let mut variables = BTreeMap::new();
         for (name, secret) in &self.variables {
             let value = secret.reveal(&|name| environment.get(name).cloned());
-            variables.insert(name.clone(), value.map_err(|fault| format!("{name}: {fault}"))?);
+            let value = value.map_err(|fault| format!("{name}: {fault}"))?;
+            if let Some(path) = secret.file() {
+                rekindle_archive::check_credential(name, &value).map_err(|fault| {
+                    format!("{fault}: remove it from line 1 of {}", path.display())
+                })?;
+            }
+            variables.insert(name.clone(), value);
         }
         environment
             .retain(|name, _| !own.contains(&provider_of(name)) && !own.contains(&group_of(name)));
@@ -205,6 +211,24 @@ mod tests {
             storage_class: Some("STANDARD_IA".to_owned()),
         };
         assert_eq!(options.new_objects, want);
+    }
+
+    #[test]
+    fn white_space_in_a_credential_file_is_reported_with_its_path() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("key").display().to_string();
+        let cluster = cluster(&format!(
+            "  archives:\n  - url: s3://bucket/etcd\n    storage: {{env: {{AWS_SECRET_ACCESS_KEY: 'file:{path}'}}}}\n"
+        ));
+        let fault = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            cluster.archives[0].store.options(BTreeMap::new()).err()
+        };
+        assert_eq!(fault("canary\r\n"), None);
+        for text in ["canary \n", " canary", "canary\t\r\n"] {
+            let fault = fault(text).unwrap();
+            assert!(fault.contains(&path) && !fault.contains("canary"), "{fault}");
+        }
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub use ranged::RangedObject;
 pub use reader::ObjectReader;
 pub use traffic::Traffic;
 pub use upload::Upload;
-pub use variables::reads_variable;
+pub use variables::{check_credential, reads_variable};
 pub use versions::{HiddenObjects, Omission};
 
 use crate::buffer_pool::BufferPool;

@@ -8,6 +8,7 @@ use super::http::Connector;
 use super::keys::PrefixedStore;
 use super::location::{Location, Provider, invalid_option};
 use super::s3::AwsSetup;
+use super::variables::{check_credential, reads_variable};
 use super::{ObjectSettings, Retention, Store, StoreError, StoreErrorKind};
 use crate::format::header::Moment;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
@@ -126,6 +127,9 @@ impl Store {
             kind: StoreErrorKind::InvalidEnvironment,
             ..settings(cause)
         };
+        let mut used = options.variables.iter().filter(|(name, _)| reads_variable(provider, name));
+        used.try_for_each(|(name, value)| check_credential(name, value))
+            .map_err(|cause| environment(&cause))?;
         let aws = (provider == Provider::S3).then(|| AwsSetup::resolve(&mut options));
         let (aws, options) = (aws.transpose().map_err(|cause| environment(&cause))?, &options);
         let connector = Connector::new(options, provider).map_err(|cause| {
@@ -218,6 +222,31 @@ mod tests {
         assert!(secrets.iter().any(|secret| secret == "canary-2"));
         assert!(!secrets.iter().any(|secret| ["/a/file", "canary-3"].contains(&secret.as_str())));
         assert!(!format!("{options:?}").contains("canary"));
+    }
+
+    #[test]
+    fn white_space_around_a_credential_is_reported_by_its_variable() {
+        let account = ("AZURE_STORAGE_ACCOUNT", "a");
+        for (url, other, name) in [
+            ("s3://bucket/x", ("AWS_ACCESS_KEY_ID", "id"), "AWS_SECRET_ACCESS_KEY"),
+            ("s3://bucket/x", ("AWS_SECRET_ACCESS_KEY", "key"), "AWS_ACCESS_KEY_ID"),
+            ("gs://bucket/x", account, "GOOGLE_APPLICATION_CREDENTIALS"),
+            ("az://bucket/x", account, "AZURE_STORAGE_KEY"),
+        ] {
+            for value in ["canary ", "\tcanary", "canary\r"] {
+                let options = options(&[other, (name, value)]);
+                let error = Store::open(&Location::parse(url).unwrap(), &options).unwrap_err();
+                assert_eq!(error.kind, StoreErrorKind::InvalidEnvironment);
+                assert!(
+                    error.cause.starts_with(name) && !error.cause.contains("canary"),
+                    "{error}"
+                );
+            }
+        }
+        // Neither a value that is parsed nor another provider's variable stops a backup.
+        let harmless =
+            [account, ("AZURE_STORAGE_SAS_TOKEN", "sig=a\n"), ("AWS_ACCESS_KEY_ID", "a ")];
+        Store::open(&Location::parse("az://bucket/x").unwrap(), &options(&harmless)).unwrap();
     }
 
     #[test]

@@ -25,3 +25,22 @@ pub fn reads_variable(provider: Provider, name: &str) -> bool {
     };
     is_option || endpoint_variables(provider).contains(&name)
 }
+
+/// Refuses a credential that begins or ends with white space. The storage would only answer that the
+/// key or the signature is wrong.
+///
+/// # Errors
+/// The message names the variable, and never contains its value.
+pub fn check_credential(name: &str, value: &str) -> Result<(), String> {
+    const CREDENTIALS: [&str; 7] =
+        ["_KEY", "_ID", "_SECRET", "_TOKEN", "_ACCOUNT", "_ACCOUNT_NAME", "_CREDENTIALS"];
+    /// The parsers of these values ignore white space.
+    const TRIMMED: [&str; 3] = ["_SAS_", "_SERVICE_ACCOUNT_KEY", "_AUTHORIZATION_TOKEN"];
+    let is_used_verbatim = CREDENTIALS.iter().any(|end| name.ends_with(end))
+        && !TRIMMED.iter().any(|part| name.contains(part));
+    if !is_used_verbatim || value.trim() == value {
+        return Ok(());
+    }
+    let side = if value.starts_with(char::is_whitespace) { "begins" } else { "ends" };
+    Err(format!("{name} {side} with white space, such as a space or a Windows line ending"))
+}

@@ -155,7 +155,7 @@ fn read_json_fields(path: &Path, name: &str) -> Result<BTreeMap<String, String>,
             .remedy("use a JSON object with etcdbrctl's field names, such as accessKeyID"));
     };
     let text = |value| match value {
-        Value::String(text) => Some(text).filter(|text| !text.is_empty()),
+        Value::String(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()),
         Value::Bool(is_set) => Some(is_set.to_string()),
         _ => None,
     };
@@ -254,7 +254,7 @@ mod tests {
         let directory = directory_with(&[("storageAccount", "name"), ("storageKey", "secret")]);
         let path = directory.path().to_str().unwrap();
         check(&[("AZURE_APPLICATION_CREDENTIALS", path)], &azure);
-        let json = r#"{"storageAccount": "name", "storageKey": "secret"}"#;
+        let json = r#"{"storageAccount": "name", "storageKey": "secret \r\n"}"#;
         let directory = directory_with(&[("x", &format!("\u{feff}{json}"))]);
         let file = directory.path().join("x");
         check(&[("AZURE_APPLICATION_CREDENTIALS_JSON", file.to_str().unwrap())], &azure);
