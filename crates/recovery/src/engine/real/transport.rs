@@ -431,6 +431,16 @@ impl Transport {
                 ..failure
             };
         }
+        if let Some(line) = last_line.as_ref().filter(|line| is_unknown_to_sudo(line)) {
+            let cause = "sudo searches only its secure_path, which omits /usr/local/bin on RHEL";
+            return self
+                .failure(format!("{line} ({cause})"))
+                .of_kind(FailureKind::NotFound)
+                .remedy(
+                    "give the full path of rekindle on that host, as in --remote-command \
+                 'sudo /usr/local/bin/rekindle'",
+                );
+        }
         let why = |silent: &str| {
             let why = last_line.filter(|_| status.code().is_some());
             why.unwrap_or_else(|| format!("{silent} ({status})"))
@@ -512,6 +522,13 @@ fn kill(mut child: Child) {
 /// matching exit code.
 pub(super) fn is_program_missing(failure: &Failure) -> bool {
     (failure.code, failure.kind) == (Code::Failed, FailureKind::NotFound)
+}
+
+/// Whether `line` is sudo's report of a missing program. Its exit code is the same for every failure, and
+/// its text may be translated.
+fn is_unknown_to_sudo(line: &str) -> bool {
+    line.starts_with("sudo: rekindle")
+        || line.starts_with("sudo") && line.ends_with("command not found")
 }
 
 /// The input of [`WITH_LOGIN`]. `None` unless it is two lines that fit into a pipe.
@@ -611,6 +628,21 @@ mod tests {
             "(while kill -0 $$ 2>/dev/null; do sleep 0.1; done; echo 'error: gone' >&2) & exit 6";
         let failure = over_ssh(&["/bin/sh", "-c", script], "").run(&fence("r"), None).unwrap_err();
         assert_eq!((failure.code, &*failure.message), (Code::NotFound, "h1: gone"));
+    }
+
+    #[test]
+    fn a_program_that_sudo_does_not_find_is_missing() {
+        for (stderr, is_missing) in [
+            ("sudo: rekindle: command not found", true),
+            ("sudo: rekindle: Befehl nicht gefunden", true),
+            ("sudo-rs: 'rekindle': command not found", true),
+            ("sudo: a password is required", false),
+        ] {
+            let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 1", stderr], "");
+            let failure = transport.run(&fence("r"), None).unwrap_err();
+            assert_eq!(is_program_missing(&failure), is_missing, "{failure:?}");
+            assert_eq!(failure.remedy.is_some(), is_missing, "{failure:?}");
+        }
     }
 
     #[test]
