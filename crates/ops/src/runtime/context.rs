@@ -51,6 +51,8 @@ pub struct Context {
     warnings: Option<Arc<Mutex<Vec<Advice>>>>,
     /// The messages that were logged, if each is logged only once.
     logged: Option<Arc<Mutex<BTreeSet<String>>>>,
+    /// See [`Context::with_shared_repeats`].
+    shared_logged: Option<Arc<Mutex<BTreeSet<String>>>>,
     /// The unnamed files of a routine job. See [`Context::for_routine_job`].
     work_files: Option<Arc<Mutex<Vec<WorkFile>>>>,
 }
@@ -135,6 +137,7 @@ impl Context {
             part_of: PartOf::Nothing,
             warnings: None,
             logged: None,
+            shared_logged: None,
             work_files: None,
         }
     }
@@ -367,7 +370,14 @@ impl Context {
     /// A context that logs each message only once, for work that opens a backup several times.
     #[must_use]
     pub fn without_repeats(&self) -> Self {
-        Self { logged: Some(Arc::default()), ..self.clone() }
+        Self { logged: Some(self.shared_logged.clone().unwrap_or_default()), ..self.clone() }
+    }
+
+    /// A context for a command of several stages. What one stage has logged
+    /// [without repeats](Context::without_repeats), the others do not repeat either.
+    #[must_use]
+    pub fn with_shared_repeats(&self) -> Self {
+        Self { shared_logged: Some(Arc::default()), ..self.clone() }
     }
 
     fn is_new(&self, line: &str) -> bool {
@@ -425,5 +435,20 @@ impl Context {
         let (mut work, mut result) = (Some(work), None);
         self.ui.progress(progress, &mut || result = work.take().map(|work| work()));
         result.expect("a Ui calls the work exactly once")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::recording::{Answer, RecordingUi};
+
+    #[test]
+    fn stages_with_shared_repeats_log_a_note_once() {
+        let (ui, context) = RecordingUi::with_context(Answer::No);
+        let shared = context.with_shared_repeats();
+        for (context, total) in [(&shared, 1), (&shared, 1), (&context, 2), (&context, 3)] {
+            context.without_repeats().info("note");
+            assert_eq!(ui.events().len(), total);
+        }
     }
 }

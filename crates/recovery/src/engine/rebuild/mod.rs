@@ -61,6 +61,8 @@ pub(crate) fn replace_host(
     goal: Goal,
     new_host: &NewHostOptions,
 ) -> Result<RebuildReport, Failure> {
+    // The survey of the site and the replacement of the member both open the archive.
+    let context = &context.with_shared_repeats();
     let prints_report = goal.prints_report;
     let options = RebuildOptions::for_replacement(context, goal, new_host)?;
     let mut goal = Goal { options: options.for_recovery(), ..Goal::default() };
