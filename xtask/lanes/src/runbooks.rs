@@ -9,6 +9,7 @@ use xtask::checkout;
 /// Example values that the manual uses for site-specific settings.
 pub const CONFIG: &str = "/etc/rekindle/config.yaml";
 pub const ARCHIVE: &str = "s3://bucket/etcd";
+pub const EXAMPLE_TLS_FLAGS: &str = " --cacert ca.crt --cert client.crt --key client.key";
 pub const TIME: &str = "2026-11-20T10:00:00Z";
 /// The command with which a lane waits for a state of the cluster.
 pub const CHECK: &str = "rekindle check --config /etc/rekindle/config.yaml";

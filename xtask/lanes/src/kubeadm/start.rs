@@ -40,7 +40,11 @@ pub fn prepare(admin: &Administrator) -> Result<String> {
 fn follow_page(admin: &Administrator) -> Result<()> {
     let lab = admin.lab;
     // The page says to omit the endpoints on a control-plane node.
-    let words = [(" --endpoints https://10.0.0.1:2379", ""), ("/backup/etcd", ARCHIVE)];
+    let words = [
+        (" --endpoints https://10.0.0.1:2379", ""),
+        (runbooks::EXAMPLE_TLS_FLAGS, ""),
+        ("/backup/etcd", ARCHIVE),
+    ];
     let [init, agent, check, list, verify, keys, drill, plan, save, status] =
         runbooks::section_commands("start", "", &words)?;
     let printed = admin.confirm(AGENT, &init)?;

@@ -64,7 +64,11 @@ impl GettingStarted<'_> {
     fn follow_page(&self) -> Result<String> {
         let endpoint = self.etcd.endpoint();
         let [init, agent, check, list, verify, keys, drill, plan, save, status] =
-            runbooks::section_commands("start", "", &[(EXAMPLE_ENDPOINT, &endpoint)])?;
+            runbooks::section_commands(
+                "start",
+                "",
+                &[(EXAMPLE_ENDPOINT, &endpoint), (runbooks::EXAMPLE_TLS_FLAGS, "")],
+            )?;
         let printed = self.confirm_on_terminal(&init)?;
         ensure!(!printed.contains("--spool"), "init advises a flag that it lacks:\n{printed}");
         let recovery_key = between(&printed, "Move ", " off this host")?;

@@ -101,6 +101,7 @@ fn getting_started_guide_works() {
     let words = [
         ("/backup", "$PWD"),
         ("https://10.0.0.1:2379", "http://127.0.0.1:2379"),
+        (" --cacert ca.crt --cert client.crt --key client.key", ""),
         ("@1m", "@$(date +%FT%T.%NZ)"),
     ];
     let [init, agent, check, list, verify, keys, drill, plan, save, status] =
