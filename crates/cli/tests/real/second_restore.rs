@@ -201,6 +201,16 @@ fn archive_supplies_highest_revision_if_disk_is_lost() {
     );
 }
 
+/// Each restore adds a cluster ID, so the note must not grow with their number.
+#[test]
+fn the_note_on_the_chosen_cluster_names_only_the_latest_other_one() {
+    let host = Host::new();
+    host.archive(&[(9, 1, 40, &[]), (6, 2, 50, &[]), (3, 3, 60, &[]), (0, 4, 70, &[])]);
+    let told = host.restore(0, "archive@latest", &["--dry-run"]);
+    let note = told.lines().find(|line| line.contains("using cluster 4")).expect(&told);
+    assert!(note.contains("revision 60") && note.matches("revision").count() == 1, "{note}");
+}
+
 /// Users are also compared with those of successor clusters, so a user who was removed after a
 /// restore is not silently reinstated.
 #[test]
@@ -253,6 +263,8 @@ fn time_without_date_is_today_unless_it_names_a_cluster() {
     host.archive(&[(72, 1, 40, &[]), (48, 1, 50, &[])]);
     let told = host.restore(0, "archive@00:00", &["--dry-run"]);
     assert!(told.contains("at revision 50"), "{told}");
+    let told = host.restore(0, "archive@2.5d", &["--dry-run", "--quota-backend-bytes=1.5Gi"]);
+    assert!(told.contains("at revision 40"), "{told}");
     let told = host.restore(4, "archive@01:40", &["--dry-run"]);
     assert!(told.contains("revision 40 exists more than once"), "{told}");
 }
