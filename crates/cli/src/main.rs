@@ -106,7 +106,7 @@ fn exit_after_panic() -> ! {
 }
 
 fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
-    let Args { config, config_cluster, config_note, log, command } = args;
+    let Args { config, config_cluster, config_note, key_precedence, log, command } = args;
     let mode = match command {
         Command::Capture(_) | Command::AutoRecovery(_) => logging::Mode::Foreground,
         Command::OnHost(_) => logging::Mode::HostStep,
@@ -124,6 +124,7 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
     let (config, cluster) = (config.as_deref(), config_cluster.as_deref());
     let default_config = config.filter(|_| config_note.is_some());
     let context = Context::new(Arc::new(Terminal))
+        .with_key_precedence(key_precedence)
         .with_inherited_flags(Arc::new(access_flags))
         .with_host_configs(command_line::host_configs().into_iter().map(Into::into));
     if let Some(note) = config_note {

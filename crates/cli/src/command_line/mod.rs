@@ -20,8 +20,10 @@ use clap::{Command, CommandFactory, FromArgMatches};
 pub(crate) use default_config::{host_configs, keep_in_advice};
 pub(crate) use foreign_advice::RejectedFlags;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
+use rekindle_ops::runtime::context::KeyPrecedence;
 use rekindle_ops::runtime::error::Failure;
 use std::ffi::OsString;
+use table::{Row, Trait};
 #[cfg(test)]
 pub(crate) use tests::check_syntax;
 use tokens::Invocation;
@@ -63,6 +65,7 @@ fn parse_with(
     let parser = |root: Command| ignored::add_to(root).disable_help_subcommand(false);
     let mut root = parser(definition());
     let mut config_note = None;
+    let mut key_precedence = KeyPrecedence::default();
     let arguments = match Invocation::scan(&root, &arguments) {
         Some(mut invocation) => {
             if wants_json(&invocation) {
@@ -73,6 +76,7 @@ fn parse_with(
             refuse_split_endpoints(&invocation).map_err(ParseError::Failure)?;
             config_note = default_config::insert(&mut invocation, configs, &env_var)
                 .map_err(ParseError::Failure)?;
+            key_precedence = choose_key_precedence(&invocation, config_note.is_some());
             configured_archive::insert_archive(&mut invocation).map_err(ParseError::Failure)?;
             invocation.into_arguments()
         }
@@ -86,7 +90,20 @@ fn parse_with(
     })?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
     let access_flags = AccessFlags::new(&root, &matches);
-    Ok((Args { config_note, ..args.map_err(ParseError::Clap)? }, access_flags))
+    Ok((Args { config_note, key_precedence, ..args.map_err(ParseError::Clap)? }, access_flags))
+}
+
+/// `is_discovered` tells whether the configuration, if there is one, was found without `--config`.
+fn choose_key_precedence(invocation: &Invocation, is_discovered: bool) -> KeyPrecedence {
+    // An agent's job inherits the agent's variables, and tests the configured key.
+    let is_job = rekindle_protocol::diagnostics::is_requested();
+    if Row::of(&invocation.command).has(Trait::TestsBackup) && !is_job {
+        KeyPrecedence::Variable
+    } else if is_discovered {
+        KeyPrecedence::Both
+    } else {
+        KeyPrecedence::Configuration
+    }
 }
 
 /// A shell splits `--endpoints a, b` in two. clap would only call `b` unexpected, or take it for a file.

@@ -7,7 +7,7 @@ use ArchiveArgument::{
 use Trait::{
     AcceptsAnyKey, ChangesCluster, ConnectsByConfig, ConnectsOnlyToLiveSource, IgnoresFingerprint,
     IgnoresFormat, IgnoresIdentity, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions,
-    TakesNoPoint, UsesDefaultConfig, Writes,
+    TakesNoPoint, TestsBackup, UsesDefaultConfig, Writes,
 };
 
 const BACK_UP: &str = "Back up";
@@ -74,13 +74,15 @@ pub(super) const COMMANDS: &[Row] = &[
         .traits(&[UsesDefaultConfig]),
     Row::listed("status", INSPECT, "Check a snapshot, data directory or restore point")
         .archive(Only)
-        .traits(&[UsesDefaultConfig, ResemblesLiveQuery]),
+        .traits(&[UsesDefaultConfig, TestsBackup, ResemblesLiveQuery]),
     Row::listed("drill", INSPECT, "Test a restore with a temporary etcd")
         .archive(Only)
-        .traits(&[UsesDefaultConfig]),
-    Row::listed("hashkv", INSPECT, "Compute the HashKV of a backup")
-        .archive(Only)
-        .traits(&[UsesDefaultConfig, ResemblesLiveQuery]),
+        .traits(&[UsesDefaultConfig, TestsBackup]),
+    Row::listed("hashkv", INSPECT, "Compute the HashKV of a backup").archive(Only).traits(&[
+        UsesDefaultConfig,
+        TestsBackup,
+        ResemblesLiveQuery,
+    ]),
     Row::listed("keys", INSPECT, "List the keys in a backup or a cluster")
         .archive(BeforeOptionalKey)
         .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource, ResemblesLiveQuery, AcceptsAnyKey]),
@@ -102,7 +104,7 @@ pub(super) const COMMANDS: &[Row] = &[
     ]),
     Row::new("archive probe").archive(Only).traits(&[Writes, IgnoresIdentity, IgnoresFingerprint]),
     Row::new("archive list").archive(Only).traits(&[UsesDefaultConfig]),
-    Row::new("archive verify").archive(Only).traits(&[UsesDefaultConfig]),
+    Row::new("archive verify").archive(Only).traits(&[UsesDefaultConfig, TestsBackup]),
     Row::new("archive export").archive(BeforeDestination),
     Row::new("archive stats").archive(Only).traits(&[UsesDefaultConfig]),
     Row::new("archive copy").archive(BeforeDestination),
@@ -129,7 +131,7 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::listed("defragment", MONITOR, "Defragment the members that need it, one at a time"),
     Row::listed("snapshot", ETCDCTL, "snapshot save, snapshot status, snapshot restore"),
     Row::new("snapshot save").archive(Only).traits(&[Writes, TakesNoPoint, IgnoresIdentity]),
-    Row::new("snapshot status").archive(Only).traits(&[ResemblesLiveQuery]),
+    Row::new("snapshot status").archive(Only).traits(&[TestsBackup, ResemblesLiveQuery]),
     Row::new("snapshot restore").archive(Only).traits(&[IgnoresFormat]),
     Row::listed("member", ETCDCTL, "member list"),
     Row::new("member list"),
@@ -195,6 +197,8 @@ pub(super) enum Trait {
     TakesNoPoint,
     /// It repairs or inspects a cluster, or reads its backups. See [`super::default_config`].
     UsesDefaultConfig,
+    /// Its success says that a backup can be read with the private key that the user gave.
+    TestsBackup,
     /// It succeeds for any key, so its only argument is a backup. Otherwise it would hide a missing backup.
     AcceptsAnyKey,
     /// It may write to a running cluster.

@@ -56,6 +56,7 @@ use rebuild::RebuildArgs;
 use reconfigure::ReconfigureArgs;
 use records::RecordsArgs;
 use recover::RecoverArgs;
+use rekindle_ops::runtime::context::KeyPrecedence;
 use replace::ReplaceArgs;
 use restore::RestoreArgs;
 use runbook::RunbookArgs;
@@ -85,6 +86,8 @@ pub(crate) struct Args {
     /// A note about the configuration file that was found without `--config`.
     #[arg(skip)]
     pub config_note: Option<String>,
+    #[arg(skip)]
+    pub key_precedence: KeyPrecedence,
     #[command(flatten)]
     pub log: crate::logging::LogArgs,
     #[command(subcommand)]

@@ -5,7 +5,7 @@
 
 use super::cluster::env_var;
 use crate::runtime::configured;
-use crate::runtime::context::Context;
+use crate::runtime::context::{Context, KeyPrecedence};
 use crate::runtime::error::Failure;
 use crate::runtime::options::{ReadKeyOptions, WriteKeyOptions};
 use rekindle_archive::{Archive, Identity, KeyError, Recipient, Signer, SigningKey, Store};
@@ -15,7 +15,7 @@ use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rustix::fs::MemfdFlags;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsRawFd;
@@ -84,9 +84,8 @@ fn unlock_with(
         return Ok(archive);
     }
     let settings = context.archive(archive.store()).or_else(|| context.archive(copy?));
-    let configured = settings.map(|settings| settings.identities.clone());
-    let identities =
-        load_identities(archive.store().location(), keys, configured.unwrap_or_default())?;
+    let configured = settings.map(|settings| &settings.identities[..]).unwrap_or_default();
+    let identities = load_identities(context, archive.store().location(), keys, configured)?;
     Ok(match copy {
         Some(copy) => archive.with_identities_or_copy(&identities, copy)?,
         None => archive.with_identities(&identities)?,
@@ -99,11 +98,11 @@ pub fn optional_identities(
     store: &Store,
     keys: &ReadKeyOptions,
 ) -> Result<Vec<Identity>, Failure> {
-    let configured = context.archive(store).map(|it| it.identities.clone()).unwrap_or_default();
-    match identity_files(keys, configured.clone()) {
-        Some(_) => load_identities(store.location(), keys, configured),
-        None => Ok(Vec::new()),
+    let configured = context.archive(store).map(|it| &it.identities[..]).unwrap_or_default();
+    if configured.is_empty() && !is_key_given(keys) {
+        return Ok(Vec::new());
     }
+    load_identities(context, store.location(), keys, configured)
 }
 
 /// Adds the private key to an archive if this host has it.
@@ -127,7 +126,7 @@ pub(crate) fn with_default_identities(
     location: &str,
     keys: &ReadKeyOptions,
 ) -> ReadKeyOptions {
-    if context.config().is_some() || identity_files(keys, Vec::new()).is_some() {
+    if context.config().is_some() || is_key_given(keys) {
         return keys.clone();
     }
     for path in context.host_configs() {
@@ -155,26 +154,62 @@ fn identities_for(cluster: &Cluster, location: &str) -> Vec<PathBuf> {
     files.filter(|file| file.try_exists().unwrap_or(true)).cloned().collect()
 }
 
-fn identity_files(keys: &ReadKeyOptions, configured: Vec<PathBuf>) -> Option<Vec<PathBuf>> {
-    let environment = env_var("REKINDLE_IDENTITY");
-    let environment = environment.iter().flat_map(std::env::split_paths).collect();
-    [keys.identities.clone(), configured, environment].into_iter().find(|files| !files.is_empty())
+/// The private key files that `REKINDLE_IDENTITY` names.
+pub(super) fn variable_identities() -> Vec<PathBuf> {
+    env_var("REKINDLE_IDENTITY").iter().flat_map(std::env::split_paths).collect()
 }
 
-/// Reads the private keys from the first source that names any: flags, configuration, environment.
+/// Whether a flag or the variable names a private key.
+fn is_key_given(keys: &ReadKeyOptions) -> bool {
+    !keys.identities.is_empty() || !variable_identities().is_empty()
+}
+
+/// Reads the private keys of the flags, else those of the configuration and the variable, by the
+/// context's [`KeyPrecedence`].
 pub(crate) fn load_identities(
+    context: &Context,
     location: &str,
     keys: &ReadKeyOptions,
-    configured: Vec<PathBuf>,
+    configured: &[PathBuf],
 ) -> Result<Vec<Identity>, Failure> {
-    let Some(files) = identity_files(keys, configured) else {
-        return Err(Failure::usage(format!(
-            "{location} is encrypted, but no private key was given"
-        ))
-        .remedy("specify the private key file with --identity or REKINDLE_IDENTITY"));
-    };
+    if !keys.identities.is_empty() {
+        return read_identity_files(&keys.identities);
+    }
+    let variable = variable_identities();
+    match (configured, &variable[..], context.key_precedence()) {
+        ([], [], _) => {
+            Err(Failure::usage(format!("{location} is encrypted, but no private key was given"))
+                .remedy("specify the private key file with --identity or REKINDLE_IDENTITY"))
+        }
+        ([], files, _) | (files, [], _) | (files, _, KeyPrecedence::Configuration) => {
+            read_identity_files(files)
+        }
+        (_, files, KeyPrecedence::Variable) => {
+            context.info("Using the private key of REKINDLE_IDENTITY");
+            read_identity_files(files)
+        }
+        (_, _, KeyPrecedence::Both) => {
+            let files = BTreeSet::from_iter(variable.iter().chain(configured));
+            let (mut identities, mut failures) = (Vec::new(), Vec::new());
+            for file in files {
+                match read_identities(file) {
+                    Ok(read) => identities.extend(read),
+                    Err(failure) => failures.push(failure),
+                }
+            }
+            let last = failures.pop_if(|_| identities.is_empty());
+            for failure in failures {
+                context.warn(format!("a private key is not used: {}", failure.message));
+            }
+            last.map_or(Ok(identities), Err)
+        }
+    }
+}
+
+/// Reads the private keys in all of these files.
+pub(crate) fn read_identity_files(files: &[PathBuf]) -> Result<Vec<Identity>, Failure> {
     let mut identities = Vec::new();
-    for file in &files {
+    for file in files {
         identities.extend(read_identities(file)?);
     }
     Ok(identities)

@@ -24,7 +24,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The user interface, and the configuration given with `--config`. Cheap to clone.
 ///
-/// Options override the configuration, and the configuration overrides the environment.
+/// Options override the configuration, and the configuration overrides the environment, except as
+/// [`KeyPrecedence`] says.
 #[derive(Clone)]
 pub struct Context {
     ui: Arc<dyn Ui>,
@@ -33,6 +34,7 @@ pub struct Context {
     selection: Option<Arc<Selection>>,
     /// The files in which this host's agent may have its configuration.
     host_configs: Arc<[PathBuf]>,
+    key_precedence: KeyPrecedence,
     /// The flags that [`Context::suggest`] adds.
     inherited_flags: Option<Arc<dyn InheritedFlags>>,
     /// Locations of the archives that were opened with this context or its clones.
@@ -66,6 +68,20 @@ pub trait InheritedFlags: Send + Sync {
     fn shorten(&self, command: &ShellCommand) -> ShellCommand {
         command.clone()
     }
+}
+
+/// Which private keys apply if both the configuration and `REKINDLE_IDENTITY` name some.
+/// `--identity` replaces both.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum KeyPrecedence {
+    /// Those of the configuration, which the user has named.
+    #[default]
+    Configuration,
+    /// Those of the variable, because the user tests a backup with them.
+    Variable,
+    /// All that are readable. A discovered configuration must not hide the user's key, and a stray
+    /// variable must not stop a restore.
+    Both,
 }
 
 /// The recovery that a command is a part of.
@@ -128,6 +144,7 @@ impl Context {
             started_at: rekindle_archive::now(),
             selection: None,
             host_configs: Arc::default(),
+            key_precedence: KeyPrecedence::default(),
             inherited_flags: None,
             archives: Arc::default(),
             stores: Arc::default(),
@@ -157,6 +174,17 @@ impl Context {
     /// See [`Context::with_host_configs`].
     pub(crate) fn host_configs(&self) -> &[PathBuf] {
         &self.host_configs
+    }
+
+    /// Sets which private keys apply.
+    #[must_use]
+    pub fn with_key_precedence(self, key_precedence: KeyPrecedence) -> Self {
+        Self { key_precedence, ..self }
+    }
+
+    /// See [`KeyPrecedence`].
+    pub(crate) fn key_precedence(&self) -> KeyPrecedence {
+        self.key_precedence
     }
 
     /// A context in which an archive's restore points are those of the history that these members

@@ -126,7 +126,8 @@ impl Unpacker<'_> {
             return Err(Failure::usage(message).remedy("remove --fingerprint"));
         }
         let keys = &with_default_identities(self.context, &name, keys);
-        let identities = load_identities(&name, keys, configured_identities(self.context))?;
+        let identities =
+            load_identities(self.context, &name, keys, &configured_identities(self.context))?;
         let plaintext =
             decrypt_stream(&identities, BufReader::new(encrypted)).map_err(|error| {
                 // A corrupt header cannot be told from one for other keys.

@@ -149,6 +149,38 @@ cat report; test "$(grep -cF "$(sed -n 2p report)" report)" = 1
     );
 }
 
+/// A test of a backup uses only the key that the user gives. Other commands use any key that fits.
+#[test]
+fn the_key_of_the_variable_is_tested_and_never_stops_a_restore() {
+    run_on_host(
+        r#"
+rekindle init $PWD/archive --yes --listen=off
+rekindle archive init other --generate-keys wrong.txt
+mv /etc/rekindle/recovery-key.txt right.txt
+rekindle save snapshot.db.age --recipient "$(grep -o 'age1[a-z0-9]*' /etc/rekindle/identity.txt)"
+config=--config=/etc/rekindle/config.yaml
+code() { "$@" >&2 && echo 0 || echo $?; }
+for test in drill "drill $config" 'archive verify' "archive verify $config" 'status @latest' hashkv \
+    "snapshot status $config" "status snapshot.db.age $config"; do
+  refused=$(code rekindle $test --identity wrong.txt); test $refused != 0
+  test $(code env REKINDLE_IDENTITY=wrong.txt rekindle $test) = $refused
+done
+# An agent's job tests the configured key.
+REKINDLE_PARENT_PID=$$ REKINDLE_IDENTITY=wrong.txt rekindle archive verify $config
+for stray in wrong.txt missing.txt; do
+  REKINDLE_IDENTITY=$stray rekindle restore @latest --data-dir copy-$stray --allow-live-peers --yes
+done
+export REKINDLE_IDENTITY=right.txt
+cat wrong.txt >/etc/rekindle/identity.txt
+rekindle drill
+test "$(rekindle get /app/a)" = one
+if rekindle get /app/a $config; then false; fi
+rm /etc/rekindle/identity.txt
+rekindle restore @latest --data-dir copy --allow-live-peers --yes; test -s copy/member/snap/db
+"#,
+    );
+}
+
 #[test]
 fn something_was_deleted_and_only_a_snapshot_file_is_left() {
     let page = read_page("docs/incident.md");

@@ -1,7 +1,7 @@
 //! Encrypting a snapshot on its way to a file or an object, and finding the keys that decrypt it.
 
 use super::Storage;
-use crate::access::cluster::env_var;
+use crate::access::key_files::variable_identities;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
@@ -64,6 +64,5 @@ pub fn is_encrypted(context: &Context, source: &Path, store: &StorageOptions) ->
 pub(crate) fn configured_identities(context: &Context) -> Vec<PathBuf> {
     let archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
     let files = archives.flat_map(|archive| &archive.identities).filter(|file| file.exists());
-    let from_environment = env_var("REKINDLE_IDENTITY");
-    files.cloned().chain(from_environment.iter().flat_map(std::env::split_paths)).collect()
+    files.cloned().chain(variable_identities()).collect()
 }

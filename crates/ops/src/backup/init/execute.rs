@@ -2,10 +2,11 @@
 
 use super::SetupOptions;
 use super::files::{PlannedFile, create_directory};
-use super::plan::{SetupPlan, directory_of, read_key};
+use super::plan::{SetupPlan, directory_of};
 use super::storage::NETWORK_VARIABLES;
 use crate::access::cluster::env_var;
 use crate::access::expiry::warn_of_expiry;
+use crate::access::key_files::read_identities;
 use crate::access::storage_check::check_for_archive;
 use crate::backup::host_files::{check_configured, gap_advice, local_hostname};
 use crate::local_etcd::{LOCAL_ETCD_VAR, NO_SEARCH};
@@ -153,7 +154,7 @@ fn create_archive(
     };
     let archive = Archive::init(store, now(), &protection)?;
     for file in &plan.keys {
-        archive.clone().with_identities(&read_key(&file.path)?)?;
+        archive.clone().with_identities(&read_identities(&file.path)?)?;
     }
     Ok(archive)
 }

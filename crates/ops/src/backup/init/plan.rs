@@ -10,7 +10,7 @@ use crate::access::agent::AgentWriter;
 use crate::access::cluster::env_var;
 use crate::access::expiry::warn_of_expiry;
 use crate::access::host_pins::with_agent_remedy;
-use crate::access::key_files::load_identities;
+use crate::access::key_files::read_identities;
 use crate::access::key_pin::KeyPin;
 use crate::access::spool::warn_if_on_etcd_disk;
 use crate::access::storage_check::ensure_empty;
@@ -18,7 +18,7 @@ use crate::backup::host_files::{has_etcd_files, needed_files};
 use crate::backup::preflight::{check_dashboard, check_etcd};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::options::{ReadKeyOptions, StorageOptions};
+use crate::runtime::options::StorageOptions;
 use rekindle_archive::{Archive, Error, Expiry, Identity, Location, Recipient, Store};
 use rekindle_config::{Cluster, Config, EffectiveRetention};
 use rekindle_os::advice;
@@ -191,7 +191,7 @@ impl SetupPlan {
                 PlannedFile::new(path, purpose, PRIVATE_MODE, new.file_text().as_bytes());
             let mut keys = vec![new];
             if file.path.exists() {
-                keys = read_key(&file.path)?;
+                keys = read_identities(&file.path)?;
                 file = file.into_existing();
             }
             self.recipients.extend(keys.iter().map(Identity::public));
@@ -226,7 +226,7 @@ impl SetupPlan {
         if !path.exists() {
             return Err(foreign());
         }
-        let opened = match archive.clone().with_identities(&read_key(&path)?) {
+        let opened = match archive.clone().with_identities(&read_identities(&path)?) {
             Err(Error::WrongIdentity { .. }) => return Err(foreign()),
             opened => opened?,
         };
@@ -285,10 +285,6 @@ pub(super) fn directory_of(location: &Location) -> Option<&Path> {
         Location::Directory(path) => Some(path),
         Location::Bucket { .. } => None,
     }
-}
-
-pub(super) fn read_key(path: &Path) -> Result<Vec<Identity>, Failure> {
-    load_identities("", &ReadKeyOptions::default(), vec![path.to_owned()])
 }
 
 /// Renders and validates the configuration. An existing file is kept if it has the same settings, and refused otherwise.

@@ -4,13 +4,13 @@ use super::CheckSuccess;
 use crate::access::agent::AgentWriter;
 use crate::access::archive::open_configured;
 use crate::access::host_pins::with_agent_remedy;
-use crate::access::key_files::{load_identities, with_signing_key};
+use crate::access::key_files::{read_identity_files, with_signing_key};
 use crate::access::key_pin::KeyPin;
 use crate::access::storage_check::{ensure_can_coordinate, ensure_writes_are_conditional};
 use crate::access::store;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::options::{ReadKeyOptions, WriteKeyOptions};
+use crate::runtime::options::WriteKeyOptions;
 use crate::runtime::time::now;
 use rekindle_archive::{Archive, Location, Store, StoreError};
 use rekindle_config::{Snapshots, fill_pattern};
@@ -121,12 +121,7 @@ pub(super) fn check_archive(
     } else if settings.identities.is_empty() {
         "encrypted; this host has no private key"
     } else {
-        let files = settings.identities.clone();
-        archive.with_identities(&load_identities(
-            &settings.place,
-            &ReadKeyOptions::default(),
-            files,
-        )?)?;
+        archive.with_identities(&read_identity_files(&settings.identities)?)?;
         "encrypted; the configured private key matches"
     };
     let detail = format!("{} is writable and {encryption}", settings.place);
