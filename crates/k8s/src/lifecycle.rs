@@ -96,16 +96,53 @@ pub fn is_derived(object: &Object) -> bool {
             SETTINGS.iter().all(|pointer| object.value.pointer(pointer).is_none())
         }
         ("ConfigMap", "kube-root-ca.crt") => true,
-        ("Service", "kubernetes") => object.namespace() == Some("default"),
-        ("Endpoints", _) => {
-            annotation("endpoints.kubernetes.io/last-change-trigger-time").is_some()
+        ("Service" | "Endpoints" | "EndpointSlice", "kubernetes")
+            if object.namespace() == Some("default") =>
+        {
+            true
         }
+        ("Endpoints", _) => are_endpoints_derived(object),
         ("APIService", _) => object.label("kube-aggregator.kubernetes.io/automanaged").is_some(),
         ("IPAddress", _) => object.label(MANAGER_LABEL) == Some(MANAGER),
         ("FlowSchema" | "PriorityLevelConfiguration", _) => {
             annotation("apf.kubernetes.io/autoupdate-spec").is_some_and(|it| it == "true")
         }
         (kind, _) => MADE.contains(&kind) && object.owners().iter().any(is_maker),
+    }
+}
+
+/// Whether a controller writes these Endpoints. They have no owner, only Kubernetes 1.33 and later label them, and
+/// the controller removes its annotation when a pod is deleted. A user's copy keeps both marks.
+fn are_endpoints_derived(object: &Object) -> bool {
+    /// The annotations of the controller, and of a leader election that uses the object as its lock.
+    const MARKS: [&str; 2] = [
+        "endpoints.kubernetes.io/last-change-trigger-time",
+        "control-plane.alpha.kubernetes.io/leader",
+    ];
+    fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+        value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    }
+    let managers = items(&object.value, "/metadata/managedFields");
+    let writer = managers.iter().find(|entry| entry.pointer("/fieldsV1/f:subsets").is_some());
+    let annotations = object.value.pointer("/metadata/annotations");
+    let mut addresses = items(&object.value, "/subsets").iter().flat_map(|subset| {
+        items(subset, "/addresses").iter().chain(items(subset, "/notReadyAddresses"))
+    });
+    match writer.or(managers.first()).and_then(|entry| entry["manager"].as_str()) {
+        Some("kube-controller-manager") => true,
+        Some(name) if name.starts_with("kubectl") => false,
+        // A distribution can run the controller under its own name.
+        _ => {
+            object.label("endpoints.kubernetes.io/managed-by") == Some("endpoint-controller")
+                || annotations.map_or_else(
+                    || {
+                        addresses.all(|address| {
+                            address.pointer("/targetRef/kind").is_some_and(|kind| kind == "Pod")
+                        })
+                    },
+                    |all| MARKS.iter().any(|mark| all.get(mark).is_some()),
+                )
+        }
     }
 }
 
@@ -190,6 +227,35 @@ mod tests {
         assert!(is_left_to_controller(&name("volumeattachments/a"), None));
         assert!(!is_left_to_controller(&name("longhorn.io/volumeattachments/n/a"), None));
         assert!(is_routine(&name("jobs/n/a")) && !is_routine(&name("batch.volcano.sh/jobs/n/a")));
+    }
+
+    #[test]
+    fn endpoints_are_derived_unless_a_user_wrote_them() {
+        let (pod, outside) = (json!({"targetRef": {"kind": "Pod"}}), json!({"ip": "192.0.2.1"}));
+        let label =
+            json!({"labels": {"endpoints.kubernetes.io/managed-by": "endpoint-controller"}});
+        let annotated = |name: &str| json!({"annotations": {name: "x"}});
+        for (manager, mut metadata, address, expected) in [
+            ("kube-controller-manager", annotated("note"), &pod, true),
+            ("k3s", json!({}), &pod, true),
+            ("k3s", label.clone(), &outside, true),
+            ("k3s", json!({"name": "kubernetes", "namespace": "default"}), &outside, true),
+            ("nfs", annotated("control-plane.alpha.kubernetes.io/leader"), &outside, true),
+            ("kubectl-edit", label, &outside, false),
+            ("terraform", json!({}), &outside, false),
+            ("Patroni", annotated("leader"), &pod, false),
+        ] {
+            metadata["managedFields"] =
+                json!([{"manager": manager, "fieldsV1": {"f:subsets": {}}}]);
+            let value = json!({"metadata": metadata, "subsets": [{"addresses": [address]}]});
+            let object = Object {
+                api_version: "v1".into(),
+                kind: "Endpoints".into(),
+                value,
+                is_whole: true,
+            };
+            assert_eq!(is_derived(&object), expected, "{object:?}");
+        }
     }
 
     #[test]
