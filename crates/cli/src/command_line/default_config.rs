@@ -44,7 +44,7 @@ const ETCDCTL_VARIABLES: [&str; 4] = ["ENDPOINTS", "CACERT", "CERT", "USER"];
 pub(super) const CERTIFICATE_FLAGS: [&str; 3] = ["cacert", "cert", "key"];
 /// The usual endings of a snapshot's file name.
 const SNAPSHOT_SUFFIXES: [&str; 6] = [".age", ".db", ".gz", ".snap", ".snapshot", ".zip"];
-/// Other variables that a configuration would override.
+/// Other variables that may be meant for another cluster.
 const VARIABLES: [&str; 2] = [LOCAL_ETCD_VAR, "REKINDLE_IDENTITY"];
 
 /// The files in which this host's agent may have its configuration. Unit tests must not depend on those.
