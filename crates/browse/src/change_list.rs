@@ -65,8 +65,45 @@ pub struct ChangeList<'a> {
     pub routine: BTreeMap<String, u64>,
 }
 
-fn is_managed(name: &ObjectKey, object: &Object) -> bool {
-    is_derived(object) || is_left_to_controller(name, Some(object))
+/// Whether a controller would overwrite a revert of the object.
+pub(crate) fn is_managed(name: &ObjectKey, object: &Object) -> bool {
+    is_derived(object)
+        || is_left_to_controller(name, Some(object))
+        || (is_routine(name) && object.owners().iter().any(|owner| owner.is_controller))
+}
+
+/// What a write has changed in an existing object.
+pub(crate) enum Update {
+    /// Only the status, or the progress of its deletion.
+    Status,
+    /// Also metadata that a controller keeps.
+    Bookkeeping,
+    /// The object was marked for deletion.
+    Terminating,
+    /// Other fields, with their paths. `is_by_client` is false if all belong to controllers.
+    Fields { paths: Vec<String>, is_by_client: bool },
+}
+
+impl Update {
+    pub(crate) fn between(before: &Object, after: &Object) -> Self {
+        if after.is_terminating() {
+            return if before.is_terminating() { Self::Status } else { Self::Terminating };
+        }
+        let Some(is_by_client) = Revert::default().concerns(before, after) else {
+            return Self::Status;
+        };
+        let [before, after] = [before, after].map(without_server_fields);
+        let paths = object_changes(&before, &after, Secrets::Hidden).into_iter().map(|it| it.path);
+        let paths = Vec::from_iter(paths.filter(|path| {
+            !path.starts_with("status") && !path.contains("last-applied-configuration")
+        }));
+        let is_renewal = after.kind == "Lease" && paths == ["spec.renewTime"];
+        // A script that has once written a status looks like a controller.
+        if is_renewal || (!is_by_client && paths.iter().all(|path| path.starts_with("metadata"))) {
+            return Self::Bookkeeping;
+        }
+        Self::Fields { paths, is_by_client }
+    }
 }
 
 impl<'a> ChangeList<'a> {
@@ -74,8 +111,13 @@ impl<'a> ChangeList<'a> {
     pub fn needs_earlier_value(decoder: &Decoder, first: &KeyValue<'_>) -> bool {
         // A tombstone has version 0.
         decoder.key(first.key).map_or(first.version == 0, |name| {
-            let is_counted =
-                || decoder.decode(first.key, first.value, 0).is_ok_and(|it| is_managed(&name, &it));
+            // Hand-written Endpoints that were emptied look like those of a controller.
+            let is_counted = || {
+                name.resource != "endpoints"
+                    && decoder
+                        .decode(first.key, first.value, 0)
+                        .is_ok_and(|it| is_managed(&name, &it))
+            };
             !(first.version == 1 || is_transient(&name) || (is_routine(&name) && is_counted()))
         })
     }
@@ -147,37 +189,21 @@ impl<'a> ChangeList<'a> {
         if versions.peek().is_some() && versions.all(|it| is_managed(name, it)) {
             return Some(name.resource.clone());
         }
-        let is_terminating = |object: &Option<Object>| object.as_ref().map(Object::is_terminating);
-        match (is_terminating(&before), is_terminating(&after)) {
-            (Some(true), None | Some(true)) => return Some("status".to_owned()),
-            (_, Some(true)) => {
-                change.action = ChangeAction::Deleted;
-                return None;
+        let Some(after) = after else {
+            return before.is_some_and(|it| it.is_terminating()).then(|| "status".to_owned());
+        };
+        match before.as_ref().map(|before| (before, Update::between(before, &after))) {
+            Some((_, Update::Status)) => return Some("status".to_owned()),
+            Some((_, Update::Bookkeeping)) => return Some("by controllers".to_owned()),
+            Some((before, Update::Fields { paths, .. })) => {
+                change.managers = writers_between(before, &after);
+                change.fields = paths;
             }
+            _ if after.is_terminating() => change.action = ChangeAction::Deleted,
+            _ if kv.version == 1 => change.managers = field_managers(&after, ""),
             _ => {}
         }
-        let after = after?;
-        let Some(before) = before else {
-            change
-                .managers
-                .extend(field_managers(&after, "").into_iter().filter(|_| kv.version == 1));
-            return None;
-        };
-        let Some(is_by_client) = Revert::default().concerns(&before, &after) else {
-            return Some("status".to_owned());
-        };
-        change.managers = writers_between(&before, &after);
-        let [before, after] = [&before, &after].map(without_server_fields);
-        let paths = object_changes(&before, &after, Secrets::Hidden).into_iter().map(|it| it.path);
-        change.fields = paths
-            .filter(|path| {
-                !path.starts_with("status") && !path.contains("last-applied-configuration")
-            })
-            .collect();
-        // A script that has once written a status looks like a controller.
-        let is_routine =
-            !is_by_client && change.fields.iter().all(|path| path.starts_with("metadata"));
-        is_routine.then(|| "by controllers".to_owned())
+        None
     }
 
     /// Sorts the changes, and finds the short-lived keys that were created just before the period.

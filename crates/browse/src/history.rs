@@ -1,7 +1,9 @@
 //! All versions of a key.
 
+use crate::change_list::{Update, is_managed};
 use crate::keyspace::Entry;
 use rekindle_etcd::{KeyValue, RecordKey};
+use rekindle_k8s::{Decoder, is_left_to_controller, is_transient};
 use std::collections::BTreeMap;
 
 /// One version of a key.
@@ -11,6 +13,68 @@ pub struct KeyVersion {
     pub record_key: RecordKey,
     /// The written value and its metadata, or `None` if the key was deleted.
     pub entry: Option<Entry>,
+}
+
+/// What a version means for a user who looks for a bad change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VersionKind {
+    /// Only an object's status or a controller's metadata has changed.
+    Bookkeeping,
+    /// Nothing has changed that a revert would touch.
+    Automatic,
+    /// A client has changed the value.
+    Edit,
+    /// The object was marked for deletion.
+    Terminating,
+    /// The key was deleted.
+    Deletion,
+    /// The key was created, is not worth restoring, or cannot be compared with its previous version.
+    Irreversible,
+}
+
+impl KeyVersion {
+    /// Classifies this version of `key`. `before` is the previous version that is known.
+    pub fn kind(&self, before: Option<&Self>, key: &[u8], decoder: &Decoder) -> VersionKind {
+        let Some(before) = before.and_then(|it| it.entry.as_ref()) else {
+            return VersionKind::Irreversible;
+        };
+        let Some(name) = decoder.key(key) else {
+            return match &self.entry {
+                _ if before.lease != 0 || decoder.is_internal(key) => VersionKind::Irreversible,
+                None => VersionKind::Deletion,
+                Some(entry) if entry.version == 1 => VersionKind::Irreversible,
+                Some(entry) if entry.value == before.value => VersionKind::Automatic,
+                Some(_) => VersionKind::Edit,
+            };
+        };
+        let decode = |entry: &Entry| decoder.decode(key, entry.value.as_deref()?, 0).ok();
+        let earlier = decode(before);
+        let deletion = if is_transient(&name) || is_left_to_controller(&name, earlier.as_ref()) {
+            VersionKind::Irreversible
+        } else if self.entry.is_some() {
+            VersionKind::Terminating
+        } else {
+            VersionKind::Deletion
+        };
+        let Some(entry) = &self.entry else { return deletion };
+        // A field that is not decoded may have changed too.
+        let objects = earlier.zip(decode(entry)).filter(|(one, other)| {
+            one.is_whole && other.is_whole && entry.create_revision == before.create_revision
+        });
+        let Some((earlier, later)) = objects else { return VersionKind::Irreversible };
+        let is_left =
+            is_transient(&name) || [&earlier, &later].iter().all(|it| is_managed(&name, it));
+        match Update::between(&earlier, &later) {
+            // An undo has ended the deletion.
+            _ if earlier.is_terminating() && !later.is_terminating() => VersionKind::Irreversible,
+            Update::Terminating => deletion,
+            Update::Status | Update::Bookkeeping if entry.version.abs_diff(before.version) == 1 => {
+                VersionKind::Bookkeeping
+            }
+            Update::Fields { is_by_client: true, .. } if !is_left => VersionKind::Edit,
+            _ => VersionKind::Automatic,
+        }
+    }
 }
 
 /// Collects the versions of one key. Records may arrive in any order and more than once.

@@ -53,7 +53,7 @@ pub use compare::{Comparison, DifferingKeys, DigestSeed};
 pub use consequences::{LaterChange, describe_consequences, is_mostly_deleted, resource_noun};
 pub use differences::{ChangeKind, DiffTotals, Difference, Differences, KeyMetadata, RevisionDiff};
 pub use group::{KeyGroup, KeyGrouper};
-pub use history::{KeyHistory, KeyVersion};
+pub use history::{KeyHistory, KeyVersion, VersionKind};
 pub use key_filter::KeyFilter;
 pub use keyspace::{Entry, Keyspace};
 pub use labels::{InvalidSelector, LabelSelector};

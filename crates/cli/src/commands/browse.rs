@@ -38,6 +38,8 @@ pub(crate) struct GetArgs {
 
 /// Show every version of a key, or everything that changed in a period.
 ///
+/// The table folds an object's status updates into one line. The other formats list them all.
+///
 /// Each time is when continuous backup received the change. For a change that was not received
 /// live, the time is an estimate ("about") or an upper bound ("before"). A snapshot or a stopped
 /// member has only the versions that were not compacted, and no times.

@@ -380,6 +380,86 @@ fn keys_that_were_created_or_deleted_in_the_period_return_to_their_good_values()
     assert_eq!(scene.get("/app/"), "good\ngood\ngood", "{listed}");
 }
 
+/// The table does not grow with an object's status updates, and its last line reverts the latest real change.
+#[test]
+fn the_history_of_a_key_folds_status_updates_and_ends_with_the_revert() {
+    let scene = Scene::new("/registry");
+    let archive = scene.place.archive();
+    let history = |more: &[&str]| {
+        scene.place.wait_until_it_has(put(&scene.cluster, "mark", "1"));
+        done([&["history", archive.to_str().unwrap()], more].concat())
+    };
+    let revert = |table: &str, more: &[&str]| {
+        let command = table.lines().last().unwrap().split_whitespace().skip(1);
+        let words = command.chain(more.iter().copied());
+        done(words.chain(["--yes", "--endpoints", &endpoints(&scene.cluster)]));
+    };
+    let (path, web) = ("deployments/shop/web", ["deploy/web", "-n=shop"]);
+    let write = |image: &str, status: u8| {
+        let more = json!({"spec": {"image": image}, "status": {"replicas": status}});
+        scene.put(path, "Deployment", "1", &more);
+    };
+    let image = || serde_json::from_str::<Value>(&scene.get(path)).unwrap()["spec"]["image"].take();
+    for (image, status) in [("old", 0), ("good", 0), ("good", 1), ("bad", 1), ("bad", 2)] {
+        write(image, status);
+    }
+    let short = history(&web);
+    (3..9).for_each(|status| write("bad", status));
+    assert_eq!(history(&web).lines().count(), short.lines().count(), "{short}");
+    let all: Value = serde_json::from_str(&history(&["deploy/web", "-n=shop", "-w=json"])).unwrap();
+    assert_eq!(all["versions"].as_array().unwrap().len(), 11);
+    assert_eq!(history(&["deploy/web", "-n=shop", "-w=simple"]).lines().count(), 11);
+
+    // Without an API server, only the whole value of the change can be reverted.
+    write("bad", 1);
+    revert(&history(&web), &["--as=raw"]);
+    assert_eq!(image(), "good");
+    scene.delete(&[path]);
+    revert(&history(&web), &[]);
+    assert_eq!(image(), "good");
+    let marked = json!({"metadata": {"deletionTimestamp": "2026-11-20T10:00:00Z"}});
+    scene.put(path, "Deployment", "1", &marked);
+    revert(&history(&web), &[]);
+    assert_eq!(image(), "good");
+
+    for value in ["good", "bad", "bad"] {
+        put(&scene.cluster, "/app/a", value);
+    }
+    revert(&history(&["/app/a"]), &[]);
+    put(&scene.cluster, "/app/ab", "unwanted");
+    scene.cluster.etcdctl(["del", "--prefix", "/app/a"]);
+    revert(&history(&["/app/a"]), &[]);
+    assert_eq!(scene.get("/app/"), "good");
+}
+
+#[test]
+fn only_hand_written_endpoints_are_in_the_commands_of_a_period() {
+    let scene = Scene::new("/registry");
+    let write = |name: &str, more: &Value| {
+        scene.put(&format!("services/endpoints/shop/{name}"), "Endpoints", name, more);
+    };
+    let with_address = |address: Value| json!({"subsets": [{"addresses": [address]}]});
+    let slice = |address: &str| {
+        let owner = json!({"apiVersion": "a/v1", "kind": "Mesh", "name": "m", "uid": "m", "controller": true});
+        let more = json!({"metadata": {"ownerReferences": [owner]}, "endpoints": [address]});
+        scene.put("endpointslices/shop/mesh", "EndpointSlice", "mesh", &more);
+    };
+    write("pods", &with_address(json!({"ip": "192.0.2.1", "targetRef": {"kind": "Pod"}})));
+    write("manual", &with_address(json!({"ip": "192.0.2.2"})));
+    slice("192.0.2.3");
+    let since = put(&scene.cluster, "mark", "1").to_string();
+    write("pods", &json!({}));
+    write("manual", &json!({}));
+    slice("192.0.2.4");
+    scene.place.wait_until_it_has(put(&scene.cluster, "mark", "2"));
+    let archive = scene.place.archive();
+    let listed =
+        done(["history", archive.to_str().unwrap(), "-n=shop", "--since", &since, "-w=json"]);
+    let listed: Value = serde_json::from_str(&listed).unwrap();
+    assert_eq!(listed["changes"].as_array().unwrap().len(), 1, "{listed:#}");
+    assert_eq!(listed["commands"][0].as_array().unwrap().last().unwrap(), "endpoints/manual");
+}
+
 #[test]
 fn a_long_plan_names_the_oldest_deletions_and_those_that_grant_access() {
     let scene = Scene::new("/registry");

@@ -5,6 +5,7 @@ use super::lines::LineWriter;
 use super::objects::{self, KubernetesOptions};
 use super::open::{BrowseOptions, BrowseSource};
 use super::render::{change_json, format_change, format_lease, to_json};
+use super::reverts::SingleChange;
 use super::suggest::{SourceCommands, with_key};
 use super::typed_key::TypedKey;
 use crate::runtime::context::Context;
@@ -19,7 +20,7 @@ use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{HistoryReader, LogRange, WriteTime};
 use rekindle_browse::{
-    FieldChange, KeyHistory, KeyVersion, StoredValue, printable, printable_json,
+    FieldChange, KeyHistory, KeyVersion, StoredValue, VersionKind, printable, printable_json,
 };
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, Resource};
@@ -147,7 +148,14 @@ pub fn run(
     let what = format!("no versions of {} found", printable(&key));
     let missing = key_history.versions.is_empty().then(|| Failure::new(Code::NotFound, what));
     key_history.check_found(context, options, missing)?;
-    ignore_early_stop(print_history(options, &decoder, &key, &key_history, format, lines))?;
+    ignore_early_stop(print_history(
+        (context, options),
+        &decoder,
+        &key,
+        &key_history,
+        format,
+        lines,
+    ))?;
     key_history.finish(context, options)
 }
 
@@ -345,6 +353,10 @@ impl HistoryReport {
         )
     }
 
+    fn time_of(&self, version: &KeyVersion) -> Option<WriteTime> {
+        self.times.get(&version.record_key).copied()
+    }
+
     /// The gap that contains a revision.
     pub(super) fn gap_at(&self, revision: Revision) -> Option<&LogRange> {
         self.gaps.iter().find(|gap| (gap.first..=gap.last).contains(&revision))
@@ -437,49 +449,112 @@ fn field_changes(
 }
 
 fn print_history(
-    options: &HistoryOptions,
+    (context, options): (&Context, &HistoryOptions),
     decoder: &Decoder,
     key: &[u8],
     key_history: &HistoryReport,
     format: Format,
     lines: &mut LineWriter,
 ) -> Result<(), Halt> {
-    if format == Format::Table {
-        lines.write_line(&format_row("REVISION", "TIME", "VERSION", "SIZE", "LEASE", "CHANGE"))?;
-    }
-    let (mut before, mut json) = (None, Vec::new());
-    let mut gaps = key_history.gaps.iter().filter(|_| format == Format::Table).peekable();
-    let gap_row =
-        |gap: &LogRange| format_row("-", "-", "-", "-", "-", &format!("gap: {}", format_gap(gap)));
-    for version in &key_history.versions {
-        while let Some(gap) = gaps.next_if(|gap| gap.first <= version.record_key.revision) {
-            lines.write_line(&gap_row(gap))?;
-        }
-        let when = key_history.times.get(&version.record_key).copied();
-        let found = || field_changes((options, decoder), key, before, version);
-        match format {
-            Format::Table => print_version_rows(lines, before, version, when, &found())?,
-            Format::Json => json.push(version_json(version, when, &found())),
-            Format::Fields => lines.write(format_fields(version, when).as_bytes())?,
-            Format::Simple => {
-                let bytes =
-                    version.entry.as_ref().map_or("deleted".to_owned(), |it| it.bytes.to_string());
-                lines.write_line(&format!(
-                    "{}, {}, {bytes}",
-                    version.record_key.revision,
-                    format_when(when)
-                ))?;
+    let changes = |before, version| field_changes((options, decoder), key, before, version);
+    let versions = &key_history.versions;
+    let steps = std::iter::once(None).chain(versions.iter().map(Some)).zip(versions);
+    match format {
+        Format::Table => {
+            let rows = Vec::from_iter(steps.map(|(before, version)| TableRow {
+                before,
+                version,
+                kind: version.kind(before, key, decoder),
+                when: key_history.time_of(version),
+            }));
+            print_table(&rows, &key_history.gaps, |row| changes(row.before, row.version), lines)?;
+            let is_real = |row: &&TableRow<'_>| {
+                !matches!(row.kind, VersionKind::Bookkeeping | VersionKind::Automatic)
+            };
+            // Only the versions of an archive have times.
+            if let Some(&TableRow { version, kind, when: Some(time), .. }) =
+                rows.iter().rfind(is_real)
+            {
+                let revision = version.record_key.revision;
+                let change = SingleChange { key, name: decoder.key(key), kind, revision, time };
+                if let Some(command) = change.revert(key_history, &options.commands(context)) {
+                    let command = context.shorten(&command);
+                    lines.write_line(&format!(
+                        "\nRevert the change at revision {revision}:\n  {command}"
+                    ))?;
+                }
             }
         }
-        before = Some(version);
-    }
-    gaps.try_for_each(|gap| lines.write_line(&gap_row(gap)))?;
-    if format == Format::Json {
-        let history =
-            History { key: printable(key), versions: json, coverage: key_history.coverage() };
-        lines.write_line(&printable_json(&to_json(&history)))?;
+        Format::Json => {
+            let versions = steps.map(|(before, version)| {
+                version_json(version, key_history.time_of(version), &changes(before, version))
+            });
+            let (versions, coverage) = (versions.collect(), key_history.coverage());
+            let history = History { key: printable(key), versions, coverage };
+            lines.write_line(&printable_json(&to_json(&history)))?;
+        }
+        Format::Fields => {
+            for version in versions {
+                lines.write(format_fields(version, key_history.time_of(version)).as_bytes())?;
+            }
+        }
+        Format::Simple => {
+            for version in versions {
+                let bytes =
+                    version.entry.as_ref().map_or("deleted".to_owned(), |it| it.bytes.to_string());
+                let time = format_when(key_history.time_of(version));
+                lines.write_line(&format!("{}, {time}, {bytes}", version.record_key.revision))?;
+            }
+        }
     }
     lines.flush()
+}
+
+/// A version as the table shows it.
+struct TableRow<'a> {
+    before: Option<&'a KeyVersion>,
+    version: &'a KeyVersion,
+    kind: VersionKind,
+    when: Option<WriteTime>,
+}
+
+/// Prints the versions and the gaps. Each run of bookkeeping between two gaps is one line.
+fn print_table<'a>(
+    rows: &[TableRow<'a>],
+    gaps: &[LogRange],
+    changes: impl Fn(&TableRow<'a>) -> Vec<FieldChange>,
+    lines: &mut LineWriter,
+) -> Result<(), Halt> {
+    lines.write_line(&format_row("REVISION", "TIME", "VERSION", "SIZE", "LEASE", "CHANGE"))?;
+    let revision = |row: &TableRow<'_>| row.version.record_key.revision;
+    let is_folded = |row: &TableRow<'_>| row.kind == VersionKind::Bookkeeping;
+    let gaps_until = |row: &TableRow<'_>| gaps.partition_point(|gap| gap.first <= revision(row));
+    let gap_row =
+        |gap: &LogRange| format_row("-", "-", "-", "-", "-", &format!("gap: {}", format_gap(gap)));
+    let mut unprinted = gaps.iter().peekable();
+    for run in rows.chunk_by(|one, next| {
+        is_folded(one) && is_folded(next) && gaps_until(one) == gaps_until(next)
+    }) {
+        let (first, last) = (&run[0], &run[run.len() - 1]);
+        while let Some(gap) = unprinted.next_if(|gap| gap.first <= revision(first)) {
+            lines.write_line(&gap_row(gap))?;
+        }
+        if is_folded(first) {
+            let mut what = count(run.len(), "status update");
+            what.extend((run.len() > 1).then(|| format!(", up to revision {}", revision(last))));
+            let (revision, time) = (revision(first).to_string(), format_when(first.when));
+            lines.write_line(&format_row(&revision, &time, "-", "-", "-", &what))?;
+        } else {
+            print_version_rows(lines, first, &changes(first))?;
+        }
+    }
+    unprinted.try_for_each(|gap| lines.write_line(&gap_row(gap)))?;
+    if rows.iter().any(is_folded) {
+        lines.write_line(
+            "Status updates include the metadata that controllers set. Use -w json to see them.",
+        )?;
+    }
+    Ok(())
 }
 
 fn format_row(
@@ -504,9 +579,7 @@ pub(super) fn format_when(when: Option<WriteTime>) -> String {
 
 fn print_version_rows(
     lines: &mut LineWriter,
-    before: Option<&KeyVersion>,
-    version: &KeyVersion,
-    when: Option<WriteTime>,
+    &TableRow { before, version, when, .. }: &TableRow<'_>,
     changes: &[FieldChange],
 ) -> Result<(), Halt> {
     let (revision, time) = (version.record_key.revision.to_string(), format_when(when));

@@ -1,15 +1,16 @@
-//! The commands that revert what `history --since` lists. They select as little else as they can.
+//! The commands that revert what `history` lists. They select as little else as they can.
 
 use super::history::{HistoryOptions, HistoryReport};
-use super::suggest::with_key;
+use super::suggest::{SourceCommands, with_key};
 use super::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::time::format_time;
+use rekindle_archive::WriteTime;
 use rekindle_archive::format::header::Moment;
 use rekindle_browse::undo::kind_of;
-use rekindle_browse::{ChangeAction, ChangeList, ListedChange, printable};
+use rekindle_browse::{ChangeAction, ChangeList, ListedChange, VersionKind, printable};
 use rekindle_etcd::Revision;
-use rekindle_k8s::is_routine;
+use rekindle_k8s::{ObjectKey, is_routine};
 use rekindle_os::command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +35,66 @@ pub(super) struct RevertCommands {
     pub omitted: Vec<ListedChange>,
 }
 
+/// One version of a key.
+pub(super) struct SingleChange<'a> {
+    pub key: &'a [u8],
+    /// The object that the key names.
+    pub name: Option<ObjectKey>,
+    pub kind: VersionKind,
+    pub revision: Revision,
+    pub time: WriteTime,
+}
+
+impl SingleChange<'_> {
+    /// The command that reverts this change, if one does.
+    pub(super) fn revert(
+        &self,
+        coverage: &HistoryReport,
+        source: &SourceCommands,
+    ) -> Option<ShellCommand> {
+        let command = match (self.kind, &self.name) {
+            (VersionKind::Deletion | VersionKind::Terminating, Some(_)) => {
+                ShellCommand::rekindle("undo")
+                    .location(coverage.source())
+                    .flag("--until", format_time(self.time.moment()))
+                    .arg("--whole-burst")
+                    .args(
+                        (self.kind == VersionKind::Terminating).then_some("--include-terminating"),
+                    )
+            }
+            // `undo` selects other keys only by a prefix, which could match more than this one.
+            (VersionKind::Deletion | VersionKind::Edit, _) => {
+                let gap = coverage.gap_at(self.revision);
+                let until = gap.map_or(Some(self.revision), |gap| gap.last.later(1))?;
+                put_back_period(coverage, self.revision, until)?
+            }
+            _ => return None,
+        };
+        let command = source.with_decoding(command);
+        Some(match &self.name {
+            Some(name) => command
+                .optional_flag("--namespace", name.namespace.as_ref())
+                .location(object_argument(name)),
+            None => with_key(command.flag("--as", "raw"), printable(self.key)),
+        })
+    }
+}
+
+/// A `put-back`, still without its selection, that reverts the revisions from `first` to `last`.
+fn put_back_period(
+    coverage: &HistoryReport,
+    first: Revision,
+    last: Revision,
+) -> Option<ShellCommand> {
+    let before = coverage.source_at(Revision::new(first.get() - 1)?)?;
+    Some(ShellCommand::rekindle("put-back").location(before).flag("--until", last))
+}
+
+fn object_argument(name: &ObjectKey) -> String {
+    let group = name.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+    format!("{}{group}/{}", name.resource, name.name)
+}
+
 impl Reverts<'_> {
     /// `undo` comes first, because it keeps the UIDs of deleted objects.
     pub(super) fn commands(&self, context: &Context, list: &ChangeList<'_>) -> RevertCommands {
@@ -56,10 +117,7 @@ impl Reverts<'_> {
         }
         let source = self.options.commands(context);
         let put_back = |changes: &[&ListedChange], until: Revision| {
-            let before =
-                self.coverage.source_at(Revision::new(changes.first()?.revision.get() - 1)?)?;
-            let command =
-                ShellCommand::rekindle("put-back").location(before).flag("--until", until);
+            let command = put_back_period(self.coverage, changes.first()?.revision, until)?;
             let command = source.with_decoding(command);
             Some(if changes.first()?.name.is_some() {
                 self.for_objects(command, changes)
@@ -100,9 +158,7 @@ impl Reverts<'_> {
         let HistoryOptions { namespace, key, .. } = self.options;
         let mut names = BTreeMap::<_, BTreeSet<_>>::new();
         for name in changes.iter().flat_map(|change| &change.name) {
-            let group = name.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
-            let object = format!("{}{group}/{}", name.resource, name.name);
-            names.entry(name.namespace.as_ref()).or_default().insert(object);
+            names.entry(name.namespace.as_ref()).or_default().insert(object_argument(name));
         }
         if names.len() <= COMMANDS_MAX && names.values().all(|own| own.len() <= NAMES_MAX) {
             let named = names.into_iter().map(|(namespace, objects)| {

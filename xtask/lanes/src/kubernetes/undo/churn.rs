@@ -72,6 +72,15 @@ impl Scene<'_> {
         let reverted = self.rekindle(0, &format!("{revert} --yes"))?;
         ensure!(reverted.contains("restored 2 of 2"), "{reverted}");
 
+        self.kubectl("-n office set image deployment/web good=worse")?;
+        self.wait_for_archive()?;
+        let versions =
+            self.rekindle(0, "history archive deploy/web -n office --identity key.txt")?;
+        let revert = words(versions.lines().last().context("no command")?)?;
+        self.rekindle(0, &format!("{revert} --yes"))?;
+        let image = self.kubectl("-n office get deployment web -o jsonpath={..image}")?;
+        ensure!(image.trim() == "good", "the image is {image} after the command of {versions}");
+
         self.kubectl("-n office delete configmap settings")?;
         print!("{}", self.rekindle(0, "undo archive --identity key.txt --dry-run")?);
         let undone = self.rekindle(0, "undo archive --identity key.txt -n office --yes")?;
