@@ -243,6 +243,7 @@ mod tests {
                 );
             }
         }
+        assert!(check_credential("AWS_SESSION_TOKEN", "canary ").is_ok());
         // Neither a value that is parsed nor another provider's variable stops a backup.
         let harmless =
             [account, ("AZURE_STORAGE_SAS_TOKEN", "sig=a\n"), ("AWS_ACCESS_KEY_ID", "a ")];

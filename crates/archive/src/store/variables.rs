@@ -38,6 +38,9 @@ pub fn check_credential(name: &str, value: &str) -> Result<(), String> {
     const TRIMMED: [&str; 3] = ["_SAS_", "_SERVICE_ACCOUNT_KEY", "_AUTHORIZATION_TOKEN"];
     let is_used_verbatim = CREDENTIALS.iter().any(|end| name.ends_with(end))
         && !TRIMMED.iter().any(|part| name.contains(part));
+    // HTTP ignores the spaces around a header's value.
+    let is_header = name.ends_with("_TOKEN") || name.ends_with("_KMS_KEY_ID");
+    let value = if is_header { value.trim_matches([' ', '\t']) } else { value };
     if !is_used_verbatim || value.trim() == value {
         return Ok(());
     }
