@@ -3,6 +3,7 @@
 use super::table::{ArchiveArgument, Row, Trait};
 use super::tokens::Invocation;
 use rekindle_config::is_same_location;
+use rekindle_ops::inspect::browse::objects::names_built_in_types;
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::error::Failure;
 use std::ffi::{OsStr, OsString};
@@ -86,6 +87,12 @@ fn missing_archive_position(row: Row, invocation: &Invocation) -> Option<usize> 
         // more arguments, a mistyped source would silently select another backup.
         (ArchiveArgument::BeforeKey | ArchiveArgument::BeforeOptionalKey, [only]) => {
             (!is_source(only)).then_some(0)
+        }
+        (ArchiveArgument::BeforeOptionalKey, several @ [first, ..]) => {
+            // Only the archive knows the custom types. Other commands would take an unknown type for a key.
+            let are_objects = names_built_in_types(several)
+                .is_some_and(|is_built_in| is_built_in || row.has(Trait::TakesOnlyObjects));
+            (are_objects && !is_source(first)).then_some(0)
         }
         (ArchiveArgument::Second, [_]) => Some(1),
         _ => None,

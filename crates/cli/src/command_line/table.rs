@@ -7,7 +7,7 @@ use ArchiveArgument::{
 use Trait::{
     AcceptsAnyKey, ChangesCluster, ConnectsByConfig, ConnectsOnlyToLiveSource, IgnoresFingerprint,
     IgnoresFormat, IgnoresIdentity, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions,
-    TakesNoPoint, TestsBackup, UsesDefaultConfig, Writes,
+    TakesNoPoint, TakesOnlyObjects, TestsBackup, UsesDefaultConfig, Writes,
 };
 
 const BACK_UP: &str = "Back up";
@@ -52,7 +52,7 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("operator restore-job"),
     Row::listed("undo", RESTORE, "Undo a deletion in a running cluster")
         .archive(BeforeOptionalKey)
-        .traits(&[UsesDefaultConfig, ChangesCluster]),
+        .traits(&[UsesDefaultConfig, ChangesCluster, TakesOnlyObjects]),
     Row::listed("restore", RESTORE, "Restore a backup into new data directories").archive(Only),
     Row::listed("recover", RESTORE, "Recover a cluster that has lost members or data")
         .archive(IfBackupIsChosen)
@@ -189,6 +189,8 @@ pub(super) enum Trait {
     Writes,
     /// It writes to its first location, so `--old-versions` applies to the second.
     ReadsSecondLocation,
+    /// The arguments after its archive are Kubernetes objects, and never keys.
+    TakesOnlyObjects,
     /// It makes old object versions current, so the commands that it suggests do not read old ones.
     RestoresOldVersions,
     /// It refuses connection flags unless one of its sources is `live`.

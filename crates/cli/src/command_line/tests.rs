@@ -55,6 +55,31 @@ fn flags_may_come_before_the_command() {
 }
 
 #[test]
+fn several_objects_need_no_archive() {
+    for line in [
+        "undo secret/a secret/b",
+        "undo deploy web",
+        "undo widget a",
+        "get cm a",
+        "put-back svc/a cm/b",
+    ] {
+        let parsed = format!("{:?}", check_syntax(&format!("rekindle {line}")).unwrap().command);
+        assert!(parsed.contains("s3://b/a"), "{line}");
+    }
+    // `src` exists.
+    for line in [
+        "undo src web",
+        "undo /missing cm/a",
+        "undo missing cm/a",
+        "undo s3://c/d cm",
+        "get snap.db key",
+    ] {
+        let parsed = format!("{:?}", check_syntax(&format!("rekindle {line}")).unwrap().command);
+        assert!(!parsed.contains("s3://b/a"), "{line}");
+    }
+}
+
+#[test]
 fn an_error_names_the_mistake_and_not_a_leading_flag() {
     for (line, mistake) in [("member lst", "'lst'"), ("member list --bogus", "'--bogus'")] {
         let error = check_syntax(&format!("rekindle --endpoints e {line}")).unwrap_err();

@@ -118,6 +118,12 @@ pub(crate) fn parse_resource_args(typed: &[OsString]) -> Option<Vec<ResourceArg>
     kinds.split(',').flat_map(of_kind).collect()
 }
 
+/// Whether all types in kubectl's arguments are built in. `None` if the arguments have another form.
+pub fn names_built_in_types(typed: &[OsString]) -> Option<bool> {
+    let names = parse_resource_args(typed)?;
+    Some(resolve_targets(&names, &Vec::from_iter(Resource::built_in())).is_some())
+}
+
 /// Resolves `names` against `resources`. Returns `None` if any resource type is unknown.
 pub(crate) fn resolve_targets(
     names: &[ResourceArg],
