@@ -5,6 +5,7 @@
 
 mod controllers;
 mod managers;
+mod node;
 mod reason;
 mod revert;
 
@@ -226,9 +227,24 @@ impl ObjectRestore<'_> {
     }
 
     /// Plans the revert of an object's fields. `None` if the object is restored as a whole.
+    ///
+    /// A Node that has registered again gets only its labels and taints. Its other fields describe the present machine.
     pub fn revert_step(&self, key: &ObjectKey, live: Option<&Object>) -> Option<ObjectStep> {
-        let (revert, before) = (self.revert?, self.backed_up.get(key)?);
-        let after = revert.changed.get(key)?.as_ref()?;
+        let (stored, every_change) = (self.backed_up.get(key)?, Revert::default());
+        let is_new_node = |live: &&Object| {
+            key.resource == "nodes"
+                && !key.is_custom()
+                && live.uid() != stored.uid()
+                && !live.is_terminating()
+        };
+        let labelled;
+        let (revert, before, after) = if let Some(revert) = self.revert {
+            (revert, stored, revert.changed.get(key)?.as_ref()?)
+        } else {
+            let live = live.filter(is_new_node)?;
+            labelled = node::with_labels_and_taints(live, stored);
+            (&every_change, &labelled, live)
+        };
         let Reverted { object, conflicts, kept } =
             revert.apply([before, after, live.unwrap_or(after)], &self.controllers);
         let changes = |live| {
@@ -550,6 +566,33 @@ mod tests {
                 "metadata": {"name": "m", "namespace": "shop", "uid": uid, "resourceVersion": uid, "managedFields": managers},
             }),
         )
+    }
+
+    #[test]
+    fn a_node_that_has_registered_again_keeps_its_machine_and_gets_its_labels_and_taints() {
+        let node = |uid: &str, labels: Value, taints: Value| {
+            let kubelet = json!({"f:metadata": {"f:labels": {"f:zone": {}}, "f:annotations": {"f:address": {}}}});
+            let metadata = json!({
+                "name": "n", "uid": uid, "labels": labels, "annotations": {"address": uid},
+                "managedFields": [{"manager": "kubelet", "fieldsV1": kubelet}],
+            });
+            let spec =
+                json!({"podCIDR": uid, "podCIDRs": [uid], "providerID": uid, "taints": taints});
+            make_object("v1", "Node", json!({"metadata": metadata, "spec": spec}))
+        };
+        let taint = |key: &str| json!({"key": key, "effect": "NoSchedule"});
+        let taints = json!([taint("dedicated"), taint("node.kubernetes.io/unreachable")]);
+        let mut old = node("old", json!({"zone": "a", "pool": "db"}), taints);
+        let mut live = node("new", json!({"zone": "b", "later": "1"}), json!([taint("later")]));
+        live.value["metadata"]["annotations"]["network"] = "new".into();
+        old.value["spec"]["unschedulable"] = true.into();
+        let restore = make_restore(&[], [("minions/n", old)]);
+        let steps = restore.plan(&[(key("minions/n"), live.clone())].into());
+        let patch = restore.patch(&steps[0], &live, &BTreeMap::new());
+        let taints = [taint("later"), taint("dedicated")];
+        assert_eq!(patch["spec"], json!({"taints": taints}));
+        assert_eq!(patch["metadata"]["labels"], json!({"pool": "db"}));
+        assert!(patch["metadata"].get("annotations").is_none(), "{patch}");
     }
 
     fn check_action(then: &Object, now: Option<Object>, want: &str) {

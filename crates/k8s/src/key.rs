@@ -35,6 +35,12 @@ impl ObjectKey {
         named.then(|| Self { resource, group, namespace, name: name.to_owned() })
     }
 
+    /// The object as an argument of kubectl, such as `deployments.apps/web`.
+    pub fn kubectl_name(&self) -> String {
+        let group = self.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+        format!("{}{group}/{}", self.resource, self.name)
+    }
+
     /// Whether a CustomResourceDefinition defines the object's resource.
     pub fn is_custom(&self) -> bool {
         let is_own = |it: &Resource| it.plural == self.resource && it.group == self.group;

@@ -61,10 +61,9 @@ pub(super) fn steps_text(
             "{title} Do not delete it: that can delete data. Change its other fields with kubectl.\n"
         );
     }
-    let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
     let select = |command: ShellCommand| {
         command
-            .arg(format!("{}{group}/{}", key.resource, key.name))
+            .arg(key.kubectl_name())
             .optional_flag("--namespace", key.namespace.as_ref())
             .optional_flag("--kubeconfig", options.kubeconfig.as_ref().map(|path| path.display()))
             .optional_flag("--context", options.context.as_ref())

@@ -426,7 +426,7 @@ impl BackupObjects {
         }
         request.controllers = controllers::find(context, &api, &current)?;
         let steps = request.plan(&current);
-        let (todo, mut plan) = plan_text(&steps, &current, &self.left_out);
+        let (todo, mut plan) = plan_text(&steps, &current, &self.left_out, request.revert);
         let immutable = immutable::find(&api, &request, &steps, &current)?;
         plan.extend(
             immutable.iter().map(|key| immutable::steps_text(context, options, source, key)),

@@ -3,7 +3,9 @@
 use super::format_object_key;
 use crate::inspect::browse::render::format_change;
 use crate::runtime::text::{group_digits, name_some};
-use rekindle_browse::{KeptField, ObjectAction, ObjectStep, SkipReason, field_managers, printable};
+use rekindle_browse::{
+    KeptField, ObjectAction, ObjectStep, Revert, SkipReason, field_managers, printable,
+};
 use rekindle_k8s::{Object, ObjectKey};
 use std::collections::BTreeMap;
 
@@ -15,6 +17,7 @@ pub(super) fn plan_text(
     steps: &[ObjectStep],
     current: &BTreeMap<ObjectKey, Object>,
     left_out: &[(ObjectKey, SkipReason)],
+    revert: Option<&Revert>,
 ) -> (usize, String) {
     let (mut todo, mut same, mut text) = (0, 0, String::new());
     let mut skipped: BTreeMap<SkipReason, Vec<String>> = BTreeMap::new();
@@ -56,8 +59,11 @@ pub(super) fn plan_text(
     if same > 0 {
         text += &format!("  objects that already match the backup: {same}\n");
     }
+    if revert.is_none() && steps.iter().any(|step| step.conflicts.is_some()) {
+        text += "  a Node that has registered again gets only its labels and taints\n";
+    }
     text += &skipped_text(&skipped);
-    text += &kept_text(steps);
+    text += &kept_text(steps, revert);
     if !conflict_lines.is_empty() {
         text += "  conflicts: these fields will not be reverted, because they were changed again, \
             or their field manager is unknown:\n";
@@ -70,7 +76,7 @@ pub(super) fn plan_text(
 }
 
 /// One line for each field, because a controller changes the same one in many objects.
-fn kept_text(steps: &[ObjectStep]) -> String {
+fn kept_text(steps: &[ObjectStep], revert: Option<&Revert>) -> String {
     let mut fields: BTreeMap<&KeptField, Vec<String>> = BTreeMap::new();
     for step in steps {
         for field in &step.kept {
@@ -80,9 +86,12 @@ fn kept_text(steps: &[ObjectStep]) -> String {
     if fields.is_empty() {
         return String::new();
     }
-    let mut text = "  these fields will not be reverted, because they belong to a controller or \
-        another field manager. To revert them, name that manager with --manager:\n"
-        .to_owned();
+    let mut text = String::from(if revert.is_some() {
+        "  these fields will not be reverted, because they belong to a controller or another field \
+         manager. To revert them, name that manager with --manager:\n"
+    } else {
+        "  these labels and taints stay as they are, because a controller sets them:\n"
+    });
     for (KeptField { path, managers }, names) in fields.iter().take(KEPT_SHOWN_MAX) {
         let managers = Vec::from_iter(managers.iter().map(String::as_str)).join(", ");
         let field = if managers.is_empty() { path.clone() } else { format!("{path} ({managers})") };
