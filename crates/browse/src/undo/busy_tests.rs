@@ -28,18 +28,31 @@ fn churn(kind: &str, interval: i64) -> Vec<Write> {
     short_lived(series(2, interval, 1200 / interval, &format!("{kind}/build-#")))
 }
 
+/// A path may end with a space and the JSON of its object's other fields.
 fn deletions(writes: &[Vec<Write>]) -> Vec<Deletion> {
-    let (mut writes, mut log, mut found) = (writes.concat(), DeletionLog::default(), Vec::new());
+    let (mut writes, decoder) = (writes.concat(), Decoder::default());
     writes.sort_by_key(|write| write.0);
-    for (revision, (second, path, tombstone)) in (1..).zip(writes) {
-        let key = if path.starts_with('/') { path } else { format!("/registry/{path}") };
-        let record =
-            RecordKey { tombstone, ..RecordKey::first_of(Revision::new(revision).unwrap()) };
-        let kv =
-            KeyValue { key: key.as_bytes(), version: (!tombstone).into(), ..KeyValue::default() };
-        found.extend(log.add(&Decoder::default(), (record, &kv), second * 1000));
-    }
+    let replay = |visit: &mut dyn FnMut(RecordKey, &KeyValue<'_>, i64)| {
+        for (revision, (second, path, tombstone)) in (1..).zip(&writes) {
+            let (path, fields) = path.split_once(' ').unwrap_or((path, ""));
+            let key = if path.starts_with('/') { path.into() } else { format!("/registry/{path}") };
+            let value = format!(r#"{{"apiVersion": "v1", "kind": "Secret", {fields}}}"#);
+            let first = RecordKey::first_of(Revision::new(revision).unwrap());
+            let (key, value, version) = (key.as_bytes(), value.as_bytes(), (!tombstone).into());
+            let kv = KeyValue { key, value, version, ..KeyValue::default() };
+            visit(RecordKey { tombstone: *tombstone, ..first }, &kv, second * 1000);
+        }
+    };
+    let (mut log, mut found) = (DeletionLog::default(), Vec::new());
+    // A write at a negative time is in the base backup.
+    replay(&mut |record, kv, at| {
+        found.extend((at >= -2000).then(|| log.add(&decoder, (record, kv), at)).flatten());
+    });
     correct_beginnings(&mut found);
+    if let Some(mut series) = SeriesLog::new(&decoder, &found) {
+        replay(&mut |record, kv, _| series.add(record, kv));
+        series.correct(&mut found);
+    }
     found
 }
 
@@ -159,4 +172,152 @@ fn a_long_series_stays_one_incident_and_joins_no_other() {
     );
     let period = Period { since: Some(891_000), until: 902_000, has_whole_bursts: true };
     assert_eq!(Incident::find(&deletions(&writes), |_| true, period, false).selected.len(), 1);
+}
+
+/// In each `interval`, a new key is created and one that is older than the change log is deleted.
+fn pruning(start: i64, interval: i64, path: impl Fn(i64) -> String) -> Vec<Write> {
+    let step = |n| {
+        let second = start + n * interval;
+        [(-60, path(n), false), (second, path(n + 200), false), (second, path(n), true)]
+    };
+    (0..200).flat_map(step).collect()
+}
+
+/// An object from before the change log is deleted.
+fn lost(second: i64, path: &str) -> Vec<Write> {
+    vec![(-60, path.to_owned(), false), (second, path.to_owned(), true)]
+}
+
+fn random(alphabet: &str, length: u64, seed: i64) -> String {
+    let pick = |at| alphabet.as_bytes()[rates::hash((seed, at)) as usize % alphabet.len()] as char;
+    (0..length).map(pick).collect()
+}
+
+fn latest(writes: &[Vec<Write>]) -> Incident {
+    let period = Period { since: None, until: i64::MAX, has_whole_bursts: false };
+    Incident::find(&deletions(writes), |_| true, period, false)
+}
+
+fn names(deletions: &[Deletion]) -> Vec<&str> {
+    let keys = deletions.iter().map(|it| str::from_utf8(&it.key).unwrap());
+    let mut names = Vec::from_iter(keys.map(|key| key.rsplit('/').next().unwrap()));
+    names.sort_unstable();
+    names
+}
+
+#[test]
+fn a_key_is_routine_only_if_its_name_resembles_the_series() {
+    const LETTERS: &str = "abcdefghijklmnopqrstuvwxyz";
+    type Generator = fn(i64) -> String;
+    let generators: [(Generator, &str); 8] = [
+        (|n| format!("build-{n}"), "build-key"),
+        (|n| format!("build{n}"), "oauth2"),
+        (|n| format!("sh.helm.release.v1.web.v{n}"), "sh.helm.release.v1.db.v3"),
+        (|n| format!("token-{}", random("bcdfghjklmnpqrstvwxz2456789", 5, n)), "token-admin"),
+        (|n| random("0123456789abcdef", 7, n), "password"),
+        (|n| format!("cache-{}", random(&format!("{LETTERS}0123456789"), 6, n)), "cache-key"),
+        (|n| format!("branch-{}", random(LETTERS, 4 + n as u64 % 9, n)), "signing-key"),
+        (|n| format!("{}-{n}", ["web", "api", "db"][n as usize % 3]), "tls-2027"),
+    ];
+    for (name, accident) in generators {
+        for (kind, interval) in [("secrets/ci", 4), ("secrets/ci", 15), ("/app/jobs", 4)] {
+            let pruning = pruning(0, interval, |n| format!("{kind}/{}", name(n)));
+            assert_eq!(incidents(std::slice::from_ref(&pruning)), [""; 0], "{accident} {interval}");
+            let others = lost(401, "configmaps/ci/settings");
+            let writes = [pruning, others, lost(401, &format!("{kind}/{accident}"))];
+            let mut wanted = [accident, "settings"];
+            wanted.sort_unstable();
+            assert_eq!(names(&latest(&writes).selected), wanted, "{kind} {interval}");
+        }
+    }
+}
+
+#[test]
+fn an_object_with_such_a_name_must_also_have_the_labels_type_and_owner_of_the_series() {
+    let fields = |labels: &str, own_type: &str, owner: &str| {
+        format!(
+            r#""type": "{own_type}", "metadata": {{"labels": {{{labels}}}, "ownerReferences": [{{"kind": "Pipeline", "name": "{owner}"}}]}}"#
+        )
+    };
+    let usual = r#""status": "superseded", "version": "0""#;
+    let pruning = pruning(0, 4, |n| {
+        format!("secrets/ci/build-{n} {}", fields(&usual.replace('0', &n.to_string()), "a", "main"))
+    });
+    for (fields, is_distinct) in [
+        (fields(usual, "a", "main"), false),
+        (fields(&usual.replace("superseded", "deployed"), "a", "main"), true),
+        (fields(&format!(r#"{usual}, "keep": "true""#), "a", "main"), true),
+        (fields("", "a", "main"), true),
+        (fields(usual, "tls", "main"), true),
+        (fields(usual, "a", "release"), true),
+        ("encrypted".to_owned(), false),
+    ] {
+        let writes = [pruning.clone(), lost(401, &format!("secrets/ci/build-999 {fields}"))];
+        assert_eq!(incidents(&writes).len(), usize::from(is_distinct), "{fields}");
+    }
+}
+
+#[test]
+fn an_accident_does_not_join_a_series_that_is_not_routine_yet() {
+    let writes = [
+        created(series(0, 0, 1, "configmaps/other/first")),
+        pruning(120, 4, |n| format!("secrets/ci/build-{n}")),
+        lost(801, "configmaps/ci/settings"),
+        lost(801, "secrets/ci/signing-key"),
+    ];
+    let found = latest(&writes);
+    assert_eq!(names(&found.selected), ["settings", "signing-key"]);
+    assert_eq!(names(&found.routine), ["build-170"]);
+}
+
+#[test]
+fn repeated_accidents_and_a_slow_one_form_no_series() {
+    let builds = pruning(0, 4, |n| format!("secrets/ci/build-{n}"));
+    let undone = |(n, name): (i64, &str)| {
+        let path = format!("secrets/ci/{name}");
+        [lost(200 + n * 15, &path), created(deleted(205 + n * 15, &path))].concat()
+    };
+    let repeated = (0..).zip(["a", "b", "c", "d", "e"]).flat_map(undone).collect();
+    assert_eq!(incidents(&[builds.clone(), repeated]).len(), 5);
+    let same = (0..).zip(["tls"; 5]).flat_map(undone).collect();
+    assert_eq!(incidents(&[builds.clone(), same]).len(), 5);
+    let slow = series(201, 5, 40, "secrets/ci/tenant-#");
+    assert_eq!(incidents(&[builds, slow]), ["part of namespace ci, 40 objects"]);
+}
+
+#[test]
+fn a_constant_name_that_comes_and_goes_is_routine() {
+    assert_eq!(incidents(&[short_lived(series(2, 6, 100, "configmaps/ci/lock"))]), [""; 0]);
+}
+
+/// The first revisions are older than the change log, and no value can be decrypted.
+#[test]
+fn helm_prunes_old_revisions_first_and_never_the_newest() {
+    let path = "secrets/apps/sh.helm.release.v1.web.v#";
+    let new = created(series(-6, 4, 100, path)).split_off(2);
+    let mut writes = vec![new, series(1, 4, 98, path)];
+    assert_eq!(incidents(&writes), [""; 0]);
+    writes.push(deleted(392, &path.replace('#', "99")));
+    assert_eq!(names(&latest(&writes).selected), ["sh.helm.release.v1.web.v99"]);
+}
+
+#[test]
+fn many_old_keys_just_before_a_routine_are_an_incident() {
+    let writes = [
+        series(0, 0, 50, "secrets/ci/build-9#0"),
+        pruning(40, 4, |n| format!("secrets/ci/build-{n}")),
+    ];
+    assert_eq!(incidents(&writes), ["part of namespace ci, 50 objects"]);
+}
+
+#[test]
+fn the_routine_deletions_during_an_incident_in_its_namespace_are_named() {
+    let builds = |namespace: &str| pruning(0, 4, |n| format!("secrets/{namespace}/build-{n}"));
+    let mut writes = vec![builds("ci"), builds("other"), churn("pods/ci", 1)];
+    let found = latest(&writes);
+    assert_eq!((found.selected.len(), found.routine.len()), (0, 400));
+    writes.extend([lost(401, "configmaps/ci/settings"), lost(401, "secrets/ci/build-999")]);
+    let found = latest(&writes);
+    assert_eq!(names(&found.selected), ["settings"]);
+    assert_eq!(names(&found.routine), ["build-100", "build-999"]);
 }

@@ -87,6 +87,7 @@ impl ClusterState {
             keys.extend(
                 containers
                     .chain(state.first_helm_revision())
+                    .chain(state.bound_volume())
                     .filter_map(|name| self.etcd_key(&name)),
             );
             keys.extend(self.address_keys(state));

@@ -104,6 +104,18 @@ impl KeyState {
         self.facts.as_ref().map_or(&[], |facts| &facts.allocations)
     }
 
+    /// The volume that a claim is bound to.
+    pub(super) fn bound_volume(&self) -> Option<ObjectKey> {
+        let name =
+            self.allocations().first().filter(|_| self.is_resource("persistentvolumeclaims"))?;
+        Some(ObjectKey {
+            resource: VOLUMES.into(),
+            group: None,
+            namespace: None,
+            name: name.clone(),
+        })
+    }
+
     /// Whether this is a Service.
     pub fn is_service(&self) -> bool {
         self.is_resource("services")

@@ -20,6 +20,8 @@ pub(super) const SWEEP_MS: i64 = 600_000;
 enum Bond {
     Namespace(String),
     Kind(Box<[u8]>),
+    /// A kind, for the keys that do not resemble its series.
+    Distinct(Box<[u8]>),
     /// A Kubernetes resource, in any namespace.
     Resource(String),
     /// The deletion of this namespace or CRD.
@@ -59,9 +61,12 @@ impl Grouping {
         if std::mem::replace(&mut self.is_undated, deletion.is_undated) != deletion.is_undated {
             self.last.retain(|bond, _| matches!(bond, Bond::Container(_) | Bond::Owner(_)));
         }
-        let kind = || Bond::Kind(deletion.kind().into());
+        let kind = || match deletion.pace {
+            Pace::Distinct => Bond::Distinct(deletion.kind().into()),
+            _ => Bond::Kind(deletion.kind().into()),
+        };
         let pause = if deletion.pace == Pace::Steady { SWEEP_MS } else { PAUSE_MS };
-        if matches!(deletion.pace, Pace::Steady | Pace::Replaced)
+        if deletion.pace.is_of_series()
             && !deletion.name.as_ref().is_some_and(is_container)
             && let Some(own) = self.within(&kind(), at, pause)
         {

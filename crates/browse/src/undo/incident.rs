@@ -59,6 +59,9 @@ pub struct Incident {
     pub bursts: Vec<ListedBurst>,
     /// The number of matching routine deletions of each kind since the incident began.
     pub unrelated: BTreeMap<String, usize>,
+    /// The deletions of a series that happened during those bursts and in their namespaces, in revision order. If
+    /// nothing is selected, all matching ones of the period.
+    pub routine: Vec<Deletion>,
 }
 
 impl Incident {
@@ -113,26 +116,31 @@ impl Incident {
         others.retain(|deletion| reach.contains(&deletion.at));
         let others = latest_of_each_key(others, &mut seen);
 
-        let mut listed = Vec::new();
-        for (age, (burst, _)) in parts.iter().rev().enumerate() {
-            if is_touched(burst) {
-                listed.push(ListedBurst::new(burst, BurstRole::Selected));
-            } else if age < BURSTS_SHOWN_MAX {
-                listed.push(ListedBurst::new(burst, BurstRole::Earlier));
+        let is_later = |burst: &&DeletionBurst<'_>| {
+            burst.first.at > period.until && burst.deletions.iter().any(|it| is_match(it))
+        };
+        let listed = list(parts.iter().map(|it| it.0), is_touched, bursts.iter().filter(is_later));
+        let is_left_out = |it: &&Deletion| !it.is_routine && !seen.contains(&*it.key);
+        let mut unrelated = BTreeMap::new();
+        for deletion in during.iter().copied().filter(is_left_out) {
+            if deletion.pace == Pace::Routine && deletion.at >= first {
+                *unrelated.entry(deletion.describe_kind()).or_default() += 1;
             }
         }
-        listed.reverse();
-        let later = bursts.iter().filter(|burst| burst.first.at > period.until);
-        let later = later.filter(|burst| burst.deletions.iter().any(|it| is_match(it)));
-        listed
-            .extend(later.take(BURSTS_SHOWN_MAX).map(|it| ListedBurst::new(it, BurstRole::Later)));
-        let mut unrelated = BTreeMap::new();
-        for deletion in
-            during.iter().filter(|it| it.pace == Pace::Routine && !it.is_routine && it.at >= first)
-        {
-            *unrelated.entry(deletion.describe_kind()).or_default() += 1;
-        }
-        Self { selected, others, bursts: listed, unrelated }
+        let whole = Vec::from_iter(selected.iter().chain(&others));
+        let namespaces: HashSet<_> = whole.iter().map(|it| it.namespace()).collect();
+        let touched = bursts.iter().filter(|it| is_touched(it));
+        let spans = Spans::of(touched.map(|it| it.deletions.as_slice()));
+        let is_near = |it: &&Deletion| {
+            if selected.is_empty() {
+                return during.contains(it);
+            }
+            let has_scope = it.namespace().is_some() || is_match(it);
+            has_scope && namespaces.contains(&it.namespace()) && spans.include(it.at)
+        };
+        let routine = all.iter().filter(|it| it.pace.is_of_series()).filter(is_near);
+        let routine = routine.filter(is_left_out).cloned().collect();
+        Self { selected, others, bursts: listed, unrelated, routine }
     }
 
     /// The times of the first and the last deletion of the selected bursts.
@@ -159,33 +167,61 @@ impl ListedBurst {
     }
 }
 
+/// The `matching` bursts that are selected or recent, and the first `later` ones.
+fn list<'a, 'd: 'a>(
+    matching: impl DoubleEndedIterator<Item = &'a DeletionBurst<'d>>,
+    is_selected: impl Fn(&DeletionBurst<'_>) -> bool,
+    later: impl Iterator<Item = &'a DeletionBurst<'d>>,
+) -> Vec<ListedBurst> {
+    let mut listed = Vec::new();
+    for (age, burst) in matching.rev().enumerate() {
+        if is_selected(burst) {
+            listed.push(ListedBurst::new(burst, BurstRole::Selected));
+        } else if age < BURSTS_SHOWN_MAX {
+            listed.push(ListedBurst::new(burst, BurstRole::Earlier));
+        }
+    }
+    listed.reverse();
+    listed.extend(later.take(BURSTS_SHOWN_MAX).map(|it| ListedBurst::new(it, BurstRole::Later)));
+    listed
+}
+
+/// The first and the last time of each of several bursts, sorted. Each has the latest end of those that start no later.
+struct Spans(Vec<(i64, i64)>);
+
+impl Spans {
+    fn of<'a>(parts: impl Iterator<Item = &'a [&'a Deletion]>) -> Self {
+        let span = |part: &[&Deletion]| {
+            let times = || part.iter().filter(|it| !it.is_routine).map(|it| it.at);
+            times().min().zip(times().max())
+        };
+        let mut spans = Vec::from_iter(parts.filter_map(span));
+        spans.sort_unstable();
+        let mut latest = i64::MIN;
+        for (_, end) in &mut spans {
+            latest = latest.max(*end);
+            *end = latest;
+        }
+        Self(spans)
+    }
+
+    /// Whether `at` is within [`MARGIN_MS`] of a burst.
+    fn include(&self, at: i64) -> bool {
+        let started = self.0.partition_point(|(start, _)| start.saturating_sub(MARGIN_MS) <= at);
+        let span = started.checked_sub(1).and_then(|last| self.0.get(last));
+        span.is_some_and(|(_, end)| at <= end.saturating_add(MARGIN_MS))
+    }
+}
+
 /// The deletions of `parts`, and the routine ones among `candidates` that happened during a part.
 fn with_routine<'a>(
-    parts: impl Iterator<Item = &'a [&'a Deletion]>,
+    parts: impl Iterator<Item = &'a [&'a Deletion]> + Clone,
     candidates: impl Iterator<Item = &'a Deletion>,
 ) -> Vec<&'a Deletion> {
-    let (mut found, mut spans) = (Vec::new(), Vec::new());
-    for part in parts {
-        found.extend(part);
-        let times = || part.iter().filter(|it| !it.is_routine).map(|it| it.at);
-        spans.extend(times().min().zip(times().max()));
-    }
-    spans.sort_unstable();
-    // Each span then has the latest end of those that start no later.
-    let mut latest = i64::MIN;
-    for (_, end) in &mut spans {
-        latest = latest.max(*end);
-        *end = latest;
-    }
-    found.extend(candidates.filter(|deletion| {
-        let started =
-            spans.partition_point(|(start, _)| start.saturating_sub(MARGIN_MS) <= deletion.at);
-        let span = started.checked_sub(1).and_then(|last| spans.get(last));
-        deletion.is_routine
-            && deletion.pace != Pace::Routine
-            && span.is_some_and(|(_, end)| deletion.at <= end.saturating_add(MARGIN_MS))
-    }));
-    found
+    let spans = Spans::of(parts.clone());
+    let is_during =
+        |it: &&Deletion| it.is_routine && it.pace != Pace::Routine && spans.include(it.at);
+    parts.flatten().copied().chain(candidates.filter(is_during)).collect()
 }
 
 /// The latest deletion of each key that is not in `seen`. Adds the keys to `seen`.

@@ -50,6 +50,8 @@ pub enum UndoSkip {
 pub enum UndoNote {
     /// The volume's storage was probably deleted with its claim.
     VolumeData,
+    /// The storage will be deleted if the deletion of the claim or the volume finishes.
+    VolumeAtRisk,
     /// The version may already be marked for deletion.
     Uncertain,
 }
@@ -113,13 +115,9 @@ pub fn plan_undo<'a>(
     }
     let ordered = transactions(&states).into_iter().flatten();
     let step = |deleted: &'a DeletedKey| {
-        let DeletedKey { state, is_uncertain, .. } = deleted;
-        let action = planner.decide(deleted);
+        let (state, action) = (&deleted.state, planner.decide(deleted));
         planner.planned.extend(state.identities().map(|link| (link, (state, action))));
-        let loses_data = state.facts.as_ref().is_some_and(|facts| facts.loses_data);
-        let note = loses_data.then_some(UndoNote::VolumeData);
-        let note = note.or(is_uncertain.then_some(UndoNote::Uncertain));
-        UndoStep { deleted, action, note: note.filter(|_| action == UndoAction::Create) }
+        UndoStep { deleted, action, note: planner.note(deleted, action) }
     };
     ordered.filter_map(|index| deleted.get(index).copied()).map(step).collect()
 }
@@ -156,6 +154,38 @@ impl Planner<'_, '_> {
             Some(_) => return UndoAction::Unchanged,
         };
         self.obstacle(deleted).map_or(write, UndoAction::Skip)
+    }
+
+    fn note(&self, deleted: &DeletedKey, action: UndoAction) -> Option<UndoNote> {
+        let is_terminating = |action| {
+            matches!(action, UndoAction::Skip(UndoSkip::Terminating) | UndoAction::Revive(_))
+        };
+        let state = &deleted.state;
+        let loses_data = |volume: &KeyState| volume.facts.as_ref().is_some_and(|it| it.loses_data);
+        let is_swept = |link: Link| {
+            self.planned
+                .get(&link)
+                .is_some_and(|it| it.1 == UndoAction::Skip(UndoSkip::Terminating))
+        };
+        let is_exposed = |name| {
+            let volume = self.cluster.etcd_key(&name).and_then(|key| self.cluster.get(&key));
+            volume.is_some_and(|volume| volume.facts.is_none() || loses_data(volume))
+        };
+        let exists = self.cluster.get(&state.key).is_some();
+        let has_lost_claim = state.parents().iter().any(|link| {
+            self.planned.get(link).is_some_and(|(claim, _)| self.cluster.get(&claim.key).is_none())
+        });
+        let is_ending = is_terminating(action) || state.containers().any(is_swept);
+        if loses_data(state) && (!exists || has_lost_claim) {
+            Some(UndoNote::VolumeData)
+        } else if exists
+            && is_ending
+            && (loses_data(state) || state.bound_volume().is_some_and(is_exposed))
+        {
+            Some(UndoNote::VolumeAtRisk)
+        } else {
+            (deleted.is_uncertain && action == UndoAction::Create).then_some(UndoNote::Uncertain)
+        }
     }
 
     /// Whether `state` is a revision of a Helm release that was installed again. Helm would take it for a

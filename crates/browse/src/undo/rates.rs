@@ -6,18 +6,18 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 /// Time for which a creation or a window is remembered, in milliseconds.
-const MEMORY_MS: i64 = 3_600_000;
+pub(super) const MEMORY_MS: i64 = 3_600_000;
 /// Limits of what is remembered. Beyond them, deletions count as unusual.
 const CREATIONS_MAX: usize = 100_000;
 const KINDS_MAX: usize = 5000;
 const WINDOWS_MAX: usize = 30;
 /// A kind has a usual rate if this many windows of the last minute had deletions, or this many of the last hour.
 const WINDOWS_OF_MINUTE_MIN: usize = 4;
-const WINDOWS_OF_HOUR_MIN: usize = 12;
+pub(super) const WINDOWS_OF_HOUR_MIN: usize = 12;
 /// Time after the first record in which an unseen creation says nothing about a key's age, in milliseconds.
 const LEARNING_MS: i64 = 90_000;
 /// Longest pause among the deletions with which a routine begins, in milliseconds.
-const ROUTINE_PAUSE_MS: i64 = 300_000;
+pub(super) const ROUTINE_PAUSE_MS: i64 = 300_000;
 /// A surge is noticed only after its first deletions, which precede it by at most this time.
 pub(super) const SURGE_LEAD_MS: i64 = 2000;
 
@@ -36,6 +36,15 @@ pub enum Pace {
     Steady,
     /// Keys of the kind come and go at this rate.
     Routine,
+    /// The kind has a series of deletions, but this key does not resemble it.
+    Distinct,
+}
+
+impl Pace {
+    /// Whether the deletion seems to continue a series, so that it joins no other incident.
+    pub(super) fn is_of_series(self) -> bool {
+        matches!(self, Self::Routine | Self::Steady | Self::Replaced)
+    }
 }
 
 /// The deletions of one kind in [`PAUSE_MS`].

@@ -429,3 +429,21 @@ fn a_late_dependent_belongs_to_the_incident_of_its_owner() {
         assert_eq!(find_bursts(&log.deletions()).len(), incidents);
     }
 }
+
+#[test]
+fn a_terminating_claim_has_a_note_unless_its_volume_is_retained() {
+    for (policy, note) in [("Delete", " VolumeAtRisk"), ("Retain", "")] {
+        let mut log = shop();
+        let (mut volume, mut claim) =
+            (object("PersistentVolume", "v"), object("PersistentVolumeClaim", "c"));
+        volume["spec"] = json!({"claimRef": {"uid": "c"}, "persistentVolumeReclaimPolicy": policy});
+        claim["spec"] = json!({"volumeName": "v"});
+        log.put("persistentvolumes/v", volume);
+        log.put("persistentvolumeclaims/shop/c", claim);
+        log.mark("namespaces/shop");
+        assert!(log.plan("namespaces/shop", false).contains(&format!("c Unchanged{note}")));
+        log.mark("persistentvolumeclaims/shop/c");
+        assert!(log.plan("shop/c", false).contains(&format!("c Skip(Terminating){note}")));
+        assert!(log.plan("shop/c", true).contains(&format!("c Revive{note}")));
+    }
+}

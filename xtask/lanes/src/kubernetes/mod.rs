@@ -65,6 +65,8 @@ Requires root. Starts a real API server and controller manager (default: kuberne
 and ConfigMaps throughout. Runs all or the named parts:
 
   churn      Finds two bad patches with `history --since`. Undoes a deletion, but not an earlier one in that namespace.
+  pruning    Undoes deletions in a namespace in which Helm prunes old revisions. With only those, `undo` must refuse.
+  machines   Gives a Node that has registered again its label and taint. Stops the deletion of a claim that would lose its disk.
   namespace  Deletes a namespace and a CRD. A minute after `rekindle undo`, every object must equal the original. Repeats
              this while the namespace is terminating. Then checks `put-back`, the drill of encrypted Secrets, and the
              manual's recipe for kubectl on a restore point.

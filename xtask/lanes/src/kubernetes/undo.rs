@@ -4,6 +4,8 @@ mod accounting;
 mod chains;
 mod churn;
 mod helm;
+mod machines;
+mod pruning;
 mod revert;
 mod services;
 
@@ -40,8 +42,17 @@ fn encryption(secret: &str) -> String {
 }
 
 /// The parts of the lane, which are independent.
-pub const PARTS: [&str; 7] =
-    ["churn", "namespace", "helm", "revert", "accounting", "chains", "services"];
+pub const PARTS: [&str; 9] = [
+    "churn",
+    "pruning",
+    "machines",
+    "namespace",
+    "helm",
+    "revert",
+    "accounting",
+    "chains",
+    "services",
+];
 
 pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()> {
     let rekindle = checkout::build_workspace("rekindle")?;
@@ -65,6 +76,11 @@ pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()>
         println!("{part}");
         match part {
             "churn" => scene.find_accidents()?,
+            "pruning" => scene.undo_beside_pruning()?,
+            "machines" => {
+                scene.undo_registered_node()?;
+                scene.undo_terminating_claim()?;
+            }
             "helm" => scene.undo_helm_uninstall()?,
             "revert" => scene.revert_a_change()?,
             "accounting" => scene.account_for_changes()?,

@@ -21,6 +21,7 @@ mod reverts;
 mod rollback;
 mod undo;
 mod undo_incident;
+mod undo_routine;
 mod undo_services;
 mod users;
 mod workload;

@@ -219,6 +219,24 @@ fn no_plain_lease_is_written_among_encrypted_ones() {
 }
 
 #[test]
+fn the_loss_of_a_disk_is_announced_and_reported() {
+    let scene = Scene::new("/registry");
+    let (claim, volume) = ("persistentvolumeclaims/shop/data", "persistentvolumes/disk");
+    let spec = json!({"claimRef": {"uid": "1"}, "persistentVolumeReclaimPolicy": "Delete"});
+    scene.put(volume, "PersistentVolume", "2", &json!({"spec": spec}));
+    let mut bound = json!({"spec": {"volumeName": "disk"}});
+    scene.put(claim, "PersistentVolumeClaim", "1", &bound);
+    bound["metadata"]["deletionTimestamp"] = "2026-11-20T10:00:00Z".into();
+    scene.put(claim, "PersistentVolumeClaim", "1", &bound);
+    let refused = exits(4, scene.undo(&["-n=shop", "--yes", "-w=json"]));
+    let plan: Value = serde_json::from_str(refused.stdout.lines().next().unwrap()).unwrap();
+    assert_eq!(plan["items"][0]["note"], "volumeAtRisk");
+    scene.delete(&[claim, volume]);
+    let result = done(scene.undo(&["-n=shop", "--yes"]));
+    assert!(result.contains("persistentvolumes/disk"), "{result}");
+}
+
+#[test]
 fn keys_are_not_written_into_another_cluster() {
     let (place, clusters) =
         (Place::new(), [(); 2].map(|()| Cluster::start(Version::V3_5, Members(1))));

@@ -4,6 +4,7 @@ mod collector;
 mod execute;
 mod identity;
 mod report;
+mod routine;
 mod search;
 mod text;
 
@@ -31,6 +32,9 @@ use std::time::{Duration, Instant};
 
 /// Time for which `--whole-burst` waits until a burst ends.
 const BURST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Each of the three merges of the change log can make a revision's time up to 100 ms later. A printed time must
+/// select the same deletions afterwards.
+const TIME_SHIFT_MS: i64 = 300;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings of [`run`].
@@ -115,6 +119,7 @@ impl UndoOptions {
         if since > Some(until) {
             return Err(Failure::usage("--since is later than --until"));
         }
+        let until = until.saturating_add(if self.whole_burst { TIME_SHIFT_MS } else { 0 });
         Ok(Period { since, until, has_whole_bursts: self.whole_burst })
     }
 

@@ -2,6 +2,7 @@
 //! values.
 
 use super::UndoOptions;
+use super::routine::Routine;
 use super::search::Found;
 use crate::restore::put_back::{PutBackFormat, format_object_key};
 use crate::runtime::context::Context;
@@ -101,6 +102,7 @@ impl Item<'_> {
         if let Some(note) = self.step.note {
             json["note"] = json!(match note {
                 UndoNote::VolumeData => "volumeData",
+                UndoNote::VolumeAtRisk => "volumeAtRisk",
                 UndoNote::Uncertain => "uncertain",
             });
         }
@@ -161,9 +163,13 @@ impl<'a> Report<'a> {
                 step.expected_revision().filter(|_| is_selected).map(|_| Outcome::Planned);
             let name = display_name(&state.key, state.name.as_ref());
             let deleted_at = self.found.times.get(&state.key).copied().map(Moment);
+            // The write ends the deletion.
+            let note =
+                step.note.filter(|note| *note != UndoNote::VolumeAtRisk || outcome.is_none());
+            let step = UndoStep { note, ..*step };
             self.items.insert(
                 &state.key,
-                Item { name, step: *step, is_selected, deleted_at, outcome, is_lost: false },
+                Item { name, step, is_selected, deleted_at, outcome, is_lost: false },
             );
         }
     }
@@ -253,6 +259,21 @@ impl<'a> Report<'a> {
         Some(self.options.with_decoding(self.context, command))
     }
 
+    /// The routine deletions during the incident.
+    pub(super) fn routine(&self) -> Routine<'a> {
+        Routine {
+            context: self.context,
+            options: self.options,
+            deletions: &self.found.incident.routine,
+        }
+    }
+
+    /// The names of the keys that have this note. A disk that can still be saved counts even if it is not selected.
+    pub(super) fn with_note(&self, note: UndoNote) -> Option<String> {
+        let items = self.items.values().filter(|item| item.step.note == Some(note));
+        sample(items.filter(|item| item.is_selected || note == UndoNote::VolumeAtRisk))
+    }
+
     pub(super) fn needs_flag(&self) -> bool {
         let is_terminating =
             |item: &Item<'_>| item.step.action == UndoAction::Skip(UndoSkip::Terminating);
@@ -297,9 +318,26 @@ impl<'a> Report<'a> {
             );
         }
         if self.needs_flag() {
-            return Err(Failure::refused("the deletion was not fully undone, because objects are still terminating")
-                .remedy("add --include-terminating, or run the command again when the deletion has finished")
-                .or_again_with(["--include-terminating"], "stop the deletion, and undo it"));
+            let is_left = |item: &Item<'_>| {
+                !item.is_selected && item.step.note == Some(UndoNote::VolumeAtRisk)
+            };
+            let select = if self.items.values().any(is_left) {
+                ", and also run the command above"
+            } else {
+                ""
+            };
+            let remedy = match self.with_note(UndoNote::VolumeAtRisk) {
+                Some(names) => format!(
+                    "add --include-terminating now{select}. Do not wait, and do not delete the pods: if the \
+                     deletion finishes, Kubernetes deletes the disks of {names}"
+                ),
+                None => "add --include-terminating, or run the command again when the deletion has finished".to_owned(),
+            };
+            return Err(Failure::refused(
+                "the deletion was not fully undone, because objects are still terminating",
+            )
+            .remedy(remedy)
+            .or_again_with(["--include-terminating"], "stop the deletion, and undo it"));
         }
         if let Some(names) = failed(None) {
             return Err(Failure::new(Code::Failed, format!("these were not restored: {names}")).remedy(
@@ -349,6 +387,10 @@ impl<'a> Report<'a> {
         let (first, last) = self.found.incident.span();
         let without_version =
             self.found.without_version.iter().map(|deletion| printable(&deletion.key));
+        let routine = self.found.incident.routine.iter().map(|it| {
+            let name = display_name(&it.key, it.name.as_ref());
+            json!({"key": printable(&it.key), "name": name, "deletedAt": time(it.at)})
+        });
         let incident = json!({
             "since": time(first),
             "until": time(last),
@@ -358,6 +400,8 @@ impl<'a> Report<'a> {
             "leftToControllers": count(Share::LeftToController),
             "notRestored": self.not_restored(),
             "unrelated": self.found.incident.unrelated.values().sum::<usize>(),
+            "routine": routine.collect::<Value>(),
+            "routineCommands": self.routine().commands().iter().map(ShellCommand::words).collect::<Value>(),
             "outsideSelection": count(Share::Outside),
             "withoutVersion": without_version.collect::<Value>(),
             "command": self.command_for_rest().map(|command| command.words()),

@@ -1,5 +1,6 @@
 //! Finds the selected deletions in an archive, and reads the deleted values.
 
+use super::routine::Routine;
 use super::{UndoOptions, archive_point};
 use crate::inspect::browse::halt::ignore_early_stop;
 use crate::inspect::browse::history::{HistoryReport, format_gap};
@@ -15,7 +16,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, Outcome, Position, Selector, resolve};
 use rekindle_browse::undo::{
     DeletedKey, Deletion, DeletionLog, Incident, KeyState, Owners, Pace, Period, REACH_MS,
-    VersionLog, containers_of, correct_beginnings, is_container, kind_of,
+    SeriesLog, VersionLog, containers_of, correct_beginnings, is_container, kind_of,
 };
 use rekindle_browse::{KeyFilter, Keyspace, Target};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
@@ -109,7 +110,26 @@ impl<'a> Search<'a> {
         errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
     }
 
-    fn read_deletions(&self, from: Revision) -> Result<Vec<Deletion>, Failure> {
+    /// Visits the versions that the cluster had at `revision`. Returns the revision of the restore point that it read.
+    fn scan_state(
+        &self,
+        revision: Option<Revision>,
+        mut visit: impl FnMut(RecordKey, &KeyValue<'_>),
+    ) -> Result<Revision, Failure> {
+        let Some(point) = revision.and_then(|it| self.history.source_at(it)) else {
+            return Ok(Revision::default());
+        };
+        let UndoOptions { access, store, .. } = self.options;
+        let source = access.open(self.context, Path::new(&point), store)?;
+        ignore_early_stop(source.for_each_version(&mut |record, kv| {
+            visit(record, kv);
+            Ok(())
+        }))?;
+        source.revision()
+    }
+
+    /// Reads the deletions from `from` on. Those before the time `since` serve only to learn what is routine.
+    fn read_deletions(&self, from: Revision, since: i64) -> Result<Vec<Deletion>, Failure> {
         let mut log = DeletionLog::with_owners(self.owners.clone());
         let mut deletions = Vec::new();
         self.scan(
@@ -126,6 +146,17 @@ impl<'a> Search<'a> {
         )?;
         deletions.sort_by_key(|deletion| deletion.revision);
         correct_beginnings(&mut deletions);
+        if let Some(mut series) = SeriesLog::new(self.decoder, &deletions) {
+            self.scan(from, |_| true, |record, kv, _| series.add(record, kv))?;
+            let older = series.keys_without_version(since);
+            let before = Revision::new(from.get() - 1).filter(|_| !older.is_empty());
+            self.scan_state(before, |record, kv| {
+                if older.contains(kv.key) {
+                    series.add(record, kv);
+                }
+            })?;
+            series.correct(&mut deletions);
+        }
         Ok(deletions)
     }
 
@@ -158,7 +189,8 @@ impl<'a> Search<'a> {
             Some(since) => vec![since.saturating_sub(REACH_MS)],
             None => vec![end.saturating_sub(RECENT_MS), end.saturating_sub(DAY_MS), i64::MIN],
         };
-        let mut searched = None;
+        let means_routine = !targets.is_empty() || self.options.prefix.is_some();
+        let (mut searched, mut refusal) = (None, None);
         for start in starts {
             let is_short = period.since.is_none() && start > end.saturating_sub(DAY_MS);
             let from = if is_short {
@@ -170,7 +202,7 @@ impl<'a> Search<'a> {
             if !is_short && searched.replace(from) == Some(from) {
                 break;
             }
-            let mut all = self.read_deletions(from)?;
+            let mut all = self.read_deletions(from, start.saturating_add(REACH_MS))?;
             let others = self.other_clusters(&all)?;
             let matches = |deletion: &Deletion| self.matches(&targets, deletion);
             let is_asked_for = |it: &Deletion| self.options.prefix.is_some() && matches(it);
@@ -194,8 +226,16 @@ impl<'a> Search<'a> {
                 Incident::find(&all, matches, period, is_named)
             };
             let incident = Some(find(false))
-                .filter(|it| is_short || !it.selected.is_empty())
+                .filter(|it| is_short || !it.selected.is_empty() || !means_routine)
                 .unwrap_or_else(|| find(true));
+            if incident.selected.is_empty() && !is_short {
+                let (context, options) = (self.context, self.options);
+                refusal = Routine { context, options, deletions: &incident.routine }.refusal();
+                // An incident of more than a day ago is less likely to be meant than one of these.
+                if refusal.is_some() && options.has_selection() {
+                    break;
+                }
+            }
             // Earlier records may have the start of the incident, another named object, or the lease of a key.
             let needs_earlier = is_short
                 && (incident.span().0 < start.saturating_add(REACH_MS)
@@ -209,18 +249,22 @@ impl<'a> Search<'a> {
                 return Ok(incident);
             }
         }
+        Err(refusal.unwrap_or_else(|| self.no_match()))
+    }
+
+    fn no_match(&self) -> Failure {
         let mut message = format!(
             "no matching deletion found in the archive, which ends at revision {} ({})",
             self.point.revision(),
             format_time(self.point.time())
         );
         self.history.gaps.iter().for_each(|gap| message += &format!("; {}", format_gap(gap)));
-        Err(Failure::new(Code::NotFound, message).remedy(
+        Failure::new(Code::NotFound, message).remedy(
             "check your filters and times.\n  - Routine deletions, such as Pods and Jobs, are \
              hidden. To find them, add their resource type or --prefix to the command.\n  - If \
              continuous backup was not running, use `rekindle put-back` to copy the keys from a \
              backup that is older than the deletion.",
-        ))
+        )
     }
 
     /// Whether the user has named the kind and the time of a selected deletion, so that it is meant even if it is routine.
@@ -250,7 +294,12 @@ impl<'a> Search<'a> {
             |names: Vec<_>| objects::resolve_targets_in_history(&names, self.source, self.decoder);
         let targets = objects::parse_resource_args(&self.options.what).map(resolve).transpose()?;
         targets.flatten().ok_or_else(|| {
-            Failure::new(Code::NotFound, "the arguments do not match any Kubernetes resource type")
+            let first = self.options.what.first().map(|it| rekindle_browse::printable(it.as_encoded_bytes()));
+            let message = format!(
+                "the arguments do not match any Kubernetes resource type, and {} is not an archive",
+                first.unwrap_or_default()
+            );
+            Failure::new(Code::NotFound, message)
                 .remedy("select objects as in kubectl, such as `deploy/web -n shop`; for etcd keys, use --prefix")
         })
     }
@@ -290,7 +339,7 @@ impl<'a> Search<'a> {
     }
 
     /// Reads the versions from before the deletions, also of the keys that were deleted with them.
-    fn read_deleted(&self, incident: Incident) -> Result<Found, Failure> {
+    fn read_deleted(&self, mut incident: Incident) -> Result<Found, Failure> {
         let whole: Vec<_> = incident.selected.iter().chain(&incident.others).collect();
         let first = whole.iter().map(|deletion| deletion.revision).min().unwrap_or_default();
         let mut versions = self.read_versions(&whole, first)?;
@@ -329,6 +378,7 @@ impl<'a> Search<'a> {
             .rev()
             .filter(|it| starts.get(&it.key).is_some_and(|start| it.revision >= *start));
         let times = own.map(|it| (it.key.clone(), it.at)).collect();
+        incident.routine.retain(|it| !known.contains(&it.key));
         Ok(Found {
             times,
             incident,
@@ -367,19 +417,12 @@ impl<'a> Search<'a> {
             })
         };
         let is_wanted = |key: &[u8]| is_kind_wanted(key) == Some(true) || keys.contains(key);
-        let (mut versions, mut from) = (VersionLog::new(self.decoder, floor), Revision::default());
-        let before = Revision::new(floor.get() - 1).and_then(|it| self.history.source_at(it));
-        if let Some(before) = before {
-            let UndoOptions { access, store, .. } = self.options;
-            let source = access.open(self.context, Path::new(&before), store)?;
-            ignore_early_stop(source.for_each_version(&mut |record, kv| {
-                if is_wanted(kv.key) {
-                    versions.add(record, kv);
-                }
-                Ok(())
-            }))?;
-            from = source.revision()?;
-        }
+        let mut versions = VersionLog::new(self.decoder, floor);
+        let from = self.scan_state(Revision::new(floor.get() - 1), |record, kv| {
+            if is_wanted(kv.key) {
+                versions.add(record, kv);
+            }
+        })?;
         for gap in self.history.gaps.iter().filter(|gap| gap.last >= from) {
             self.context
                 .warn(format!("deletions or later versions may be missing: {}", format_gap(gap)));

@@ -1,5 +1,6 @@
 //! The plan and the result of `undo` as text. Both count against the whole incident.
 
+use super::TIME_SHIFT_MS;
 use super::report::{Item, Report, Share, display_name, sample};
 use crate::runtime::text::{count, group_digits, name_some};
 use crate::runtime::time::format_time;
@@ -52,6 +53,9 @@ fn describe_note(note: UndoNote) -> &'static str {
         UndoNote::VolumeData => {
             "the data of these volumes was probably deleted, and is not restored"
         }
+        UndoNote::VolumeAtRisk => {
+            "if the deletion of these claims or volumes finishes, Kubernetes deletes their disks"
+        }
         UndoNote::Uncertain => {
             "these objects cannot be decrypted, so their last version may already be terminating. If \
              Helm then shows a release as uninstalling, use `helm rollback` with its revision"
@@ -80,7 +84,17 @@ impl Report<'_> {
     pub(super) fn result_text(&self) -> String {
         self.reused_lines(
             "These objects or keys were NOT restored, because new ones with the same names exist:",
-        ) + &self.total_lines(true)
+        ) + &self.warning_lines("", &[UndoNote::VolumeData, UndoNote::VolumeAtRisk])
+            + &self.unrelated_line()
+            + &self.total_lines(true)
+    }
+
+    fn warning_lines(&self, indent: &str, notes: &[UndoNote]) -> String {
+        let lines = |note: &UndoNote| {
+            let names = self.with_note(*note)?;
+            Some(format!("{indent}warning: {}:\n{indent}  {names}\n", describe_note(*note)))
+        };
+        notes.iter().filter_map(lines).collect()
     }
 
     /// Lists claims and Secrets first, because their new versions lack the old data.
@@ -103,10 +117,21 @@ impl Report<'_> {
             text += &format!("  {}{}\n", item.name, volume.unwrap_or_default());
         }
         text.extend(sample(others.iter().copied()).map(|names| format!("  {names}\n")));
-        let command = reused.iter().find_map(|item| self.put_back_command(item));
-        text.extend(command.map(|it| self.context.shorten(&it)).map(|it| {
-            format!("To replace an existing object with the deleted one, use put-back, for example:\n  {it}\n")
-        }));
+        let (nodes, others): (Vec<_>, Vec<_>) =
+            reused.into_iter().partition(|item| item.step.state().is_resource("nodes"));
+        for (items, limit, title) in [
+            (nodes, REUSED_SHOWN_MAX, "To give each Node its labels and taints again, run:"),
+            (
+                others,
+                1,
+                "To replace an existing object with the deleted one, use put-back, for example:",
+            ),
+        ] {
+            let commands = items.iter().filter_map(|item| self.put_back_command(item)).take(limit);
+            let lines =
+                String::from_iter(commands.map(|it| format!("  {}\n", self.context.shorten(&it))));
+            text.extend((!lines.is_empty()).then(|| format!("{title}\n{lines}")));
+        }
         text
     }
 
@@ -118,18 +143,17 @@ impl Report<'_> {
             .options
             .with_decoding(self.context, ShellCommand::rekindle("put-back").location(point));
         let name = state.name.as_ref()?;
-        // A claim cannot change its volume, a namespace has no contents of its own, and Helm keeps
-        // its own history.
+        // A claim cannot change its volume, a namespace has no contents of its own, a kubelet knows its
+        // present drivers, and Helm keeps its own history.
         if state.facts.is_none()
             || state.is_resource(CLAIMS)
+            || state.is_resource("csinodes")
             || is_container(name)
             || Decoder::is_helm_release(&state.key)
         {
             return None;
         }
-        let group = name.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
-        let object = format!("{}{group}/{}", name.resource, name.name);
-        Some(command.arg(object).optional_flag("--namespace", name.namespace.as_ref()))
+        Some(command.arg(name.kubectl_name()).optional_flag("--namespace", name.namespace.as_ref()))
     }
 
     fn burst_lines(&self) -> String {
@@ -141,9 +165,10 @@ impl Report<'_> {
                 &format!("{mark} {}  {}\n", format_time(Moment(burst.first)), burst.description);
         }
         if let Some(earlier) = bursts.iter().rfind(|burst| burst.role == BurstRole::Earlier) {
+            let end = earlier.last.saturating_add(TIME_SHIFT_MS);
             // The end of an incident that overlaps the selected one would select that again.
-            let (until, whole) = if earlier.last < self.found.incident.span().0 {
-                (earlier.last, "")
+            let (until, whole) = if end < self.found.incident.span().0 {
+                (end, "")
             } else {
                 (earlier.first, " --whole-burst")
             };
@@ -155,7 +180,12 @@ impl Report<'_> {
         if bursts.iter().any(|burst| burst.role == BurstRole::Later) {
             text += "To undo the later deletions too, remove --until.\n";
         }
-        let unrelated = &self.found.incident.unrelated;
+        if self.prints_result_at_once() { text } else { text + &self.unrelated_line() }
+    }
+
+    /// Counts the routine deletions since the incident began. The user may have meant a later one.
+    fn unrelated_line(&self) -> String {
+        let (unrelated, mut text) = (&self.found.incident.unrelated, String::new());
         if !unrelated.is_empty() {
             text += &format!(
                 "Left out as routine: {} ({}). To undo routine deletions, give their resource \
@@ -243,11 +273,10 @@ impl Report<'_> {
                 name_some(&names)
             );
         }
-        for note in [UndoNote::VolumeData, UndoNote::Uncertain] {
-            if let Some(names) = sample(self.selected().filter(|it| it.step.note == Some(note))) {
-                text += &format!("  warning: {}:\n    {names}\n", describe_note(note));
-            }
-        }
+        text += &self.warning_lines(
+            "  ",
+            &[UndoNote::VolumeData, UndoNote::VolumeAtRisk, UndoNote::Uncertain],
+        );
         if self.planned() == 0 {
             text += "  nothing to restore\n";
         }
@@ -277,8 +306,10 @@ impl Report<'_> {
         ] {
             text.extend((count > 0).then(|| format!("  {} {label}\n", group_digits(count))));
         }
-        let rest = self.command_for_rest().filter(|_| is_result || !self.prints_result_at_once());
-        if let Some(command) = rest.map(|it| self.context.shorten(&it)) {
+        if !is_result && self.prints_result_at_once() {
+            return text;
+        }
+        if let Some(command) = self.command_for_rest().map(|it| self.context.shorten(&it)) {
             let outside = || self.with_share(Share::Outside);
             let kinds = count_kinds(outside()).into_iter();
             let kinds: Vec<_> = kinds
@@ -293,6 +324,6 @@ impl Report<'_> {
                 sample(outside()).unwrap_or_default(),
             );
         }
-        text
+        text + &self.routine().text()
     }
 }

@@ -92,7 +92,7 @@ impl Scene<'_> {
         let undo =
             "undo archive --identity key.txt --encryption-config encryption.yaml -n ci --yes";
         let undone = self.rekindle(0, &format!("{undo} --since {began}"))?;
-        ensure!(undone.ends_with("Restored 1 of 1 object.\n"), "{undone}");
+        ensure!(undone.contains("Restored 1 of 1 object.\n"), "{undone}");
         Ok(())
     }
 }
