@@ -112,7 +112,7 @@ pub struct ClusterState {
 pub struct ArchiveChecks {
     /// Start time of the last passed check of each kind, whoever ran it.
     pub passed: BTreeMap<ArchiveCheck, Timestamp>,
-    /// Start time and duration in seconds of the last passed drill, whoever ran it.
+    /// Start time and duration in seconds of the last passed drill, manual or scheduled.
     pub last_drill: Option<(Timestamp, f64)>,
     /// Time when any restore point last passed a verification, by the kind of that verification.
     pub point_passed: BTreeMap<ArchiveCheck, Timestamp>,

@@ -149,8 +149,9 @@ impl<'a> Search<'a> {
         if let Some(mut series) = SeriesLog::new(self.decoder, &deletions) {
             self.scan(from, |_| true, |record, kv, _| series.add(record, kv))?;
             let older = series.keys_without_version(since);
-            let before = Revision::new(from.get() - 1).filter(|_| !older.is_empty());
-            self.scan_state(before, |record, kv| {
+            // `from` is a restore point, but a prune or a cleanup may have removed the revision before it.
+            let start = (from > Revision::default() && !older.is_empty()).then_some(from);
+            self.scan_state(start, |record, kv| {
                 if older.contains(kv.key) {
                     series.add(record, kv);
                 }
