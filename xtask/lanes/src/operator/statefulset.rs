@@ -314,6 +314,7 @@ impl Restores<'_> {
         clone.put("/only-in-the-clone", "written")?;
         self.cluster.ensure_keys(&keys)?;
         self.ensure_cleaned_up()?;
+        clone.delete()?;
         Ok(format!(
             "{MEMBERS} new members have the latest {} keys, as cluster {id:x}; \
              the original {original:x} is unchanged",

@@ -117,6 +117,11 @@ impl Cluster<'_> {
         self.create_object(&set)
     }
 
+    /// Deletes the StatefulSet. The node has room for the CPU requests of only two clusters.
+    pub fn delete(&self) -> Result<()> {
+        self.kubectl(&["delete", "statefulset", self.name, "--cascade=foreground"]).map(drop)
+    }
+
     /// Creates the other objects of the chart, and returns its StatefulSet with faster probes.
     fn chart(&self, chart: &str) -> Result<Value> {
         let password = format!("--from-literal=etcd-root-password={PASSWORD}");

@@ -79,10 +79,6 @@ impl Cluster<'_> {
         };
         Ok(json!([set["metadata"]["generation"], Vec::from_iter(pods.iter().map(state))]))
     }
-
-    fn delete(&self) -> Result<()> {
-        self.kubectl(&["delete", "statefulset", self.name, "--cascade=foreground"]).map(drop)
-    }
 }
 
 impl Restores<'_> {

@@ -112,6 +112,7 @@ impl Restores<'_> {
         self.kubectl_restore(cluster, &["--yes"])?;
         cluster.ensure_keys(&keys)?;
         cluster.until_ready(MEMBERS)?;
+        cluster.delete()?;
         Ok("started from nothing, and restored again with two crashing members".to_owned())
     }
 }
