@@ -1,7 +1,7 @@
 //! Tests `rekindle undo` in a namespace whose old Secrets are pruned all the time.
 
 use crate::capture::harness::{Place, put};
-use crate::harness::{done, endpoints, exits, rekindle};
+use crate::harness::{done, endpoints, exits, rekindle, shift_clock};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::{Value, json};
@@ -9,9 +9,19 @@ use std::time::Duration;
 
 const BUILDS: usize = 60;
 
-/// All deleted objects are older than the change log, so only their names and labels tell them apart.
 #[test]
 fn pruning_hides_no_deletion_and_is_not_undone_by_accident() {
+    undo_beside_pruning(0);
+}
+
+/// The searched part of the change log has no version of the deleted objects. Their labels are in a base backup.
+#[test]
+fn pruning_hides_no_deletion_in_an_archive_that_is_older_than_the_search() {
+    undo_beside_pruning(2);
+}
+
+/// All deleted objects are older than the change log, so only their names and labels tell them apart.
+fn undo_beside_pruning(archive_age_days: i64) {
     let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
     let create = |path: &str, labels: Value| {
         let metadata = json!({"uid": path, "labels": labels});
@@ -29,9 +39,12 @@ fn pruning_hides_no_deletion_and_is_not_undone_by_accident() {
         create(&build(number), json!({"by": "ci"}));
     }
     cluster.etcdctl(["compact", &put(&cluster, "mark", "1").to_string()]);
-    let mut capture = place.capture(&cluster, "host", &[]);
-    capture.wait_for("saved base backup");
     let (archive, endpoints) = (place.archive(), endpoints(&cluster));
+    let mut save = rekindle(["save", archive.to_str().unwrap(), "--endpoints", &endpoints]);
+    shift_clock(&mut save, -archive_age_days);
+    done(save);
+    let mut capture = place.capture(&cluster, "host", &[]);
+    place.wait_until_it_has(put(&cluster, "mark", "2"));
     let undo = |more: &[&str]| {
         rekindle(["undo", archive.to_str().unwrap(), "--endpoints", &endpoints].iter().chain(more))
     };
