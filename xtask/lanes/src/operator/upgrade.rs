@@ -44,11 +44,10 @@ impl Trial {
         println!("earlier       continuous backup runs, and {} is saved", files(&before)[0]);
 
         println!("upgraded      {}", self.is_installed()?);
-        self.interrupt.until("the agents have the new image", WITHIN, || {
-            Ok((self.agent_image()? != EARLIER).then_some(()))
+        // The agents of 0.1 mount /etc, and keep it until a new agent shows that it is not needed.
+        self.interrupt.until("the agents have the new image, without /etc", WITHIN, || {
+            Ok((self.agent_image()? != EARLIER && !self.mounts_etc()?).then_some(()))
         })?;
-        // The agents of 0.1 mount it.
-        ensure!(!self.mounts_etc()?, "the upgraded agents mount /etc");
         self.kubectl(&["rollout", "status", AGENTS, "--timeout=120s"])?;
         let file = self.next_snapshot()?;
         let is_listed = |status: &Value| files(status).contains(&Value::from(&*file));
