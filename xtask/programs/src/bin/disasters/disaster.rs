@@ -94,8 +94,6 @@ impl<'a> Episode<'a> {
         }
         let mut copies = vec![(archived, !disaster.is_store_down)];
         let mut intact = Vec::new();
-        // A new address kills all agents, which may have the last writes only in memory.
-        let keeps_agents = disaster.hosts.iter().all(|faults| !faults.has_new_address);
         for (host, faults) in host_faults().filter(|(_, faults)| faults.power != Power::Gone) {
             if faults.disk == Disk::Intact {
                 // A learner answers no read if authentication is on.
@@ -103,7 +101,7 @@ impl<'a> Episode<'a> {
                 intact.push((host, applied));
                 copies.push((applied, faults.power != Power::OffForAWhile && !faults.is_cut_off));
             }
-            let stays_on = faults.power != Power::OffForAWhile && keeps_agents;
+            let stays_on = faults.power != Power::OffForAWhile && !faults.has_new_address;
             // An agent that knows only a learner's endpoint cannot watch.
             let is_capturing = world.agents().contains(&host) && host < world.deployment.voters;
             if stays_on && world.deployment.has_change_log() && is_capturing {
