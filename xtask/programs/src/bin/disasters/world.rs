@@ -250,7 +250,10 @@ impl World {
         ));
     }
 
+    /// Restarts the agent as `systemctl restart` does, so that it writes its buffer to the journal.
     pub fn restart_agent(&self, host: usize) {
+        self.node(host).run("kill -TERM $(cat /run/agent.pid) || :");
+        self.node(host).wait_for("! kill -0 $(cat /run/agent.pid)");
         self.kill_agent(host);
         self.start_agent(host);
     }
