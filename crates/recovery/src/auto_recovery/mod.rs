@@ -289,7 +289,8 @@ impl<'a> AutoRecoveryHost<'a> {
         // After etcd was started, keep the previous status until the cluster has a leader.
         let is_starting = own.fenced_epoch.is_none() && !is_stuck && !self.has_leader(is_stuck);
         if !is_starting || !self.status.is_recovering() {
-            self.status.publish_step(&step, &own, &view, blocker.as_deref());
+            let sees_leader = self.sees_leader(is_stuck);
+            self.status.publish_step(&step, &own, &view, blocker.as_deref(), sees_leader);
         }
         match self.run_step(&step, &contents)? {
             Some(done) => {
@@ -541,9 +542,14 @@ impl<'a> AutoRecoveryHost<'a> {
         self.has_wait_expired()
     }
 
+    /// Whether the cluster had a leader at the last check.
+    fn sees_leader(&self, is_stuck: bool) -> bool {
+        !is_stuck && self.observation.leaderless_for().is_zero()
+    }
+
     /// Whether this host is not fenced and the cluster has a leader.
     fn has_leader(&self, is_stuck: bool) -> bool {
-        !is_stuck && self.observation.leaderless_for().is_zero() && self.durable.fenced.is_none()
+        self.sees_leader(is_stuck) && self.durable.fenced.is_none()
     }
 
     /// Records that the cluster had a leader in this recovery attempt (epoch), and restarts the

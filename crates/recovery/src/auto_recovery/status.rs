@@ -95,6 +95,7 @@ impl StatusPublisher {
         own: &OwnState<String>,
         view: &LedgerView<String>,
         blocker: Option<&str>,
+        sees_leader: bool,
     ) {
         match step {
             Step::Escalate(Escalation::NoLeaderAfterRestart) => self.publish(
@@ -139,9 +140,10 @@ impl StatusPublisher {
             Step::Join => self.publish(
                 Phase::Asks,
                 "the cluster was recovered without this host's member",
-                Some(match own.is_stuck {
-                    true => crate::remedy::recover_cluster(),
-                    false => remedy!["run ", Action::Replace, " on this host"],
+                // `replace` needs an available cluster.
+                Some(match sees_leader {
+                    true => remedy!["run ", Action::Replace, " on this host"],
+                    false => crate::remedy::recover_cluster(),
                 }),
             ),
             Step::Wait if own.fenced_epoch.is_none() && !own.is_stuck => match blocker {

@@ -75,9 +75,14 @@ impl AutoRecoveryHost<'_> {
                     // The next step releases the promise.
                     return Ok(());
                 }
-                // The member was replaced in the meantime, and belongs to the current cluster.
-                let newest = contents.current_cluster();
-                if newest.is_some() && self.data_cluster_id() == newest {
+                // The member has new data: that of the current cluster, or that of a manual recovery
+                // which has taken over after the decision. It is registered only when it is healthy.
+                let is_new = |own: u64| {
+                    contents.current_cluster() == Some(own)
+                        || (decision.is_some()
+                            && matches!(contents.origin(own), ClusterOrigin::Unknown))
+                };
+                if self.data_cluster_id().is_some_and(is_new) {
                     self.durable.fenced = None;
                     return self.durable.save(self.context);
                 }

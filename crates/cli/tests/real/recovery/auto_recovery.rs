@@ -398,15 +398,46 @@ fn unrestorable_backup_lifts_the_fences() {
 #[test]
 fn recover_takes_over_if_all_hosts_return_to_the_data_from_before_a_recovery() {
     let scene = Scene::new(3);
-    let image = |host: &Host| scene.path(&format!("{}.image", host.name));
+    let (mut guards, recover) = return_to_old_data(&scene);
+    done(recover);
+    guards.ready();
+    guards.have(10);
+}
+
+/// `recover` registers its cluster only when that is healthy. Without the signing key, it never does.
+#[test]
+fn restored_members_keep_running_until_the_recovery_that_took_over_is_registered() {
+    let scene = Scene::new(3);
+    let (mut guards, recover) = return_to_old_data(&scene);
+    let (key, hidden) = (guards.keys[0].0.clone(), scene.path("hidden.key"));
+    (0..2).for_each(|number| guards.end(number));
+    // m1 has promised to keep etcd stopped, but has no fence, as if `recover` had been faster.
+    let host = scene.hosts.host(1);
+    set_back(&scene, host);
+    done(Command::new("sh").args(["-c", r#"rm -r "$0".fenced-*"#]).arg(&host.data_dir));
+    fs::rename(&key, &hidden).unwrap();
+    done(recover);
+    guards.begin(1);
+    (1..3).for_each(|number| _ = guards.wait(number, "--adopt"));
+    assert!(scene.hosts.iter().all(Host::runs), "{}", guards.all());
+    fs::rename(&hidden, &key).unwrap();
+    done(guards.command(0, &["unattended", "--adopt"]));
+    guards.begin(0);
+    guards.ready();
+    guards.have(10);
+}
+
+/// Returns every host to its data from before an automatic recovery, and starts the agents.
+/// Also returns the command that restores the recovered cluster, which has ten keys.
+fn return_to_old_data(scene: &Scene) -> (Guards<'_>, Command) {
     scene.fill(0, 5);
     scene.save();
-    shut_down(&scene);
+    shut_down(scene);
     for host in scene.hosts.iter() {
-        done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(image(host)));
+        done(Command::new("cp").arg("-a").arg(&host.data_dir).arg(image(scene, host)));
         host.begin();
     }
-    let mut guards = Guards::new(&scene);
+    let mut guards = Guards::new(scene);
     guards.ready();
     scene.hosts.iter().for_each(Host::lose);
     guards.have(5);
@@ -414,19 +445,27 @@ fn recover_takes_over_if_all_hosts_return_to_the_data_from_before_a_recovery() {
     scene.fill(5, 10);
     scene.save();
     let point =
-        format!("{}@{:x}:latest", scene.path("archive"), cluster_id(&scene).as_u64().unwrap());
+        format!("{}@{:x}:latest", scene.path("archive"), cluster_id(scene).as_u64().unwrap());
 
     (0..3).for_each(|number| guards.end(number));
-    for host in scene.hosts.iter() {
-        host.lose();
-        fs::rename(image(host), &host.data_dir).unwrap();
-    }
+    scene.hosts.iter().for_each(|host| set_back(scene, host));
     (0..3).for_each(|number| guards.begin(number));
     (0..3).for_each(|number| _ = guards.wait(number, "rekindle recover"));
+    // `replace` would fail, because no cluster is available.
+    assert!(!guards.all().contains("rekindle replace"), "{}", guards.all());
     let mut recover = guards.command(0, &["recover", "--yes", &point, "--unless-newer"]);
-    done(recover.args(scene.hosts_reached_by()).args(["--host=m0", "--host=m1", "--host=m2"]));
-    guards.ready();
-    guards.have(10);
+    recover.args(scene.hosts_reached_by()).args(["--host=m0", "--host=m1", "--host=m2"]);
+    (guards, recover)
+}
+
+fn image(scene: &Scene, host: &Host) -> String {
+    scene.path(&format!("{}.image", host.name))
+}
+
+/// Replaces the host's data directory with its [`image`].
+fn set_back(scene: &Scene, host: &Host) {
+    host.lose();
+    done(Command::new("cp").arg("-a").arg(image(scene, host)).arg(&host.data_dir));
 }
 
 /// Recovery waits for a silent host, which may still be serving, until an administrator declares it
