@@ -30,7 +30,7 @@ impl Planner<'_> {
         {
             return Ok(None);
         }
-        if self.missing().is_empty() && self.excluded_members().is_empty() {
+        if self.missing().is_empty() && self.gone_members(&[]).is_empty() {
             return still_down(survey, goal).map_or(Ok(None), |objection| Err(objection.into()));
         }
         self.ask(Question::LiveData)?;
@@ -73,7 +73,7 @@ impl Planner<'_> {
         let moved = kept.iter().filter(|at| survey.member_of(**at).is_none());
         steps.extend(moved.copied().map(Step::UpdatePeerUrls));
         steps.extend(kept.iter().copied().map(Step::Start));
-        let mut removed = self.excluded_members();
+        let mut removed = self.gone_members(&lost);
         // `replace` removes only a member that is down, and then adds one at once. etcd refuses that while
         // too many others are down, and allows only one learner.
         let listed: Vec<_> = lost.iter().filter_map(|at| survey.member_of(*at)).collect();
@@ -104,14 +104,21 @@ impl Planner<'_> {
         (0..self.survey.hosts.len()).filter(|at| is_pending(*at) && !is_whole(*at)).collect()
     }
 
-    /// The members that the user has excluded, and that are down and on none of the hosts.
-    fn excluded_members(&self) -> Vec<&MemberView> {
-        let is_gone = |member: &&MemberView| {
-            self.goal.is_excluded(&member.identity)
-                && !member.is_available()
-                && !self.survey.reports().any(|host| member.identity.has_any_url(&host.peer_urls))
+    /// The members that are down, are at no host's address, and will not return. Either the user has
+    /// excluded them, or one of the `lost` hosts has their unusable data at a new address.
+    fn gone_members(&self, lost: &[usize]) -> Vec<&MemberView> {
+        let Self { survey, goal } = *self;
+        let is_lost = |member: &Voter| {
+            lost.iter().map(|at| &survey.hosts[*at]).any(|host| {
+                host.has(member) && host.data.as_ref().map(|it| it.cluster) == survey.cluster.id
+            })
         };
-        self.survey.cluster.members.iter().filter(is_gone).collect()
+        let is_gone = |member: &&MemberView| {
+            (goal.is_excluded(&member.identity) || is_lost(&member.identity))
+                && !member.is_available()
+                && !survey.reports().any(|host| member.identity.has_any_url(&host.peer_urls))
+        };
+        survey.cluster.members.iter().filter(is_gone).collect()
     }
 
     /// Whether the host's member can return with its data. etcd exits if its disk was set back, because

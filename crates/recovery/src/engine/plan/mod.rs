@@ -291,9 +291,12 @@ impl Plan {
     /// is started may be replaced if etcd exits.
     pub(crate) fn covers(&self, step: &Step, survey: &Survey) -> bool {
         let Some(discarded) = step.discards(survey) else { return true };
-        let is_it = |at: &usize| share_url(&survey.hosts[*at].peer_urls, discarded);
+        let is_it = |at: &usize| match step {
+            Step::Remove(member) => survey.hosts[*at].has(member),
+            _ => share_url(&survey.hosts[*at].peer_urls, discarded),
+        };
         self.steps.iter().any(|approved| match approved {
-            Step::Start(at) => is_it(at),
+            Step::Start(at) | Step::Replace(at) => is_it(at),
             Step::Join { has_data: true, .. } => is_it(&0),
             Step::Release(hosts) => hosts.iter().any(|(at, _)| is_it(at)),
             Step::Activate(hosts) => hosts.iter().any(is_it),

@@ -12,6 +12,7 @@ use crate::remedy::Action;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use rekindle_os::command::{Input, quote_for_display};
+use rekindle_os::url::host_of;
 use rekindle_protocol::suggestion::Suggestion;
 
 pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
@@ -218,31 +219,7 @@ fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(),
         return Err(Objection::advising(Reason::OtherLearner, failure, remedy).into());
     }
     super::peer_ports::can_be_joined(cluster, host)?;
-    // A member at a new address keeps serving, but etcd counts it as down.
-    let is_elsewhere = |it: &&MemberView| {
-        it.is_serving() && !planner.survey.hosts.iter().any(|host| host.has(&it.identity))
-    };
-    for member in cluster.voters().filter(is_elsewhere).filter(|_| cluster.needs_all_voters) {
-        if !planner.is_true(Question::Listening(member.identity.peer_urls.clone()))? {
-            let failure = Failure::refused(format!(
-                "cannot add a member: {} is not reachable at its peer URL, so etcd counts it as \
-                 down. Versions before 3.5.30 and 3.6.11 cannot add a member while another is \
-                 down",
-                member.identity.label()
-            ));
-            let remedy = remedy!["check the network. If that host has a new address, run "];
-            let command = match planner.goal.intent {
-                Intent::Replace => Action::Recover.into(),
-                _ => remedy![advice!(planner.goal.with_named_hosts())],
-            };
-            return Err(Objection::advising(
-                Reason::PeerUnreachable,
-                failure,
-                remedy.then(command),
-            )
-            .into());
-        }
-    }
+    enough_peers_are_reachable(planner, cluster, up.saturating_sub(needed))?;
     let identity = Voter { id: 0, name: host.name.clone(), peer_urls: host.peer_urls.clone() };
     cluster.members.push(MemberView {
         identity,
@@ -251,6 +228,50 @@ fn add(planner: Planner<'_>, cluster: &mut ClusterView, at: usize) -> Result<(),
         ..MemberView::default()
     });
     Ok(())
+}
+
+/// A member at a new address keeps serving, but etcd counts it as down. It can do without `spare` voters.
+fn enough_peers_are_reachable(
+    planner: Planner<'_>,
+    cluster: &ClusterView,
+    spare: usize,
+) -> Result<(), Stop> {
+    // A member publishes its client URLs at each start, but not its peer URLs.
+    let may_have_moved = |it: &MemberView| {
+        let has_client_url =
+            |peer: &String| it.client_urls.iter().any(|client| host_of(client) == host_of(peer));
+        cluster.needs_all_voters || !it.identity.peer_urls.iter().any(has_client_url)
+    };
+    let is_elsewhere = |it: &&MemberView| {
+        it.is_serving() && !planner.survey.hosts.iter().any(|host| host.has(&it.identity))
+    };
+    let mut unreachable = Vec::new();
+    for member in cluster.voters().filter(is_elsewhere).filter(|it| may_have_moved(it)) {
+        if !planner.is_true(Question::Listening(member.identity.peer_urls.clone()))? {
+            unreachable.push(&member.identity);
+        }
+    }
+    let Some(member) = unreachable.get(spare) else { return Ok(()) };
+    let failure = Failure::refused(format!(
+        "cannot add a member: {} is not reachable at its peer URL, so etcd counts it as down. {}",
+        member.label(),
+        rule_for_adding(cluster)
+    ));
+    let remedy = remedy!["check the network. If that host has a new address, run "];
+    let command = match planner.goal.intent {
+        Intent::Replace => Action::Recover.into(),
+        _ => remedy![advice!(planner.goal.with_named_hosts())],
+    };
+    Err(Objection::advising(Reason::PeerUnreachable, failure, remedy.then(command)).into())
+}
+
+/// Why etcd adds no member while a voter is down.
+fn rule_for_adding(cluster: &ClusterView) -> &'static str {
+    if cluster.needs_all_voters {
+        "Adding a member while a voting member is down needs etcd 3.5.30+ or 3.6.11+"
+    } else {
+        "With one more member, too few members would be running for a quorum"
+    }
 }
 
 /// The number of available voters. If any is available, those that cannot be checked from here count too.
@@ -280,15 +301,11 @@ fn cannot_add(planner: Planner<'_>, cluster: &ClusterView, down: &Voter) -> Obje
         ));
         return objection;
     }
-    let rule = if cluster.needs_all_voters {
-        "Adding a member while a voting member is down needs etcd 3.5.30+ or 3.6.11+"
-    } else {
-        "With one more member, too few members would be running for a quorum"
-    };
     let failure = Failure::refused(format!(
-        "cannot add a member: member {:x} ({}) is down too. {rule}",
+        "cannot add a member: member {:x} ({}) is down too. {}",
         down.id,
-        down.label()
+        down.label(),
+        rule_for_adding(cluster)
     ))
     .remedy(advice!(
         format!(
