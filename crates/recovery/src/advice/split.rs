@@ -7,6 +7,7 @@ use crate::health::Side;
 use crate::remedy::input;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::{MemberHost, destinations};
+use rekindle_os::url::{host_of, is_loopback_host};
 use rekindle_protocol::suggestion::Argument;
 use std::collections::BTreeSet;
 
@@ -20,16 +21,16 @@ impl Advisor<'_> {
     }
 
     pub(super) fn save_side(&self, index: usize) -> ShellCommand {
-        self.on_side("save", index).arg("--allow-no-quorum").arg(snapshot_name(index))
+        let endpoint = self.sides().get(index).map(|side| &*side.endpoint);
+        self.at_endpoint("save", endpoint).arg("--allow-no-quorum").arg(snapshot_name(index))
     }
 
     /// The command with which a host of another side joins this one.
     pub(super) fn join_side(&self, index: usize) -> ShellCommand {
-        self.on_side("replace", index)
+        self.at_endpoint("replace", self.sides().get(index).map(endpoint_for_other_hosts))
     }
 
-    fn on_side(&self, subcommand: &'static str, index: usize) -> ShellCommand {
-        let endpoint = self.sides().get(index).map(|side| &*side.endpoint);
+    fn at_endpoint(&self, subcommand: &'static str, endpoint: Option<&str>) -> ShellCommand {
         let endpoint = known_or(endpoint.filter(|url| !url.is_empty()), input::MEMBER_URL);
         self.rekindle(subcommand, Some(value_flag("endpoints", endpoint)))
     }
@@ -67,6 +68,12 @@ impl Advisor<'_> {
         flags.extend(copied.into_iter().map(|url| flag("exclude-member", url).into()));
         flags
     }
+}
+
+/// On another host, a loopback address leads to that host's own member.
+fn endpoint_for_other_hosts(side: &Side) -> &str {
+    let mut urls = std::iter::once(&side.endpoint).chain(&side.client_urls);
+    urls.find(|url| !is_loopback_host(host_of(url))).unwrap_or(&side.endpoint)
 }
 
 fn snapshot_name(index: usize) -> String {

@@ -1,7 +1,7 @@
 //! Tests of the suggested commands. The cluster is never contacted.
 
 use super::{Advisor, Topic, UnknownIdentity};
-use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Side, Split};
 use crate::member::MemberOptions;
 use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
@@ -25,6 +25,10 @@ fn advise(members: &[ObservedMember], remedy: impl Into<Remedy>, topic: Topic<'_
 }
 
 fn with_advisor<T>(members: &[ObservedMember], ask: impl FnOnce(&Advisor<'_>) -> T) -> T {
+    with_advisor_of(&ObservedCluster { members: members.to_vec(), ..Default::default() }, ask)
+}
+
+fn with_advisor_of<T>(observed: &ObservedCluster, ask: impl FnOnce(&Advisor<'_>) -> T) -> T {
     let (_, context) = RecordingUi::with_context(Answer::No);
     let connect = ConnectOptions {
         endpoints: Some("a:2379".to_owned()),
@@ -35,7 +39,7 @@ fn with_advisor<T>(members: &[ObservedMember], ask: impl FnOnce(&Advisor<'_>) ->
     let advisor = Advisor {
         context: &context,
         connect: &connect,
-        observed: &ObservedCluster { members: members.to_vec(), ..ObservedCluster::default() },
+        observed,
         etcd: None,
         local: None,
         member: &MemberOptions::default(),
@@ -73,6 +77,28 @@ fn commands_have_the_connection_flags_but_no_password() {
         advise(&members, Action::Recover, Topic::default()).to_string(),
         format!("`rekindle recover --all-members --endpoints=a:2379 {access}`")
     );
+}
+
+#[test]
+fn another_host_does_not_join_a_side_of_a_split_at_a_loopback_address() {
+    let side = |endpoint: &str, client_url: &str| Side {
+        endpoint: endpoint.to_owned(),
+        name: String::new(),
+        peer_urls: Vec::new(),
+        client_urls: vec![client_url.to_owned()],
+        revision: None,
+        is_alone: true,
+        running: Vec::new(),
+    };
+    let sides = vec![side("https://127.0.0.1:2379", "https://a:2379"), side("b:2379", "c:2379")];
+    let split = Some(Split { sides, evidence: String::new() });
+    let commands = with_advisor_of(&ObservedCluster { split, ..Default::default() }, |advisor| {
+        [advisor.join_side(0), advisor.join_side(1), advisor.save_side(0)].map(|it| it.to_string())
+    });
+    let wanted = ["https://a:2379", "b:2379", "https://127.0.0.1:2379"];
+    for (command, endpoint) in commands.iter().zip(wanted) {
+        assert!(command.contains(&format!(" --endpoints={endpoint} ")), "{command}");
+    }
 }
 
 #[test]

@@ -125,6 +125,7 @@ impl Answering {
             endpoint: self.endpoint.clone().unwrap_or_default(),
             name: first.map(|member| member.name.clone()).unwrap_or_default(),
             peer_urls: listed.map(|member| member.peer_urls.clone()).unwrap_or_default(),
+            client_urls: listed.map(|member| member.client_urls.clone()).unwrap_or_default(),
             revision: self.status.as_ref().map(|status| status.header.revision),
             is_alone: self.list.members.len() == 1,
             running: self

@@ -47,6 +47,7 @@ pub(crate) struct Side {
     /// The name of the member at the endpoint. Empty if it is unknown.
     pub name: String,
     pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
     /// `None` if the cluster tells it only after a login.
     pub revision: Option<i64>,
     /// Whether the cluster has only this member.
@@ -101,6 +102,7 @@ impl Series {
             running: vec![(name.clone(), vec![self.endpoint.clone()])],
             name,
             peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
+            client_urls: own.map(|member| member.client_urls.clone()).unwrap_or_default(),
             revision: Some(answer.after.header.revision),
             is_alone: answer.members.as_ref().is_some_and(|members| members.len() == 1),
         })
