@@ -75,9 +75,10 @@ impl Scene {
         files_in(Path::new(&self.place.path(folder)))
     }
 
+    /// Waits for a complete object. A temporary file is named `NAME#NUMBER`.
     fn wait_for_files(&self, folder: &str) {
         let deadline = Instant::now() + DEADLINE;
-        while self.files(folder).is_empty() {
+        while self.files(folder).iter().all(|path| path.to_string_lossy().contains('#')) {
             assert!(poll_again(deadline), "{folder} stays empty");
         }
     }
@@ -195,9 +196,9 @@ fn an_archive_that_was_deleted_on_purpose_is_not_healed() {
     scene.cluster.etcdctl(["put", "last", "two"]);
     // The alert fires after `alerts.maxLag`, which is longer than two checks take.
     wait_until(&scene.address, |view| alert(view, "ArchiveBehind").is_some());
-    let left = scene.files("sealed");
+    // A segment, or the record of the first job, may have been on its way.
+    let left = &scene.files("sealed") - &scene.files("sealed/records/prod");
     scene.agent.stop();
-    // A segment may have been on its way.
     assert!(left.iter().all(|path| path.extension().is_some_and(|it| it == "seg")), "{left:?}");
 }
 
