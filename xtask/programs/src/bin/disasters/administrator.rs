@@ -73,6 +73,7 @@ impl<'a> Administrator<'a> {
     /// Runs at most `limit` suggested commands. The count restarts after an interference.
     pub fn follow(&mut self, limit: usize) -> Result<Outcome, Violation> {
         let (mut next, mut count, mut before_rollback) = (None, 0, None);
+        let mut pitr_attempts = 0;
         loop {
             let Some(host) = self.fixed_host.or_else(|| self.episode.admin_host()) else {
                 return Ok(Outcome::Stuck("all hosts are off".to_owned()));
@@ -88,7 +89,8 @@ impl<'a> Administrator<'a> {
                     if self.decisions.is_pitr && self.decisions.restored.is_none() =>
                 {
                     // The cluster is healthy, so the point-in-time recovery is a new task.
-                    count = 0;
+                    count = if pitr_attempts < limit { 0 } else { limit };
+                    pitr_attempts += 1;
                     self.pitr_command(host)
                 }
                 Err(outcome) => return Ok(outcome),
@@ -234,6 +236,7 @@ impl<'a> Administrator<'a> {
                 && splits.count() > 0
                 && argv.get(1).is_some_and(|word| word == "replace")
             {
+                self.episode.ensure_configured(*stale);
                 self.episode.world.stop_etcd(*stale);
                 return Ok(step);
             }

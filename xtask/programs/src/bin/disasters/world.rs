@@ -25,6 +25,8 @@ pub const UNIT: &str = "/etc/etcd/unit";
 pub const METRICS_PORT: u16 = 8379;
 /// Timeout for anything that must happen eventually. Many seeds share the machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Where the manual puts the manifest of a static pod that `replace` will start again.
+const HELD: &str = "/etc/kubernetes/rekindle-held";
 /// Sends `$signal` to each of the agent's processes, and sets `$found` if there is one.
 const SIGNAL_AGENT: &str = r#"session=$(cat /run/agent.pid) found=
 for file in /proc/[0-9]*/stat; do
@@ -198,7 +200,7 @@ impl World {
         log(format!("the administrator stops etcd on m{host}"));
         match self.deployment.supervisor {
             Supervisor::Kubelet => self.node(host).wait_for(&format!(
-                "[ ! -e {MANIFEST} ] || mv {MANIFEST} /etc/kubernetes/; ! grep -qsx etcd /proc/[0-9]*/comm"
+                "mkdir -p {HELD}; [ ! -e {MANIFEST} ] || mv {MANIFEST} {HELD}; ! grep -qsx etcd /proc/[0-9]*/comm"
             )),
             Supervisor::Commands | Supervisor::Reconfigure => _ = self.node(host).run("stop-etcd"),
         }
