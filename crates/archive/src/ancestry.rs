@@ -104,7 +104,7 @@ fn member_entries(archive: &Archive, base: &BaseEntry) -> Option<u64> {
 }
 
 /// The peer URLs of the members in a base backup. `None` if it cannot be read or records none.
-pub(crate) fn peer_urls(archive: &Archive, base: &BaseEntry) -> Option<Vec<String>> {
+pub fn peer_urls(archive: &Archive, base: &BaseEntry) -> Option<Vec<String>> {
     let frame = read_base(archive, base).ok()?.frame;
     let members = Backend::open(&frame).ok()?.facts().ok()?.members;
     let urls: Vec<_> = members.into_iter().flat_map(|member| member.peer_urls).collect();

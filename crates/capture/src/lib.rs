@@ -6,6 +6,7 @@
 
 mod driver;
 pub mod hashes;
+mod known_clusters;
 mod machine;
 pub mod snapshot;
 mod status;
@@ -14,6 +15,7 @@ pub use driver::api::{
     ArchiveOpener, ArchiveUnlocker, Capture, CaptureOutcome, CaptureSignals, Error,
 };
 pub use driver::{archive_journals, recent_journals};
+pub use known_clusters::KnownClusters;
 pub use machine::Machine;
 pub use machine::continuity::Tail;
 pub use machine::events::{

@@ -75,6 +75,11 @@ impl Membership {
         (self.given == given(client)).then_some(list)
     }
 
+    /// The ID of the remembered cluster, if there is one.
+    pub fn cluster(&self) -> Option<u64> {
+        (self.cluster != 0).then_some(self.cluster)
+    }
+
     /// The member that last answered at each endpoint; empty for another cluster.
     pub fn last_responders(&self, cluster: u64) -> BTreeMap<String, u64> {
         if cluster == self.cluster { self.answered.clone() } else { BTreeMap::new() }

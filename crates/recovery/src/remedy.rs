@@ -102,7 +102,7 @@ actions! {
     RunbookSalvaged: "print the procedure that restores the salvaged keys",
     Defragment: "defragment the members that have a lot of unused space",
     DefragmentAll: "defragment all members",
-    ClearNoSpace: "discard the old versions of all keys, free their space, and clear the NOSPACE alarm",
+    ClearNoSpace: "back up and discard the old versions of all keys, free their space, and clear the NOSPACE alarm",
     LargestPrefixes: "show the space that the keys under each prefix use",
     AlarmDisarm: "clear etcd's alarms",
     MemberPromote: "make the learner a voting member",

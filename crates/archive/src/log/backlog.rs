@@ -32,6 +32,8 @@ pub struct Backlog {
     deliverable: Vec<JournalEntry>,
     /// The start of the timeline, if it does not exist yet.
     branch: Option<Branch>,
+    /// See [`Self::is_assumed`].
+    is_assumed: bool,
 }
 
 impl Backlog {
@@ -87,7 +89,13 @@ impl Backlog {
 
     fn after(end: &LogEnd, entries: &[JournalEntry]) -> Self {
         let deliverable = entries.to_vec();
-        Self { timeline: end.timeline, archived: end.last, deliverable, branch: None }
+        Self {
+            timeline: end.timeline,
+            archived: end.last,
+            deliverable,
+            branch: None,
+            is_assumed: false,
+        }
     }
 
     /// The timeline that lacks the revisions.
@@ -104,6 +112,12 @@ impl Backlog {
     /// the timeline.
     pub fn is_deliverable(&self) -> bool {
         !self.deliverable.is_empty()
+    }
+
+    /// Whether only times and raft terms show that the revisions continue the timeline, because the
+    /// private key is missing. A caller that can wait for the key should not deliver them.
+    pub fn is_assumed(&self) -> bool {
+        self.is_assumed
     }
 
     /// Writes the deliverable revisions up to the first corrupt entry, and returns the last revision
@@ -239,15 +253,12 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// Whether a timeline has received the journal's last revision at another time, and in another
-    /// raft term. etcd holds an election when it starts from an earlier disk.
+    /// Whether a timeline has received the journal's last revision in another raft term. etcd
+    /// holds an election when it starts from an earlier disk.
     fn may_follow_revert(&self, end: &LogEnd, newest: &JournalEntry) -> Result<bool, Error> {
         let mut segments = self.archive.readable_log(end.timeline)?;
         segments.retain(|segment| (segment.first..=segment.last).contains(&newest.last));
-        let is_alike = |facts: ObjectFacts| {
-            facts.term == newest.source.term
-                || facts.state_at.0.abs_diff(newest.state_at.0) <= SIMULTANEOUS_MS.unsigned_abs()
-        };
+        let is_alike = |facts: ObjectFacts| facts.term == newest.source.term;
         let headers = log_tail::headers(self.archive, &segments).into_iter().flatten();
         Ok(!segments.is_empty() && !headers.map(|header| header.facts).any(is_alike))
     }
@@ -267,7 +278,8 @@ impl<'a> Search<'a> {
             if self.link.writer_of(end.timeline).is_none() && self.is_archived(newest)? {
                 return Ok(None);
             }
-            return Ok(Some(Backlog::after(end, entries)));
+            let is_assumed = !self.archive.can_decrypt() && run.continues_until(end) != Some(until);
+            return Ok(Some(Backlog { is_assumed, ..Backlog::after(end, entries) }));
         }
         Ok(None)
     }
@@ -285,7 +297,6 @@ impl<'a> Search<'a> {
                 cluster: last.source.cluster,
                 revision: first.first,
                 since,
-                resumed_at: since,
                 until: last.state_at,
             });
             self.archive.has_observed_end(&run.clone().with_watched(watched), end)
@@ -328,7 +339,13 @@ impl<'a> Search<'a> {
                 archived < entry.last && limit.is_none_or(|limit| entry.last <= limit)
             };
             let deliverable = run.entries.iter().filter(is_next).cloned().collect();
-            return Ok(Some(Backlog { timeline, archived, deliverable, branch: Some(branch) }));
+            return Ok(Some(Backlog {
+                timeline,
+                archived,
+                deliverable,
+                branch: Some(branch),
+                is_assumed: false,
+            }));
         }
         Ok(None)
     }

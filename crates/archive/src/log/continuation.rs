@@ -5,12 +5,12 @@
 //! and neither does the journal's link. One of these must hold:
 //!
 //! - The host has written the end itself, or has seen it in the timeline while it was the writer.
-//! - The host observed the end together with its writer. Members of one cluster reported the same
-//!   revisions to both at the same times, with equal record counts in between. A rolled-back cluster
-//!   does not reach the same revision again within seconds.
-//! - The writer found the cluster at the last revision while this host found it there too.
+//! - The host observed the end together with its writer, and the last key versions are equal. Members of
+//!   one cluster reported the same revisions to both at the same times, with equal record counts in
+//!   between.
 //!
-//! None of this needs the private key. With it, key versions that differ overrule similar times.
+//! Times can agree by chance, for example if a reverted host has a slow clock. A capture without the
+//! private key therefore never relies on them, and takes a base backup instead.
 
 use super::branch::Comparison;
 use super::digest_row::ValueHasher;
@@ -48,8 +48,7 @@ impl JournalView {
         });
         let until = if !end.is_base_backup() {
             has_log.then_some(Revision::MAX)
-        } else if Some(end.base) <= common || self.link.names(end.timeline) && self.was_at_base(end)
-        {
+        } else if Some(end.base) <= common {
             Some(Revision::MAX)
         } else {
             let earlier = self.entries.iter().take_while(|entry| {
@@ -70,6 +69,14 @@ impl JournalView {
             && !self.had_passed(end.base, end.base_at)
     }
 
+    /// Whether the journal had seen a later election than the timeline before it reached `end`. An
+    /// etcd that starts from an earlier disk holds an election.
+    fn has_later_term(&self, end: &LogEnd) -> bool {
+        // The host may have flushed the entry with the end's revision after a later election.
+        let earlier = self.entries.iter().rfind(|entry| entry.last < end.last);
+        end.term.is_known() && earlier.is_some_and(|entry| entry.source.term > end.term)
+    }
+
     /// Whether the journal had a later revision than `revision` clearly before `at`.
     pub(super) fn had_passed(&self, revision: Revision, at: Moment) -> bool {
         let left = revision.later(1).map_or(Ok(None), |next| self.received_at(next));
@@ -79,7 +86,7 @@ impl JournalView {
 
 impl Archive {
     /// Whether this host observed the present end of a timeline at the same time as its writer, so
-    /// that the journal continues it. `unlock` adds the private key, if this host has it.
+    /// that the journal continues it. `unlock` adds the private key, without which times show nothing.
     pub fn has_observed_log_end(
         &self,
         log: &JournalView,
@@ -90,17 +97,16 @@ impl Archive {
         if !self.has_observed_end(log, &end)? {
             return Ok(false);
         }
-        // A process that has watched without a pause since that time has not been reverted.
-        if log.watched.is_some_and(|it| it.resumed_at.0.saturating_add(MIN_SPAN_MS) <= end.time().0)
-        {
-            return Ok(true);
-        }
-        let comparison = Comparison { archive: &unlock(self.clone()), listing: &listing, run: log };
-        Ok(comparison.is_same_at(end.last)? != Some(false))
+        let archive = &unlock(self.clone());
+        let comparison = Comparison { archive, listing: &listing, run: log };
+        Ok(comparison.is_same_at(end.last)?.unwrap_or(archive.can_decrypt()))
     }
 
     /// Whether this host observed `end` at the same time as its writer.
     pub(super) fn has_observed_end(&self, log: &JournalView, end: &LogEnd) -> Result<bool, Error> {
+        if log.has_later_term(end) {
+            return Ok(false);
+        }
         let erased = ErasedObjects::read_to_continue(self)?;
         let inventory = self.inventory(std::iter::once(log.timeline))?;
         let mut segments = erased.live_segments(&inventory, log.timeline);

@@ -31,8 +31,6 @@ pub struct WatchedPeriod {
     pub revision: Revision,
     /// The first time at which the watch was up to date.
     pub since: Moment,
-    /// The time since which the watch has been up to date without a pause.
-    pub resumed_at: Moment,
     /// The last time at which the watch was up to date.
     pub until: Moment,
 }

@@ -21,7 +21,7 @@ use crate::plan::cover::{SegmentEntry, cover_from};
 use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::{ErasedObjects, headers};
 use crate::store::{Lock, StoreErrorKind};
-use rekindle_etcd::{ClusterId, RaftIndex, Revision};
+use rekindle_etcd::{ClusterId, RaftIndex, RaftTerm, Revision};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -92,6 +92,8 @@ pub struct LogEnd {
     /// separate `save`. The revisions in between may still be written from a journal. `None` if any
     /// of them was erased.
     pub last_captured: Option<Revision>,
+    /// The raft term at the end of the timeline. A base backup of etcd 3.4 has no known term.
+    pub term: RaftTerm,
     /// The last revision of the highest segment that a capture has written, and its time.
     pub(super) last_segment: Option<(Revision, Moment)>,
 }
@@ -186,10 +188,10 @@ impl Archive {
         let is_followed = |it: &&SegmentEntry| it.epoch != Epoch::NONE && !it.is_empty();
         let highest = living.iter().filter(is_followed).max_by_key(|it| (it.last, it.epoch));
         let followed = highest.map(|it| it.last).filter(|end| *end < base && last == base);
-        let time = match headers(self, highest.map_or(&[], std::slice::from_ref)).pop() {
-            Some(Ok(header)) => header.facts.state_at,
+        let (time, term) = match headers(self, highest.map_or(&[], std::slice::from_ref)).pop() {
+            Some(Ok(header)) => (header.facts.state_at, header.facts.term),
             Some(Err(error)) if !error.is_corrupt_or_missing() => return Err(error),
-            _ => Moment::default(),
+            _ => (Moment::default(), RaftTerm::default()),
         };
         // Journals still hold records that were erased from a later base backup or segment, and
         // must not restore them.
@@ -207,6 +209,11 @@ impl Archive {
             last,
             has_gap: has_hole,
             last_captured: followed,
+            term: if highest.is_some_and(|it| it.last >= base) {
+                term.max(facts.term)
+            } else {
+                facts.term
+            },
             last_segment: highest.map(|segment| (segment.last, time)),
         }))
     }

@@ -7,6 +7,7 @@
 //! Invariants: capture never leaves a healthy cluster for one with fewer members, and never
 //! switches to another cluster only because the right one is down.
 
+use crate::known_clusters::KnownClusters;
 use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId};
 use std::collections::{BTreeSet, HashSet};
@@ -45,6 +46,19 @@ impl ClusterSelector {
             foreign: HashSet::new(),
             leaderless_polls: 0,
         }
+    }
+
+    /// Adds the configured endpoints at which an earlier backup has found the captured cluster.
+    pub(super) fn with_known(mut self, known: &KnownClusters) -> Self {
+        let own = self.configured.iter().filter(|it| known.at(it) == Some(self.captured));
+        self.own.extend(own.cloned());
+        self
+    }
+
+    /// The configured endpoints, and those of them that are known to belong to the captured cluster.
+    pub(super) fn configured_and_own(&self) -> (Vec<Endpoint>, Vec<Endpoint>) {
+        let own = self.configured.iter().filter(|it| self.own.contains(it));
+        (self.configured.clone(), own.cloned().collect())
     }
 
     pub(super) fn captured(&self) -> ClusterId {

@@ -3,6 +3,7 @@
 use super::cluster_choice::{ClusterSelector, EndpointIdentity};
 use super::shared::{ReportSender, WorkerReport};
 use super::witness::HashVerdict;
+use crate::known_clusters::KnownClusters;
 use crate::snapshot::{Candidate, query_statuses};
 use crate::status::CaptureEvent;
 use parking_lot::{Mutex, MutexGuard};
@@ -10,6 +11,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_client::{Client, Endpoint, Header};
 use rekindle_etcd::{ClusterId, MemberId};
 use std::collections::{BTreeSet, HashSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,8 @@ pub(super) struct MemberTracker {
     /// Members whose HashKV differs from the majority. No data is taken from them.
     suspects: Mutex<BTreeSet<MemberId>>,
     conflicts: Mutex<SnapshotConflicts>,
+    /// The directory in which the cluster's endpoints are remembered.
+    spool: PathBuf,
     reports: ReportSender,
 }
 
@@ -88,12 +92,24 @@ impl SnapshotConflicts {
 
 impl MemberTracker {
     /// Starts with only the configured endpoints.
-    pub(super) fn new(cluster: ClusterId, given: Arc<Client>, reports: ReportSender) -> Self {
+    pub(super) fn new(
+        cluster: ClusterId,
+        given: Arc<Client>,
+        spool: PathBuf,
+        reports: ReportSender,
+    ) -> Self {
         let roster =
-            ClusterSelector::new(cluster, given.given().map(|it| it.endpoint().clone()).collect());
+            ClusterSelector::new(cluster, given.given().map(|it| it.endpoint().clone()).collect())
+                .with_known(&KnownClusters::read(&spool));
         let (all, unverified) = (Arc::clone(&given), HashSet::new());
         let known = Mutex::new(KnownEndpoints { roster, all, unverified, admitted: given });
-        Self { discovered: known, suspects: Mutex::default(), conflicts: Mutex::default(), reports }
+        Self {
+            discovered: known,
+            suspects: Mutex::default(),
+            conflicts: Mutex::default(),
+            spool,
+            reports,
+        }
     }
 
     /// Returns a client for all endpoints except those of other clusters.
@@ -181,8 +197,15 @@ impl MemberTracker {
         });
         let mut known = self.discovered();
         known.unverified = unverified;
+        let before = (known.roster.captured(), known.roster.configured_and_own());
         let endpoints = known.roster.apply_poll(&answers.collect::<Vec<_>>());
         known.update_admitted();
+        let after = (known.roster.captured(), known.roster.configured_and_own());
+        drop(known);
+        if after != before {
+            let (cluster, (configured, own)) = after;
+            KnownClusters::record(&self.spool, cluster, &configured, |it| own.contains(it));
+        }
         if !endpoints.is_empty() {
             self.emit(CaptureEvent::ForeignEndpoints { endpoints });
         }

@@ -223,7 +223,7 @@ impl Task<'_> {
         }
         // Only the private key tells two histories apart whose times and sizes are alike.
         let archive = unlock(archive.clone());
-        let backlog = match find(&archive)?.filter(is_relevant) {
+        let backlog = match find(&archive)?.filter(|it| is_relevant(it) && !it.is_assumed()) {
             None if self.is_own || Backlog::is_empty(&archive, self.contents)? => {
                 return Ok(complete);
             }

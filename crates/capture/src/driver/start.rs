@@ -161,8 +161,12 @@ impl CaptureContext {
         let writer = journal.writer_id()?;
         let (reports, reported) = mpsc::unbounded_channel();
         let (message, saying) = mpsc::channel(WATCH_QUEUE_CAPACITY);
-        let members =
-            Arc::new(MemberTracker::new(cluster, Arc::clone(&self.cluster), reports.clone()));
+        let members = Arc::new(MemberTracker::new(
+            cluster,
+            Arc::clone(&self.cluster),
+            self.spool.clone(),
+            reports.clone(),
+        ));
         let (is_over, over) = watch::channel(false);
         let current = SharedClusterId::new(cluster);
         let place = bases::SnapshotWorker {

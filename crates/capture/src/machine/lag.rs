@@ -6,9 +6,6 @@ use rekindle_archive::format::header::Moment;
 use rekindle_etcd::Revision;
 use std::time::Duration;
 
-/// A pause of the watch in which the host may have been reverted with its memory, in milliseconds.
-const MAX_PAUSE_MS: u64 = 5000;
-
 /// The position of the watch relative to its member and the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Lag {
@@ -23,8 +20,6 @@ pub(super) struct Lag {
     /// The first time at which the watch was up to date, and its revision then. Cleared when the
     /// watch is not known to continue the earlier ones.
     pub watched_since: Option<(Moment, Revision)>,
-    /// The time at which the watch was last up to date again after a pause of [`MAX_PAUSE_MS`].
-    pub resumed_at: Moment,
     /// The cluster's revision when the watch started. Revisions up to it were not observed live.
     pub live_after: Option<Revision>,
     /// Events received before this time may have been delayed by a stall, so their arrival time is
@@ -39,10 +34,7 @@ impl Lag {
             self.member_revision = (newest > head).then_some((newest, now.elapsed));
         }
         if newest <= head {
-            let before = self.caught_up_at.replace(now);
-            if before.is_none_or(|before| before.wall.0.abs_diff(now.wall.0) >= MAX_PAUSE_MS) {
-                self.resumed_at = now.wall;
-            }
+            self.caught_up_at = Some(now);
         }
     }
 

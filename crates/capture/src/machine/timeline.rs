@@ -29,8 +29,7 @@ impl Machine {
     pub fn watched_period(&self) -> Option<WatchedPeriod> {
         let ((since, revision), until) = self.lag.watched_since.zip(self.lag.caught_up_at)?;
         let cluster = self.buffer.witness.cluster;
-        let resumed_at = self.lag.resumed_at.max(since);
-        Some(WatchedPeriod { cluster, revision, since, resumed_at, until: until.wall })
+        Some(WatchedPeriod { cluster, revision, since, until: until.wall })
     }
 
     /// Handles a member whose data differs from the revisions received earlier. Its disk may be

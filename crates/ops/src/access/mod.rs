@@ -6,6 +6,7 @@ pub mod arguments;
 pub mod cluster;
 mod credentials;
 pub mod discovery;
+pub mod expected_cluster;
 pub mod expiry;
 pub mod host_pins;
 pub mod key_files;

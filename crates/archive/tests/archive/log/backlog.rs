@@ -136,7 +136,7 @@ fn revisions_that_were_received_late_do_not_confirm_a_base_backup() {
         let view = following.journal.view(timeline, Revision::MAX);
         let view = view.with_link(following.journal.link_to(archive.id()));
         let until = view.continues_until(&archive.log_end(CLUSTER).unwrap().unwrap());
-        assert_eq!(until == Some(Revision::MAX), !is_late);
+        assert_ne!(until, Some(Revision::MAX));
         assert_eq!(archive.has_observed_log_end(&view, &|it| it).unwrap(), !is_late);
     }
 }

@@ -382,9 +382,12 @@ fn sealed_for(owner: &Identity) -> Following {
     Following::into(saving)
 }
 
-/// A host that takes over an encrypted log cannot read it. If its journal has the same revisions
-/// with the same timestamps, it continues the timeline instead of starting one and rewriting all
-/// records.
+fn unlocked(archive: Archive, owner: &Identity) -> Archive {
+    archive.with_identities(std::slice::from_ref(owner)).unwrap()
+}
+
+/// A host that takes over continues the timeline if its journal has the same revisions with the same
+/// timestamps, and if it can compare them. Without the private key, it starts a timeline.
 #[test]
 fn host_with_same_observations_continues_timeline() {
     let check = |case: &str,
@@ -415,9 +418,11 @@ fn host_with_same_observations_continues_timeline() {
         }
         let view = journal.view(timeline, revision(first + 5));
         let (archive, known) = (&following.saving.archive, (Some(&view), false));
+        let found = archive.has_observed_log_end(&view, &|it| unlocked(it, &owner));
+        assert_eq!(found.unwrap(), want, "{case}");
         let base = save_as(archive, &following.keyspace, elsewhere.path(), known).unwrap();
-        assert_eq!(base.facts.timeline == timeline, want, "{case}");
-        let opened = archive.clone().with_identities(std::slice::from_ref(&owner)).unwrap();
+        assert!(base.facts.timeline != timeline && base.is_unconfirmed, "{case}");
+        let opened = unlocked(archive.clone(), &owner);
         let found = verdict(&opened, now_is()).unwrap().findings;
         assert!(found.is_empty(), "{case}: {found:?}");
     };
@@ -432,6 +437,11 @@ fn host_with_same_observations_continues_timeline() {
     };
     // Repeated failovers stay on the same timeline.
     check("one has cut before an election, the other behind it", true, 3000, term, 0);
+    let restarted = |cut: PendingSegment, _| PendingSegment {
+        source: SourceMember { term: RaftTerm(6), ..witness() },
+        ..cut
+    };
+    check("after an election that the timeline lacks", false, 3000, restarted, 0);
     let cluster = |cut: PendingSegment, _| PendingSegment {
         source: SourceMember { cluster: ClusterId(7), ..witness() },
         ..cut
@@ -444,7 +454,7 @@ fn host_with_same_observations_continues_timeline() {
 #[test]
 fn standby_continues_timeline_after_idle_period() {
     let check = |quiet_until: i64, went_on: i64, want| {
-        let mut following = sealed_for(&Identity::generate());
+        let mut following = Following::new();
         let (first, began) = (following.end + 1, now_is().0);
         following.write(2);
         let burst = cut_at(&following.keyspace, first, first, |_| Moment(began));
@@ -475,7 +485,7 @@ fn standby_continues_timeline_after_idle_period() {
 /// The cluster has been idle since the standby started, so its journal has nothing to compare.
 #[test]
 fn heartbeat_during_the_watch_shows_one_history() {
-    let mut following = sealed_for(&Identity::generate());
+    let mut following = Following::new();
     following.write(1);
     following.follow();
     let (end, heartbeat) = (following.end, now_is().0 + 60_000);
@@ -494,7 +504,6 @@ fn heartbeat_during_the_watch_shows_one_history() {
             cluster: witness().cluster,
             revision: revision(start),
             since: Moment(heartbeat + since),
-            resumed_at: Moment(heartbeat + since),
             until: Moment(heartbeat + until),
         };
         let view = journal.view(following.writer.timeline(), revision(end));

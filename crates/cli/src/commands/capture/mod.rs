@@ -9,8 +9,10 @@ use clap::Args as ClapArgs;
 use output::CaptureReporter;
 use rekindle_capture::{Capture, CaptureSettings, CaptureSignals};
 use rekindle_config::{parse_bytes, parse_duration};
+use rekindle_ops::access::archive::open_archive_at;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery;
+use rekindle_ops::access::expected_cluster::ensure_expected_cluster;
 use rekindle_ops::access::spool::Spool;
 use rekindle_ops::access::topology;
 use rekindle_ops::backup::capture::{self, ArchiveConnector, OpenedArchives};
@@ -106,6 +108,8 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     let archives = connector.openers(&locations)?;
     let stop = context.stop_flag()?;
     let cluster = connect(context, &args.connect)?.client;
+    let open = |location: &String| Ok(unlock(open_archive_at(context, location, &args.store)?));
+    ensure_expected_cluster(context, &cluster, spool.directory(), locations.iter().map(open))?;
     let cluster = CallRunner::new(Arc::clone(&stop))?.wait(async {
         let cluster = discovery::with_cached_members(context, cluster).await;
         let (members, ()) = tokio::join!(

@@ -346,6 +346,21 @@ fn the_files_of_an_etcd_host_are_saved() {
 }
 
 #[test]
+fn a_compaction_without_the_configuration_first_fills_the_archive_of_the_default_agent() {
+    let cluster = Cluster::with(Version::LATEST).flag("--quota-backend-bytes=2097152").start();
+    let host = Host::new();
+    let etcdctl = Version::LATEST.binary("etcdctl");
+    let script = format!(
+        "$rekindle init archive --yes --listen=off
+        while head -c 100000 /dev/zero | {} put large; do :; done
+        $rekindle defragment --clear-nospace --yes
+        $rekindle hashkv archive@3 --identity /etc/rekindle/identity.txt",
+        etcdctl.display()
+    );
+    run_as_root(&host, &cluster, &script);
+}
+
+#[test]
 fn a_command_without_the_configuration_shares_the_pin_of_the_default_agent() {
     let (cluster, host) = (Cluster::start(Version::LATEST, Members(1)), Host::new());
     // The configuration is hidden during the rekey, as if that ran on another host.

@@ -2,7 +2,7 @@
 //! missing.
 
 use crate::capture::harness::{Capturing, Place, archived_hash, hash, put, put_at};
-use crate::harness::{DEADLINE, done, rekindle};
+use crate::harness::{DEADLINE, done, exits, rekindle};
 use rekindle_client::{Client, Config, Put};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
@@ -358,6 +358,63 @@ fn another_cluster_does_not_take_over_from_one_that_is_down() {
         "{printed:#?}"
     );
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
+}
+
+/// A backup that starts during an outage does not take the cluster at a wrong endpoint for its own.
+/// A cluster that is rebuilt at the right endpoint needs no flag.
+#[test]
+fn a_start_beside_only_a_foreign_endpoint_backs_up_nothing() {
+    let hosts = Hosts::start(Version::LATEST, Members(1), true);
+    let (place, other) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
+    let (archive, file) = (place.archive(), place.path().join("snapshot.db"));
+    let endpoints = format!("--endpoints={},{}", other.client_urls()[0], hosts.endpoints());
+    let command = |words: &[&str], target: &Path, spool: &str| {
+        let mut command = rekindle(words);
+        command.arg(target).arg(&endpoints).arg("--spool").arg(place.path().join(spool));
+        command
+    };
+    let capture =
+        |spool| command(&["capture", "--flush-interval=1s", "--archive"], &archive, spool);
+    let clusters = || {
+        let listed = place.listed();
+        let points = listed["restorePoints"].as_array().unwrap().iter();
+        points.map(|it| it["cluster"].to_string()).collect::<std::collections::BTreeSet<_>>().len()
+    };
+    other.member(0).kill();
+    hosts.put("/a", "1");
+    let mut capturing = Capturing::start(capture("host"));
+    capturing.wait_for("writing to archive");
+    hosts.put("/a", "2");
+    capturing.stop();
+    done(command(&["save"], &file, "cron"));
+    let saved = fs::read(&file).unwrap();
+
+    // The foreign cluster answers after capture has started, and then before.
+    hosts.host(0).lose();
+    let mut capturing = Capturing::start(capture("host"));
+    capturing.wait_for("waiting for the cluster");
+    other.member(0).start();
+    capturing.wait_for("ignoring endpoints");
+    capturing.kill();
+    for spool in ["host", "empty"] {
+        exits(4, capture(spool));
+        exits(4, command(&["save"], &archive, spool));
+    }
+    exits(4, command(&["save"], &file, "cron"));
+    assert_eq!(clusters(), 1);
+    assert!(fs::read(&file).unwrap() == saved);
+
+    other.member(0).kill();
+    let initial = hosts.host(0).initial();
+    hosts.host(0).begin_with(&[
+        ("ETCD_INITIAL_CLUSTER", &initial),
+        ("ETCD_INITIAL_CLUSTER_TOKEN", "another"),
+    ]);
+    hosts.wait_until_they_serve();
+    done(command(&["save"], &file, "cron"));
+    done(command(&["save"], &archive, "empty"));
+    Capturing::start(capture("host")).wait_for("writing to archive");
+    assert_eq!(clusters(), 2);
 }
 
 /// Writes many revisions quickly and returns the last one.

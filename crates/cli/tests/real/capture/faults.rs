@@ -70,10 +70,20 @@ fn clean_stop_releases_the_archive() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// The standby cannot decrypt the change log, but it observed the same revisions at the same times,
-/// which identifies the cluster. It continues the same timeline without a gap.
+/// The standby has observed the same revisions at the same times. With the private key, it confirms
+/// that and continues the timeline without a gap.
 #[test]
 fn takeover_continues_encrypted_log() {
+    take_over_encrypted_log(true);
+}
+
+/// Equal times do not show a common history. Readers join the two timelines, so no revision is lost.
+#[test]
+fn takeover_without_the_private_key_starts_a_timeline() {
+    take_over_encrypted_log(false);
+}
+
+fn take_over_encrypted_log(has_key: bool) {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let keys = tempfile::tempdir().unwrap();
     let key = |name: &str| keys.path().join(name).display().to_string();
@@ -81,7 +91,11 @@ fn takeover_continues_encrypted_log() {
     let place = Place::with(&["--generate-keys", &one, "--generate-keys", &other]);
     let mut first = place.capture(&cluster, "one", &[]);
     first.wait_for("writing to archive");
-    let mut second = place.capture(&cluster, "two", &[]);
+    let mut standby = rekindle(["capture", "--flush-interval=1s", "--archive"]);
+    standby.arg(place.archive()).arg("--spool").arg(place.path().join("two"));
+    standby.args(["--endpoints", &cluster.client_urls().join(",")]);
+    standby.envs(has_key.then_some(("REKINDLE_IDENTITY", &one)));
+    let mut second = Capturing::start(standby);
     second.wait_for("standing by");
     let began = Instant::now();
     let mut revisions = Vec::new();
@@ -93,10 +107,14 @@ fn takeover_continues_encrypted_log() {
     first.kill();
     revisions.push(put(&cluster, "a", "only in the standby's journal"));
     second.wait_for("writing to archive");
+    place.wait_until_restorable(*revisions.last().unwrap());
     revisions.push(put(&cluster, "a", "last"));
+    place.wait_until_restorable(*revisions.last().unwrap());
     second.stop();
     let told = place.listed();
-    assert_eq!(told["log"].as_array().unwrap().len(), 1, "{told:#}");
+    let bases = told["restorePoints"].as_array().unwrap();
+    assert_eq!(bases[0]["timeline"] == bases.last().unwrap()["timeline"], has_key, "{told:#}");
+    assert!(!has_key || told["log"].as_array().unwrap().len() == 1, "{told:#}");
     assert!(told["log"][0]["until"].is_string(), "{told:#}");
     for revision in revisions {
         let there = opened_hash(&place.at(revision), &["--identity", &one]);

@@ -344,8 +344,6 @@ fn a_journal_is_kept_until_it_can_start_a_timeline() {
     let past = scene.histories[0].clone();
     scene.write(5);
     scene.check();
-    // Without the key, only the time tells the histories apart, and a revert takes more than two seconds.
-    scene.captures[0].as_mut().unwrap().listen_for(std::time::Duration::from_secs(3));
 
     scene.kill(0);
     copy(&scene.path("writer.image"), &scene.path(HOSTS[0]));

@@ -135,6 +135,30 @@ fn one_command_ends_a_nospace_alarm() {
     exits(4, rekindle(clear));
     assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
     scene.has(5);
+    // Only the command can have saved the second version of the large key.
+    done(rekindle(["hashkv", &format!("{}@8", scene.path("archive"))]));
+}
+
+#[test]
+fn a_full_cluster_is_repaired_by_the_printed_commands_while_the_archive_is_away() {
+    let hosts = Hosts::with(Version::LATEST, Members(1)).flag("--quota-backend-bytes=2097152");
+    let scene = Scene::of(hosts.start(), None);
+    scene.fill(0, 5);
+    scene.save();
+    let value = "v".repeat(100_000);
+    while scene.hosts.try_etcdctl(&["put", "large", &value]).is_ok() {}
+    fs::rename(scene.path("archive"), scene.path("away")).unwrap();
+    let clear = ["defragment", "--clear-nospace", "--yes", "--config", &scene.path("m0.yaml")];
+    let refusal = exits(4, rekindle(clear)).stderr;
+    scene.hosts.etcdctl(&["get", "/0", "--rev=2"]);
+
+    let directory = tempfile::tempdir().unwrap();
+    let commands = refusal.split('`').filter(|part| part.starts_with("rekindle "));
+    commands.for_each(|line| _ = done(pasted(line, directory.path())));
+    assert_eq!(scene.hosts.etcdctl(&["alarm", "list"]), "");
+    scene.has(5);
+    let snapshot = fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path();
+    done(rekindle(["hashkv", "--rev=8"]).arg(snapshot));
 }
 
 #[test]

@@ -35,7 +35,7 @@ const CAPTURE_WAIT: Duration = Duration::from_secs(20);
 pub(super) struct ArchiveTarget {
     archive: Archive,
     /// The same archive, opened with a private key if this host is configured with one.
-    reader: Archive,
+    pub reader: Archive,
     pin: HostPins,
     /// Whether to write all key versions again instead of sharing stored ones.
     is_full: bool,

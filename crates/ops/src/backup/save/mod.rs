@@ -14,8 +14,9 @@ mod tests;
 
 use crate::access::agent::state_owner;
 use crate::access::archive::try_open_archive_or_snapshot;
-use crate::access::cluster::{connect, explain};
+use crate::access::cluster::{Connection, connect, explain};
 use crate::access::discovery::single_cluster_client;
+use crate::access::expected_cluster::ensure_expected_cluster;
 use crate::access::host_pins::HostPins;
 use crate::access::snapshots::Storage;
 use crate::access::spool::Spool;
@@ -104,6 +105,15 @@ pub struct SaveOptions {
 /// # Errors
 /// The target is unusable, or no member supplies an intact and current snapshot.
 pub fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure> {
+    save_from(context, options, || connect(context, &options.connect))
+}
+
+/// Like [`save`], with a connection from `connect` instead of one from the options.
+pub(crate) fn save_from(
+    context: &Context,
+    options: &SaveOptions,
+    connect: impl FnOnce() -> Result<Connection, Failure>,
+) -> Result<Outcome, Failure> {
     let pattern = options.store.location(options.target.as_deref())?;
     let recipients = encrypted::recipients(context, options, &pattern)?;
     if let Some(outcome) = shared::save(context, options, &pattern, &recipients)? {
@@ -117,9 +127,15 @@ pub fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure
         )
         .remedy("remove --name, and put the name into the file's name"));
     }
-    let connection = connect(context, &options.connect)?;
+    let connection = connect()?;
     let previous = target.previous(context, &pattern, options)?;
     let calls = context.calls()?;
+    let spool = Spool::new(context, options.spool.directory(), "any")?;
+    let archive = match &target {
+        SaveTarget::Archive(archive) => Some(Ok(archive.reader.clone())),
+        _ => None,
+    };
+    ensure_expected_cluster(context, &connection.client, spool.directory(), archive.into_iter())?;
     let client = calls.wait(single_cluster_client(context, connection.client))?;
     let client = match connection.all_members {
         true => calls.wait(discover_members(context, client))?,

@@ -1,5 +1,6 @@
 //! Defragments the members that have much free space, one at a time.
 
+mod history;
 mod permit;
 mod plan;
 
@@ -22,6 +23,7 @@ use rekindle_capture::snapshot::{Candidate, query_statuses};
 use rekindle_client::{Alarm, AlarmKind, Client, Compaction, Error, EtcdFault, Member, Status};
 use rekindle_config::parse_bytes;
 use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{DefragmentOutput, MemberSpace};
@@ -44,10 +46,13 @@ pub struct DefragmentOptions {
     /// also meets --free-bytes
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100), default_value_t = 45)]
     pub free_percent: u64,
-    /// End a NOSPACE alarm: discard all old revisions, defragment every member, and clear
-    /// the alarm
+    /// End a NOSPACE alarm: back up the old revisions to the configured archives, discard them,
+    /// defragment every member, and clear the alarm
     #[arg(long, conflicts_with_all = ["free_bytes", "free_percent"])]
     pub clear_nospace: bool,
+    /// Discard the old revisions even if they cannot be backed up to an archive
+    #[arg(long, requires = "clear_nospace")]
+    pub allow_history_loss: bool,
     /// Print the plan without defragmenting
     #[arg(long)]
     pub dry_run: bool,
@@ -77,7 +82,7 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
             return Err(Failure::refused("the cluster has no NOSPACE alarm")
                 .remedy("to defragment only, run the command without --clear-nospace"));
         }
-        context.info("Old revisions will be discarded. The current value of each key is kept. The NOSPACE alarm will be cleared.");
+        context.info("Old revisions will be saved to the configured archives, and then discarded. The current value of each key is kept. The NOSPACE alarm will be cleared.");
     }
     let before = query_members(&calls, &client)?;
     let plan = plan(&before, thresholds).map_err(refusal)?;
@@ -90,7 +95,15 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
         context.confirm("Each member will be unavailable while it is defragmented.")?;
     }
     if options.clear_nospace {
-        calls.wait(discard_history(&client))?;
+        let header = calls.wait(client.header())?;
+        let lacking = history::back_up(context, &client, header)?;
+        if !lacking.is_empty() && !options.allow_history_loss {
+            return Err(history_refusal(&lacking, options));
+        }
+        for archive in lacking {
+            context.warn(format!("the old revisions were not saved to {archive}"));
+        }
+        calls.wait(discard_history(&client, header.revision))?;
     }
     let mut done = Vec::new();
     for number in plan.order {
@@ -177,9 +190,26 @@ async fn fullest_member(client: &Client) -> Result<Option<Status>, Error> {
     Ok(full.into_iter().min_by_key(|status| status.db_size_quota.saturating_sub(status.db_size)))
 }
 
-/// Compacts to the current revision, and waits until every member has deleted the old versions.
-async fn discard_history(client: &Client) -> Result<(), Error> {
-    let revision = client.linearizable_revision().await?;
+/// The refusal to compact while the `lacking` archives may not have the old revisions.
+fn history_refusal(lacking: &[String], options: &DefragmentOptions) -> Failure {
+    let save = ShellCommand::rekindle("save").arg("before-compaction-%Y%m%dT%H%M%SZ.db");
+    let clear = ShellCommand::rekindle("defragment")
+        .args(["--clear-nospace", "--allow-history-loss"])
+        .args(options.yes.then_some("--yes"));
+    Failure::refused(format!(
+        "cannot back up the old revisions, so they were not discarded:\n  {}",
+        lacking.join("\n  ")
+    ))
+    .remedy(advice!(
+        "repair the archive, and repeat this command. If the cluster cannot wait, run ",
+        save.purpose("keep the old revisions in a file"),
+        " to keep the old revisions in a file. Then run ",
+        clear.purpose("end the NOSPACE alarm without the archive")
+    ))
+}
+
+/// Compacts to `revision`, and waits until every member has deleted the old versions.
+async fn discard_history(client: &Client, revision: i64) -> Result<(), Error> {
     for member in client.members() {
         // A member answers a repeated compaction when it has finished the first.
         let only = client.only(|endpoint| endpoint == member.endpoint())?;
