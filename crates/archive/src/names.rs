@@ -343,7 +343,7 @@ pub(crate) fn parse_files(name: &str) -> Option<&str> {
 }
 
 /// Parses the time from a name built by [`files`].
-pub(crate) fn parse_files_time(name: &str) -> Option<Moment> {
+pub fn parse_files_time(name: &str) -> Option<Moment> {
     let (_, stem) = name.strip_suffix(".files")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().map(Moment)
 }

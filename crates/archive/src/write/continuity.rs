@@ -13,7 +13,7 @@ use super::digest_table::DigestTable;
 use super::last_base::table_path;
 use super::log_reuse::{self, LogComparison, compare_rows, is_from_journal, read_facts};
 use super::sizes::has_same_size;
-use super::timeline::newest_base;
+use super::timeline::{may_have_restarted_before, newest_base};
 use crate::catalog::index::RevisionSpan;
 use crate::catalog::{Archive, Listing};
 use crate::error::{Contradiction, Error};
@@ -110,6 +110,14 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
             return Ok(ContinuityDecision::Diverged);
         }
         let log = self.captured_log()?;
+        let is_comparable =
+            self.table_revision >= Some(base.last) || self.continuity.reader.can_decrypt();
+        if !is_comparable
+            && log.iter().all(|segment| segment.last <= base.last)
+            && may_have_restarted_before(self.request, newest, &snapshot)?
+        {
+            return Ok(ContinuityDecision::Unconfirmed);
+        }
         let Some((first, last)) = contiguous_ranges(&log).last() else {
             return Ok(ContinuityDecision::Continues);
         };

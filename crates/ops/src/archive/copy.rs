@@ -18,6 +18,8 @@ use rekindle_archive::{
     Archive, Error, Location, SkippedObject, Store, Traffic, Transfer, TransferSummary,
     VerificationLevel, VerifyProgress, VerifyRequest,
 };
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
@@ -90,18 +92,28 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
     to.copy_small_files(None);
     let names = from.named_points()?;
     let copied = if names.is_empty() { Vec::new() } else { to.list()?.bases };
+    let mut taken = Vec::new();
     for point in names.iter().filter(|it| !it.has_expired(now()) && it.find(&copied).is_some()) {
         if !to.add_name(point, now())? {
-            context.warn(format!(
-                "the name {} was not copied: the copy already uses it for another restore point",
-                point.name
-            ));
+            taken.push(&point.name);
         }
     }
     warn_of_expiry(context, to.store());
     let report = TransferReport { done: &done, verb: "copied", location: to.store().location() };
-    let status = ensure_all_copied(&done, from.store());
-    Ok(Outcome::new(&report, status))
+    let names = taken.first().map_or(Ok(()), |name| Err(name_taken_error(name, to.store())));
+    Ok(Outcome::new(&report, ensure_all_copied(&done, from.store()).and(names)))
+}
+
+/// The error for a name that selects another restore point in the copy than in the source.
+fn name_taken_error(name: &str, copy: &Store) -> Failure {
+    let remove = ShellCommand::rekindle("archive remove-name").location(copy.location()).arg(name);
+    let message =
+        format!("cannot copy the name {name}: the copy uses it for another restore point");
+    Failure::new(Code::Failed, message).remedy(advice!(
+        "run ",
+        remove.purpose("remove the name from the copy"),
+        ", and copy again"
+    ))
 }
 
 /// Runs a transfer with a progress bar.

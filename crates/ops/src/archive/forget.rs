@@ -17,6 +17,8 @@ use rekindle_archive::{
     VerifyProgress, plan_forget,
 };
 use rekindle_etcd::Revision;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::UndeletedObject;
@@ -80,11 +82,11 @@ pub fn run(context: &Context, options: &ForgetOptions) -> Result<Outcome, Failur
     let plan =
         context.with_progress("searching", None, position, || plan_forget(&archive, &request))?;
     if plan.is_empty() && !options.prefix && options.key.ends_with('/') {
-        context.warn(format!(
-            "only the exact key {} was searched for; add --prefix to erase all keys with \
-             this prefix",
-            options.key
-        ));
+        let prefix = KeySelector { is_prefix: true, key: what.key.clone(), ..what };
+        let search = || plan_forget(&archive, &ForgetRequest { selector: &prefix, ..request });
+        if !context.with_progress("searching", None, position, search)?.is_empty() {
+            return Err(prefix_refusal(options));
+        }
     }
     if options.dry_run || plan.is_empty() {
         return Ok(Outcome::new(&ForgetPlanReport(&plan), Ok(())));
@@ -116,6 +118,22 @@ pub fn run(context: &Context, options: &ForgetOptions) -> Result<Outcome, Failur
         }
     };
     Ok(Outcome::new(&ForgetReport { forgot: &forgot, points, deletable_after }, status))
+}
+
+/// The refusal for a key that exists only as the prefix of other keys.
+fn prefix_refusal(options: &ForgetOptions) -> Failure {
+    let erase = ShellCommand::rekindle("archive forget")
+        .location(&options.archive)
+        .arg("--prefix")
+        .optional_flag("--to-revision", options.to_revision)
+        .args(options.dry_run.then_some("--dry-run"))
+        .args(["--", &options.key]);
+    let message =
+        format!("nothing was erased: {} is not a key, but the prefix of other keys", options.key);
+    Failure::refused(message).remedy(advice!(
+        "to erase those keys, run ",
+        erase.purpose("erase all keys with the prefix")
+    ))
 }
 
 /// A restore point that contains matching keys.

@@ -167,6 +167,20 @@ fn a_save_without_evidence_starts_one_timeline_and_stays_incremental() {
     }
 }
 
+/// The timeline ends with a base backup that this host cannot read, and etcd has restarted since.
+#[test]
+fn a_save_does_not_continue_an_unreadable_base_backup_after_an_election() {
+    for has_restarted in [false, true] {
+        let (scene, elsewhere) = (Scene::new(), a_spool());
+        Save::without_key(scene.archive(), scene.spool()).run(&scene.capture.keyspace);
+        let cluster = scene.cluster(has_restarted, 44);
+        let cluster = if has_restarted { restarted(cluster) } else { cluster };
+        let base = Save::without_key(scene.archive(), elsewhere.path()).run(&cluster);
+        assert_eq!(scene.is_same_timeline(&base), !has_restarted);
+        assert_eq!(scene.findings(), []);
+    }
+}
+
 /// A virtual machine that is rolled back with its memory holds no election.
 #[test]
 fn without_an_election_the_sizes_of_segments_decide() {

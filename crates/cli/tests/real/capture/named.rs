@@ -73,7 +73,11 @@ fn prune_keeps_a_named_point_until_its_name_ends() {
     done(["archive", "remove-name", archive, "before-upgrade"]);
     failed(6, ["archive", "remove-name", archive, "before-upgrade"]);
     put(&cluster, "key", "newest");
-    done(save(&[]));
+    done(save(&["--name=before-upgrade"]));
+    failed(1, ["archive", "copy", archive, &copy]);
+    done(["archive", "remove-name", &copy, "before-upgrade"]);
+    done(["archive", "copy", archive, &copy]);
+    assert_eq!(done(["get", &format!("{copy}@before-upgrade"), "key"]).trim(), "newest");
     done(["archive", "verify", archive]);
     assert_eq!(prune(), 1);
 }

@@ -78,7 +78,7 @@ fn a_skipped_write_is_critical_and_a_backup_warns() {
         skip_a_write(&scene.hosts);
         let text = exits(10, rekindle(["check", &endpoint])).all();
         assert!(text.contains("m0, m1 have revision") && text.contains("; m2 has"), "{text}");
-        let text = exits(0, rekindle(["save", &scene.path("archive"), &endpoint])).all();
+        let text = exits(3, rekindle(["save", &scene.path("archive"), &endpoint])).all();
         assert!(text.contains("the members have diverged"), "{text}");
         // The archive has m2's data, which does not make m2 right.
         let text = critical(&scene, 2, "Diverged");

@@ -56,7 +56,8 @@ fn a_learner_supplies_snapshots_and_other_commands_fail_for_good() {
     let directory = directory_with_archive();
     let (path, url) = (directory.path(), learner.member(0).client_url());
     for target in ["snapshot.db", "archive"] {
-        assert!(run(path, url, &["save", target, "--spool=spool"], 0).contains("can lag"));
+        run(path, url, &["save", target, "--spool=spool"], 4);
+        run(path, url, &["save", target, "--spool=spool", "--allow-no-quorum"], 0);
     }
     let both = format!("{url},{}", cluster.member(0).client_url());
     assert!(run(path, &both, &["save", "voter.db", "--spool=spool"], 0).contains("(leader,"));

@@ -121,6 +121,8 @@ fn restored_cluster_lacks_erased_keys() {
         let place = archive.to_str().unwrap();
         let before = json(&["archive", "list"], &archive);
         let keys = |list: &Value| list["restorePoints"][0]["keys"].as_i64().unwrap();
+        failed(4, ["archive", "forget", place, "/registry/pods/", "--yes"]);
+        done(["archive", "forget", place, "/registry/absent/", "--yes"]);
         // The node key is the last record in the database.
         for (key, more, records) in [
             ("/registry/pods/default/pod-03", &["--prefix"][..], 3),

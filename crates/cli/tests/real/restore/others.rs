@@ -310,6 +310,8 @@ fn imports_openshift_snapshot_and_resources() {
         let told = done(["archive", "import", &from, &archive]);
         assert!(told.contains("--host openshift"), "{told}");
     }
+    done(["archive", "init", &path("plain"), "--unencrypted"]);
+    failed(3, ["archive", "import", &from, &path("plain")]);
     let to = path("back");
     fs::create_dir(&to).unwrap();
     let identity = format!("--identity={identity}");
@@ -318,6 +320,15 @@ fn imports_openshift_snapshot_and_resources() {
     assert_eq!(fs::read_to_string(back).unwrap(), "kind: Pod");
     let at = format!("{archive}@{}", source.revision);
     assert_eq!(hash_of(&[&at, &identity]), source.hash);
+
+    // A time does not select older files in place of corrupt ones.
+    let spool = format!("--spool={}", path("spool"));
+    done(["save-files", &archive, &pods, "--host=openshift", &spool]);
+    let saved = fs::read_dir(path("archive/host/openshift")).unwrap().map(|it| it.unwrap().path());
+    let newest = saved.max().unwrap();
+    fs::remove_file(&newest).unwrap();
+    fs::write(newest, "corrupt").unwrap();
+    failed(3, ["restore-files", &archive, "--host=openshift", "--list", "--to-time=0s", &identity]);
 }
 
 /// talos-backup compresses snapshots and encrypts them with age.

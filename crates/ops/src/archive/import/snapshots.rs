@@ -236,13 +236,6 @@ impl PlainSnapshots {
                 Err(failure) => return Err(failure),
             }
         }
-        if !self.resources.is_empty() && !importer.archive.is_encrypted() {
-            context.warn(format!(
-                "skipped the {RESOURCES_PREFIX}* files, because host manifests and \
-                       certificates can be stored only in an encrypted archive"
-            ));
-            return Ok(imported);
-        }
         for found in &self.resources {
             match self.import_host_files(found, importer.archive) {
                 Ok(()) => imported.file_sets += 1,
@@ -255,6 +248,11 @@ impl PlainSnapshots {
 
     /// Stores the manifests and certificates of an OpenShift tar file as host files.
     fn import_host_files(&self, found: &ImportCandidate, archive: &Archive) -> Result<(), Failure> {
+        if !archive.is_encrypted() {
+            return Err(Failure::refused(
+                "manifests and certificates can be stored only in an encrypted archive",
+            ));
+        }
         if archive
             .list_host_files()?
             .0

@@ -22,7 +22,7 @@ use crate::runtime::time::{self, format_time};
 use clap::Args;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup, Note};
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, HostFilesEntry};
+use rekindle_archive::{Archive, HostFilesEntry, parse_files_time};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
@@ -78,17 +78,19 @@ pub fn restore(context: &Context, options: &RestoreFilesOptions) -> Result<Outco
             status: ensure_all_readable(&unreadable),
         });
     };
-    let entry = select_backup(&found, host, options.at.as_deref())?;
+    let latest = options.at.as_deref().map(parse_moment).transpose()?.unwrap_or(Moment(i64::MAX));
+    let entry = select_backup(&found, host, latest)?;
     // Object names sort by time. If a newer backup is corrupt, do not silently use an older one.
     let is_newer = |name: &&String| {
         name.strip_prefix("host/")
             .and_then(|it| it.split_once('/'))
             .is_some_and(|(of, _)| of == host)
             && **name > entry.name
+            && parse_files_time(name).is_none_or(|saved_at| saved_at <= latest)
     };
-    if options.at.is_none() && unreadable.iter().any(|name| is_newer(&name)) {
+    if unreadable.iter().any(|name| is_newer(&name)) {
         let message = format!(
-            "the newest file backup of host {host} is corrupt; the previous readable backup is \
+            "the requested file backup of host {host} is corrupt; the previous readable backup is \
              from {}",
             format_time(entry.saved_at)
         );
@@ -131,14 +133,13 @@ fn ensure_all_readable(unreadable: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// Selects the newest file backup of `host`, or the newest one at or before `at`.
+/// Selects the newest file backup of `host` at or before `latest`.
 fn select_backup<'a>(
     found: &'a [HostFilesEntry],
     host: &str,
-    at: Option<&str>,
+    latest: Moment,
 ) -> Result<&'a HostFilesEntry, Failure> {
     let of_host = || found.iter().filter(|entry| entry.host == host);
-    let latest = at.map(parse_moment).transpose()?.unwrap_or(Moment(i64::MAX));
     if let Some(entry) = of_host().rfind(|entry| entry.saved_at <= latest) {
         return Ok(entry);
     }

@@ -100,7 +100,7 @@ pub struct SaveOptions {
 }
 
 /// Saves a snapshot from the best member, and tries the next one if a member fails. The status is
-/// an error if the snapshot was saved but conflicts with the archive.
+/// an error if the snapshot was saved but conflicts with the archive or with another member.
 ///
 /// # Errors
 /// The target is unusable, or no member supplies an intact and current snapshot.
@@ -173,7 +173,10 @@ pub(crate) fn save_from(
             {
                 context.warn(&failure.message);
             }
-            result => return result?,
+            result => {
+                let Outcome { report, status } = result??;
+                return Ok(Outcome { report, status: status.and(candidates.status) });
+            }
         }
     }
 }
@@ -458,6 +461,8 @@ struct SnapshotCandidates {
     members: Vec<(Member, MemberStatus)>,
     /// The snapshot must not be older than this revision.
     min_revision: i64,
+    /// An error if the members have different data. The snapshot is still saved.
+    status: Result<(), Failure>,
 }
 
 async fn select_members(
@@ -476,11 +481,10 @@ async fn select_members(
             0
         }
         Err(error) if only_learners_respond(client, &error).await => {
-            context.warn(
-                "the snapshot may be out of date, because only a learner responds and a learner \
-                 can lag behind the cluster. Add a voting member to --endpoints",
-            );
-            0
+            let message = "only a learner responds, and a learner can lag behind the cluster";
+            return Err(Failure::refused(message)
+                .remedy("add a voting member to --endpoints. To save the learner's data, add --allow-no-quorum")
+                .or_again_with(["--allow-no-quorum"], "save the learner's data"));
         }
         Err(error) => return Err(explain(error)),
     };
@@ -489,13 +493,22 @@ async fn select_members(
         warn_of_v2_keys(context, client),
         client.describe_divergence()
     );
-    if let Some(divergence) = divergence {
-        let doctor = context.suggest(ShellCommand::rekindle("doctor"));
-        context.warn(format!(
-            "the backup may have wrong data, because {divergence}. Before you replace any member, \
-             run `{doctor}` on a member's host"
-        ));
-    }
+    let divergence = divergence.map(|why| format!("the backup may have wrong data, because {why}"));
+    let status = match divergence {
+        Some(message) if !without_quorum => {
+            let doctor =
+                ShellCommand::rekindle("doctor").purpose("find the member with the right data");
+            Err(Failure::new(Code::BadData, message).remedy(advice!(
+                "before you replace any member, run ",
+                doctor,
+                " on a member's host"
+            )))
+        }
+        accepted => {
+            accepted.iter().for_each(|message| context.warn(message));
+            Ok(())
+        }
+    };
     for error in status_errors(&candidates) {
         context.warn(error);
     }
@@ -506,7 +519,7 @@ async fn select_members(
         NoMemberError::MixedClusters(_) => Failure::usage(error.to_string()),
         NoMemberError::NoneEligible { .. } => Failure::new(Code::Failed, error.to_string()),
     })?;
-    Ok(SnapshotCandidates { members, min_revision })
+    Ok(SnapshotCandidates { members, min_revision, status })
 }
 
 /// Whether a read failed with `error` because no endpoint that responds is a voter.
